@@ -6,6 +6,7 @@ The suite never imports the implementation that it judges, and gets it here.
 from __future__ import annotations
 
 import importlib
+import sys
 from collections.abc import Mapping
 from importlib.metadata import version
 from typing import Any
@@ -13,6 +14,18 @@ from typing import Any
 import pytest
 
 pytest_plugins = ["pytester", "spec_tests.plugin"]
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Excuse the one unclosed socket that no caller can close.
+
+    These versions drop a TLS socket that was reset before it was wrapped, and so has no peer:
+    https://github.com/python/cpython/issues/113280.
+    """
+    python = sys.version_info[:3]
+    if python < (3, 11, 8) or (3, 12) <= python < (3, 12, 2):
+        without_peer = r"unclosed <\S*(SSL|Tls)Socket (?!.*raddr)"
+        config.addinivalue_line("filterwarnings", f"ignore:{without_peer}:ResourceWarning")
 
 
 class Ours:

@@ -31,13 +31,16 @@ class _Address(NamedTuple):
     family: int
     kind: int
     protocol: int
-    where: Any
+    sockaddr: Any
+
+
+_Attempt = tuple[socket.socket, _Address]
 
 
 def connected(
     address: tuple[str, int], seconds: float | None, options: Iterable[tuple[int, int, int]]
-) -> socket.socket:
-    """Return a TCP connection, which the thread's `OpenRequest` can abort from before it is made.
+) -> tuple[socket.socket, Any]:
+    """Return a TCP connection and its peer's address; the thread's `OpenRequest` can abort this.
 
     Args:
         address: host and port.
@@ -52,16 +55,16 @@ def connected(
     addresses = [_Address(family, kind, number, where) for family, kind, number, _, where in found]
     race = _Race(tuple(options), current_request())
     try:
-        connection = race.run(_unreliable.last(_alternating(addresses)), seconds)
+        connection, winner = race.run(_unreliable.last(_alternating(addresses)), seconds)
     finally:
         race.close()
     connection.settimeout(seconds)
-    return connection
+    return connection, winner.sockaddr
 
 
-def distrust(place: Any) -> None:
-    """Try an address last from now on: it connected, and then nobody spoke there."""
-    _unreliable.add(place)
+def distrust(sockaddr: Any) -> None:
+    """Try an address last from now on: it connected, and then timed out."""
+    _unreliable.add(sockaddr)
 
 
 class _Race:
@@ -72,12 +75,12 @@ class _Race:
     ) -> None:
         self._options = options
         self._open_request = open_request
-        self._running: dict[int, tuple[socket.socket, _Address]] = {}
+        self._running: dict[int, _Attempt] = {}
         self._poll = select.poll()
         self._failure: OSError | None = None
 
-    def run(self, addresses: Sequence[_Address], seconds: float | None) -> socket.socket:
-        """Return the winner's connection.
+    def run(self, addresses: Sequence[_Address], seconds: float | None) -> _Attempt:
+        """Return the attempt that connected first.
 
         Raises:
             OSError: there is none in time.
@@ -112,36 +115,36 @@ class _Race:
         for option in self._options:
             connection.setsockopt(*option)
         connection.settimeout(0.0)
-        self._board(*(running for running, _ in self._running.values()))
+        self._track(*(running for running, _ in self._running.values()))
         self._poll.register(number, select.POLLOUT)
-        begun = connection.connect_ex(address.where)
+        begun = connection.connect_ex(address.sockaddr)
         if begun not in {0, errno.EINPROGRESS}:
             self._lost(number, begun)
 
-    def _wait(self, seconds: float) -> socket.socket | None:
+    def _wait(self, seconds: float) -> _Attempt | None:
         """Wait until an attempt ends, or for so long; return the one that connected."""
         ended = self._poll.poll(None if seconds == inf else seconds * 1000)
         for number, _ in ended:
-            connection, _address = self._running[number]
-            self._board(connection)
+            connection, address = self._running[number]
+            self._track(connection)
             if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                 self._lost(number, code)
                 continue
             started = list(self._running)
             overtaken = started[: started.index(number)]
-            _unreliable.add(*(self._running[other][1].where for other in overtaken))
-            _unreliable.discard(self._running.pop(number)[1].where)
-            return connection
+            _unreliable.add(*(self._running[other][1].sockaddr for other in overtaken))
+            _unreliable.discard(address.sockaddr)
+            return self._running.pop(number)
         return None
 
     def _lost(self, number: int, code: int) -> None:
         connection, address = self._running.pop(number)
         self._poll.unregister(number)
         connection.close()
-        _unreliable.add(address.where)
+        _unreliable.add(address.sockaddr)
         self._failure = OSError(code, os.strerror(code))
 
-    def _board(self, *connections: socket.socket) -> None:
+    def _track(self, *connections: socket.socket) -> None:
         """Let an abort of the request reach what is waited for.
 
         Raises:
@@ -160,27 +163,27 @@ class _Unreliable:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._held: dict[Any, None] = {}
+        self._failed: dict[Any, None] = {}
 
     def last(self, addresses: Iterable[_Address]) -> list[_Address]:
         """Return addresses in their order, but these at the end, the latest to fail last."""
         with self._lock:
-            failed = {place: number for number, place in enumerate(self._held, 1)}
-        return sorted(addresses, key=lambda address: failed.get(address.where, 0))
+            failed = {sockaddr: number for number, sockaddr in enumerate(self._failed, 1)}
+        return sorted(addresses, key=lambda address: failed.get(address.sockaddr, 0))
 
-    def add(self, *places: Any) -> None:
+    def add(self, *sockaddrs: Any) -> None:
         """Remember some, and forget the oldest beyond a number."""
         with self._lock:
-            for place in places:
-                self._held.pop(place, None)
-                self._held[place] = None
-            for oldest in list(self._held)[:-_REMEMBERED]:
-                del self._held[oldest]
+            for sockaddr in sockaddrs:
+                self._failed.pop(sockaddr, None)
+                self._failed[sockaddr] = None
+            for oldest in list(self._failed)[:-_REMEMBERED]:
+                del self._failed[oldest]
 
-    def discard(self, place: Any) -> None:
+    def discard(self, sockaddr: Any) -> None:
         """Forget one: it has answered."""
         with self._lock:
-            self._held.pop(place, None)
+            self._failed.pop(sockaddr, None)
 
 
 _unreliable: Final = _Unreliable()

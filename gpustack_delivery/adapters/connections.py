@@ -36,33 +36,33 @@ class _TrackedConnection:
 
     sock: Any
     response_class: Any = DeadlineResponse
-    _place: Any = None
+    _peer_address: Any = None
 
     def _new_conn(self: Any) -> Any:
-        self._place = None
+        self._peer_address = None
         seconds = time_left(self.timeout)
-        connection = connected((self._dns_host, self.port), seconds, self.socket_options or ())
-        self._place = connection.getpeername()
+        options = self.socket_options or ()
+        connection, self._peer_address = connected((self._dns_host, self.port), seconds, options)
         return connection
 
     def connect(self) -> None:
-        with self._spoken_to():
+        with self._distrusted_on_timeout():
             super().connect()  # type: ignore[misc]  # the connection class beside this one
 
     def getresponse(self) -> Any:
         open_request = current_request()
         if open_request is not None:
             open_request.wait_on(self.sock)
-        with self._spoken_to():
+        with self._distrusted_on_timeout():
             return super().getresponse()  # type: ignore[misc]  # as above
 
     @contextmanager
-    def _spoken_to(self) -> Iterator[None]:
+    def _distrusted_on_timeout(self) -> Iterator[None]:
         try:
             yield
         except TimeoutError:
-            if self._place:
-                distrust(self._place)
+            if self._peer_address:
+                distrust(self._peer_address)
             raise
 
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import errno
+import select
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from typing import Any
 
 import pytest
 
@@ -60,8 +62,10 @@ def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[Host]:
 
 def reached(seconds: float | None = 60.0) -> int:
     """Connect; return the port that answered."""
-    with connected((HOST, 1), seconds, ()) as connection:
-        return int(connection.getpeername()[1])
+    connection, address = connected((HOST, 1), seconds, ())
+    with connection:
+        assert connection.getpeername() == address
+    return int(address[1])
 
 
 @pytest.mark.parametrize("seconds", [60.0, None])
@@ -106,7 +110,7 @@ def test_families_take_turns() -> None:
         connecting._Address(family, 1, 6, place)
         for place, family in enumerate([six] * 3 + [four] * 2)
     ]
-    assert [address.where for address in connecting._alternating(found)] == [0, 3, 1, 4, 2]
+    assert [address.sockaddr for address in connecting._alternating(found)] == [0, 3, 1, 4, 2]
 
 
 def test_all_addresses_share_the_time(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -137,3 +141,25 @@ def test_an_abort_ends_every_attempt(host: Host) -> None:
     with tracked_by(open_request), pytest.raises(OSError, match="aborted") as caught:
         reached(None)
     assert caught.value.errno == errno.ECANCELED
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_connection_that_is_reset_at_once_is_closed(
+    host: Host, scheme: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A server that stops resets what waits in its queue; such a socket has no peer any more."""
+    listener = host.closed()
+    listener.listen()
+    made = []
+
+    def reset(race: Any) -> None:
+        listener.close()
+        select.select(made, [], [], 60)
+
+    monkeypatch.setattr(
+        connecting._Race, "_track", lambda _, *connections: made.extend(connections)
+    )
+    monkeypatch.setattr(connecting._Race, "close", reset)
+    with closing(Http(environment={})) as http, pytest.raises(TransportFault):
+        http.call("GET", f"{scheme}://{HOST}/")
+    assert {connection.fileno() for connection in made} == {-1}
