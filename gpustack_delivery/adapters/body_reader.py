@@ -1,39 +1,41 @@
-"""A body's bytes as they arrive, gathered from many small reads into few large ones.
+"""Reads a response body from its socket straight into the caller's buffer.
 
-A TLS read brings 16 KiB at most, and who accounts for each of them spends more time on accounts
-than on bytes. So as long as more has arrived, reading goes on into the same view. It never waits
-for more: on a slow connection every arrival is told of at once.
+urllib3 has no call that does so without a copy, or that keeps the bytes which came before a
+failure. `http.ResponseStream` reads through this.
 
-`http.ResponseStream` reads through this.
+A TLS read returns one record, 16 KiB at most. Waking a thread for each costs more than decrypting
+it, so the kernel collects records for a moment, and all that have arrived are read in one go.
 """
 
 from __future__ import annotations
 
 import io
 import select
+import socket
+import ssl
 from typing import Any, Final
 
-GATHERED_BYTES: Final = 512 << 10
+READ_BYTES: Final = 512 << 10
+"""The most that one call returns."""
+
+_BATCH_BYTES: Final = 256 << 10
+_BATCH_MILLISECONDS: Final = 20
+_RECORD_BYTES: Final = 16 << 10
 
 
 class BodyReader:
-    """Reads from the buffered reader under an HTTP response, on one thread.
-
-    The socket under urllib3 fills the caller's buffer without a copy, and loses no byte that came
-    before a failure; urllib3 itself has no such call. A TLS record is so small that each layer of
-    Python above the socket shows in the CPU time of a download.
+    """One body, read by one thread.
 
     Args:
-        reader: an `io.BufferedReader` that the headers were read with.
+        reader: the `io.BufferedReader` that the headers were read with.
         connection: the socket under it, or the TLS connection.
     """
 
     def __init__(self, reader: Any, connection: Any) -> None:
-        self._read_buffered = reader.readinto1
-        self._read = connection.recv_into
-        self._arrivals = select.poll()
-        self._arrivals.register(connection.fileno(), select.POLLIN)
-        self._leading = True
+        self._reader = reader
+        self._connection = connection
+        self._buffered = True
+        self._drained = False
         self._failure: OSError | None = None
 
     def read_into(self, view: memoryview) -> int:
@@ -44,19 +46,42 @@ class BodyReader:
         """
         if self._failure is not None:
             raise self._failure
-        if self._leading:
+        if self._buffered:
             # What came with the headers lies in the reader's buffer. A view larger than that buffer
             # would get it only together with a read that may block for ever.
             view = view[: io.DEFAULT_BUFFER_SIZE]
-            self._leading = len(view) < io.DEFAULT_BUFFER_SIZE
-            return int(self._read_buffered(view))
-        view = view[:GATHERED_BYTES]
-        total = came = int(self._read(view))
-        while came and total < len(view) and self._arrivals.poll(0):
-            try:
-                came = int(self._read(view[total:]))
-            except OSError as error:
-                self._failure = error
-                break
-            total += came
+            self._buffered = len(view) < io.DEFAULT_BUFFER_SIZE
+            return int(self._reader.readinto1(view))
+        view = view[:READ_BYTES]
+        if self._drained and len(view) > _RECORD_BYTES:
+            # OpenSSL may have taken a part of the next record from the socket already.
+            self._wait_for(min(len(view) - _RECORD_BYTES, _BATCH_BYTES))
+        count = int(self._connection.recv_into(view))
+        if 0 < count < len(view) and isinstance(self._connection, ssl.SSLSocket):
+            count += self._read_arrived(view[count:])
+        return count
+
+    def _wait_for(self, size_bytes: int) -> None:
+        """Wait until the socket has so many bytes or has ended, but only for a moment."""
+        readable = select.poll()
+        readable.register(self._connection, select.POLLIN)
+        self._connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size_bytes)
+        readable.poll(_BATCH_MILLISECONDS)
+        self._connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+
+    def _read_arrived(self, view: memoryview) -> int:
+        """Decrypt the whole records that the socket has, without waiting."""
+        connection, total, wanted = self._connection, 0, len(view)
+        timeout = connection.gettimeout()
+        connection.settimeout(0.0)
+        try:
+            while total < wanted and (count := connection.read(wanted - total, view[total:])):
+                total += count
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            pass
+        except OSError as error:
+            self._failure = error
+        finally:
+            connection.settimeout(timeout)
+        self._drained = total < wanted
         return total

@@ -3,7 +3,7 @@
 An `Http` carries out one configuration (`spec.hub`): which proxy, which targets go without it, and
 which CA certificates are trusted beside the system's. It makes two kinds of request. `call` is for
 answers that fit in memory, such as listings, and goes through `requests`. `stream` is for file
-content and goes through urllib3, reading straight into the caller's buffers. A `OpenRequest` lets
+content and goes through urllib3, reading straight into the caller's buffers. An `OpenRequest` lets
 another thread end either at any moment, even while it waits for the first byte.
 
 This is the only importer of `requests`; `huggingface`, `modelscope` and the download
@@ -41,7 +41,7 @@ from gpustack_delivery.adapters.transport import (
     proxy_headers,
     request_headers,
     tls_context,
-    told,
+    transport_fault,
 )
 from gpustack_delivery.redaction import Token
 
@@ -86,7 +86,7 @@ class ResponseStream:
         self._remaining = self.declared_bytes
         self._body: Any = getattr(response, "_fp", None)
         reader = getattr(self._body, "fp", None)
-        self._gatherer = None if reader is None else BodyReader(reader, reader.raw._sock)
+        self._reader = None if reader is None else BodyReader(reader, reader.raw._sock)
 
     def read_into(self, view: memoryview) -> int:
         """Read what has arrived, at most a view's length; 0 means that the body has ended.
@@ -99,10 +99,10 @@ class ResponseStream:
                 data = self._response.read1(len(view), decode_content=False) or b""
                 view[: len(data)] = data
                 count = len(data)
-            elif self._remaining == 0 or self._gatherer is None:
+            elif self._remaining == 0 or self._reader is None:
                 count = 0
             else:
-                count = self._gatherer.read_into(view[: self._remaining])
+                count = self._reader.read_into(view[: self._remaining])
                 if self._remaining is not None:
                     if count == 0:
                         raise TransportFault("a body that ended early")
@@ -153,8 +153,8 @@ class Http:
         if proxy:
             self._proxies = ProxyRule.configured(proxy, no_proxy)
         else:
-            surroundings = os.environ if environment is None else environment
-            self._proxies = ProxyRule.of_environment(surroundings)
+            variables = os.environ if environment is None else environment
+            self._proxies = ProxyRule.of_environment(variables)
         self._lock = threading.Lock()
         self._managers: dict[str, urllib3.PoolManager] = {}
         self._session = _Session()
@@ -184,7 +184,7 @@ class Http:
         chain = RedirectChain(url, token)
         with _failures(), released(), due_in(self._timeout):
             while True:
-                self._respect(chain)
+                self._check_rate_limit(chain)
                 proxy = self._proxies.proxy_for(chain.url)
                 with self._session.request(
                     method,
@@ -197,7 +197,7 @@ class Http:
                     verify=self._verify,
                 ) as response:
                     status, found = response.status_code, response.headers
-                    pause = self._hear(chain, status, found)
+                    pause = self._record_rate_limit(chain, status, found)
                     if not (follow and chain.follow(status, found.get("Location"))):
                         body = _read_body(response.raw, limit_bytes) if limit_bytes else b""
                         return HttpResponse(status, found, body, chain.url, pause)
@@ -218,7 +218,7 @@ class Http:
         chain = RedirectChain(url, token)
         with tracked_by(open_request), _failures():
             while True:
-                self._respect(chain)
+                self._check_rate_limit(chain)
                 response = self._manager(self._proxies.proxy_for(chain.url)).urlopen(
                     "GET",
                     chain.url,
@@ -230,17 +230,19 @@ class Http:
                     timeout=self._timeout,
                 )
                 assert isinstance(response, urllib3.HTTPResponse)  # noqa: S101 - for mypy
-                self._hear(chain, response.status, response.headers)
+                self._record_rate_limit(chain, response.status, response.headers)
                 if not _follows(chain, response):
                     return ResponseStream(response, chain.url, open_request)
 
-    def _respect(self, chain: RedirectChain) -> None:
+    def _check_rate_limit(self, chain: RedirectChain) -> None:
         """Send nothing to a server that wants no request now."""
         limits = self._rate_limits
         if limits is not None and (seconds := limits.left(chain.url, chain.token)):
             raise RateLimited(seconds)
 
-    def _hear(self, chain: RedirectChain, status: int, headers: Mapping[str, str]) -> float:
+    def _record_rate_limit(
+        self, chain: RedirectChain, status: int, headers: Mapping[str, str]
+    ) -> float:
         limits = self._rate_limits
         return 0.0 if limits is None else limits.hear(chain.url, chain.token, status, headers)
 
@@ -288,11 +290,11 @@ class _SessionAdapter(HTTPAdapter):
 
 
 def _pool_manager(proxy: str, context: ssl.SSLContext) -> urllib3.PoolManager:
-    shape: Any = {"num_pools": _POOLS, "maxsize": _CONNECTIONS, "ssl_context": context}
-    manager = urllib3.PoolManager(**shape)
+    options: Any = {"num_pools": _POOLS, "maxsize": _CONNECTIONS, "ssl_context": context}
+    manager = urllib3.PoolManager(**options)
     if proxy:
-        shape.update(proxy_headers=proxy_headers(proxy), proxy_ssl_context=context)
-        manager = urllib3.ProxyManager(proxy, **shape)
+        options.update(proxy_headers=proxy_headers(proxy), proxy_ssl_context=context)
+        manager = urllib3.ProxyManager(proxy, **options)
     return use_tracked_connections(manager)
 
 
@@ -328,4 +330,4 @@ def _failures() -> Iterator[None]:
     except RedirectRefused as refusal:
         raise TransportFault(str(refusal)) from None
     except (HTTPError, http.client.HTTPException, OSError, ValueError) as error:
-        raise told(error) from None  # what `requests` raises is an OSError
+        raise transport_fault(error) from None  # what `requests` raises is an OSError

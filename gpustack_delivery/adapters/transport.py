@@ -131,7 +131,7 @@ def tls_context(ca_pem: str, *, verify: bool) -> ssl.SSLContext:
     return context
 
 
-def told(error: Exception) -> TransportFault:
+def transport_fault(error: Exception) -> TransportFault:
     """Return a failure in few words; the log's detail names classes and error numbers, no texts."""
     kinds = list(_lineage(error))
     names = [type(kind).__name__ for kind in kinds]

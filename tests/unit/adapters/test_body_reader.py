@@ -1,0 +1,80 @@
+"""TLS records are read many at a time, and none is held back or lost."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeAlias
+
+import pytest
+
+from gpustack_delivery.adapters.body_reader import READ_BYTES, BodyReader
+from gpustack_delivery.adapters.transport import tls_context
+from gpustack_delivery.httpd.certificates import self_signed, server_context
+
+Ends: TypeAlias = tuple[ssl.SSLSocket, BodyReader]
+RECORD = bytes(range(250)) * 4
+RECORD_HEADER = b"\x17\x03\x03\x00\x20"
+
+
+def read(reader: BodyReader, size: int = READ_BYTES) -> bytes:
+    """Return what one call brings."""
+    view = memoryview(bytearray(size))
+    return bytes(view[: reader.read_into(view)])
+
+
+@pytest.fixture
+def ends() -> Iterator[Ends]:
+    """Give a server's socket, and a reader that is past what came with the headers."""
+    near, far = socket.socketpair()
+    far.settimeout(20)
+    context = server_context(self_signed(["localhost"]))
+    with ThreadPoolExecutor(1) as pool:
+        accepted = pool.submit(context.wrap_socket, near, server_side=True)
+        client = tls_context("", verify=False).wrap_socket(far)
+    with accepted.result() as server, client, client.makefile("rb") as buffered:
+        reader = BodyReader(buffered, client)
+        server.sendall(b"h")
+        assert read(reader) == b"h"
+        yield server, reader
+        # The connection goes back to a pool.
+        assert client.gettimeout() == 20
+        assert client.getsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT) == 1
+
+
+def test_what_has_arrived_comes_at_once(ends: Ends) -> None:
+    """Many records fill one view, and what does not fit waits for the next."""
+    server, reader = ends
+    for _ in range(20):
+        server.sendall(RECORD)
+    assert read(reader, len(RECORD) + 1) == RECORD + RECORD[:1]
+    assert read(reader) == (RECORD * 19)[1:]
+
+
+def test_half_a_record_holds_back_nothing(ends: Ends) -> None:
+    """The records before it are returned without waiting for its end."""
+    server, reader = ends
+    server.sendall(RECORD)
+    socket.socket.sendall(server, RECORD_HEADER)
+    assert read(reader) == RECORD
+    assert reader._failure is None
+
+
+def test_a_failure_comes_after_the_bytes_before_it(ends: Ends) -> None:
+    """A damaged record is what the next call raises."""
+    server, reader = ends
+    server.sendall(RECORD)
+    socket.socket.sendall(server, RECORD_HEADER + bytes(32))
+    assert read(reader) == RECORD
+    with pytest.raises(ssl.SSLError):
+        read(reader)
+
+
+def test_an_end_comes_after_the_bytes_before_it(ends: Ends) -> None:
+    """Bytes and the end of the body in one go: first the bytes, then nothing."""
+    server, reader = ends
+    server.sendall(RECORD)
+    server.close()
+    assert [read(reader), read(reader)] == [RECORD, b""]
