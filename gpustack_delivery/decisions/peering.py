@@ -19,6 +19,7 @@ wrong.
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -130,7 +131,8 @@ def choose_downloading(
 ) -> str:
     """Return the node to read from while it downloads, "" if none is ahead of this one.
 
-    Of those with as few requests as any it is the last in the digest's line.
+    That is the end of the line: of those with the fewest readers the one that has least, and among
+    equals the last in the digest's order.
 
     Args:
         own_bytes: what this node has of the tree.
@@ -145,7 +147,13 @@ def choose_downloading(
         and others[node].readable_bytes >= own_bytes + (node not in before)
         and not reads_from(node, own_node, others)
     ]
-    return min(ahead, key=lambda node: others[node].requests, default="")
+    readers = Counter(state.source for state in others.values())
+
+    def load(node: str) -> tuple[int, int, int]:
+        # Requests also tell of readers that were not asked.
+        return readers[node], others[node].requests, others[node].readable_bytes
+
+    return min(ahead, key=load, default="")
 
 
 def reads_from(node: str, source: str, states: Mapping[str, DownloadState]) -> bool:

@@ -215,7 +215,7 @@ def limits_each_download_by_itself(patch: Patch) -> None:
         own = NodeDownloadLimits(
             self._clock, concurrency=node.concurrency, bytes_per_second=node.bytes_per_second
         )
-        alone = Downloader(self._http, own, self._clock, self._disk, self._hashing, self._shape)
+        alone = Downloader(self._http, own, self._clock, self._disk, self._hashing, self._options)
         fetch(alone, *given, **more)
 
     patch.setattr(Downloader, "fetch", fetched)

@@ -58,7 +58,7 @@ class Downloader:
     Args:
         http: how requests are made; a new configuration takes a new `Downloader`.
         limits: the node's, shared by every download.
-        shape: how finely files are cut.
+        options: how finely files are cut.
     """
 
     def __init__(
@@ -68,14 +68,14 @@ class Downloader:
         clock: Clock,
         disk: Disk,
         hashing: Hashing,
-        shape: DownloadOptions = DownloadOptions(),  # noqa: B008 - frozen
+        options: DownloadOptions = DownloadOptions(),  # noqa: B008 - frozen
     ) -> None:
         self._http = http
         self._limits = limits
         self._clock = clock
         self._disk = disk
         self._hashing = hashing
-        self._shape = replace(shape, direct=disk.direct_writes)
+        self._options = replace(options, direct=disk.direct_writes)
 
     def fetch(
         self,
@@ -105,7 +105,7 @@ class Downloader:
         except (OSError, HostFault) as error:
             raise disk_fault(error) from error
         unfinished = (file for file in files if file.offset < file.size)
-        work = DownloadQueue(unfinished, self._limits, self._clock, self._shape)
+        work = DownloadQueue(unfinished, self._limits, self._clock, self._options)
         context = FetchContext(
             http=self._http,
             limits=self._limits,
@@ -114,10 +114,10 @@ class Downloader:
             pause=work.pause,
             credential=credential,
             received=received,
-            retries=self._shape.retries,
+            retries=self._options.retries,
         )
         threads = _AttemptThreads(
-            work, context, DurableFiles(checkpoints, self._disk), self._shape.checkpoint_bytes
+            work, context, DurableFiles(checkpoints, self._disk), self._options.checkpoint_bytes
         )
         with self._limits.taking_part(work.wake), cancellation.attached(threads.cancel):
             threads.run(files)
@@ -145,7 +145,7 @@ class Downloader:
                 )
             if hasher is None:
                 hasher, offset = self._hashing.start(entry.algorithm, entry.size_bytes), 0
-            files.append(IncomingFile(target, hasher, offset, self._shape, workspace))
+            files.append(IncomingFile(target, hasher, offset, self._options, workspace))
         fresh = [file.target.entry for file in files if file.offset == 0]
         checkpoints.withdraw(fresh, self._disk)
         return files

@@ -38,12 +38,14 @@ class DownloadOptions:
         checkpoint_bytes: bytes of hashed content between two checkpoints.
         retries: requests in a row that may bring nothing before the source is given up.
         direct: whether files of several segments are written past the page cache.
+        in_order: whether a file is begun only when all of the one before has been asked for.
     """
 
     segment_bytes: int = 4 << 20
     checkpoint_bytes: int = 16 << 20
     retries: int = RETRIES
     direct: bool = False
+    in_order: bool = False
 
 
 class Buffers:
@@ -88,7 +90,7 @@ class IncomingFile:
         target: what it must become.
         hasher: has seen the first `offset` bytes.
         offset: how many bytes are on disk and hashed.
-        shape: how the rest is cut and written.
+        options: how the rest is cut and written.
         workspace: what it lies in, and is told of the room that it takes.
     """
 
@@ -97,10 +99,10 @@ class IncomingFile:
         target: TargetFile,
         hasher: Hasher,
         offset: int,
-        shape: DownloadOptions,
+        options: DownloadOptions,
         workspace: Workspace,
     ) -> None:
-        self._shape = shape
+        self._options = options
         self._workspace = workspace
         self.target = target
         self.hasher = hasher
@@ -135,12 +137,12 @@ class IncomingFile:
     @property
     def in_one_piece(self) -> bool:
         """Say whether the file is fetched, hashed and written by one thread in one go."""
-        return self.offset == 0 and self.size <= self._shape.segment_bytes
+        return self.offset == 0 and self.size <= self._options.segment_bytes
 
     @property
     def pieces(self) -> int:
         """Return how many segments are not yet taken."""
-        return -(-(self.size - self._taken) // self._shape.segment_bytes)
+        return -(-(self.size - self._taken) // self._options.segment_bytes)
 
     @property
     def all_taken(self) -> bool:
@@ -175,10 +177,10 @@ class IncomingFile:
     def take(self, fetcher: Fetcher, buffer: memoryview) -> Piece:
         """Hand out the next segment."""
         self._last_taker = fetcher
-        start, length = self._taken, self._shape.segment_bytes
+        start, length = self._taken, self._options.segment_bytes
         if not self.in_one_piece:
             length = fetcher.segment_bytes(length)
-        if self._shape.direct:  # after an interruption: up to a page's beginning first
+        if self._options.direct:  # after an interruption: up to a page's beginning first
             length -= start % mmap.PAGESIZE
         self._taken = min(start + length, self.size)
         self._in_flight += 1
@@ -222,7 +224,7 @@ class IncomingFile:
         Raises:
             OSError: the filesystem refused.
         """
-        direct = self._shape.direct and not self.in_one_piece
+        direct = self._options.direct and not self.in_one_piece
         self._writer = FileWriter(
             self._workspace.tree,
             self.target.entry.path,

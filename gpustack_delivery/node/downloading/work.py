@@ -34,7 +34,7 @@ class DownloadQueue:
         files: Iterable[IncomingFile],
         limits: NodeDownloadLimits,
         clock: Clock,
-        shape: DownloadOptions,
+        options: DownloadOptions,
     ) -> None:
         self._limits = limits
         self._clock = clock
@@ -49,7 +49,8 @@ class DownloadQueue:
         self._waiting: deque[IncomingFile] = deque(files)
         self._begun: list[IncomingFile] = []
         self._open = 0
-        self._buffers = Buffers(shape.segment_bytes)
+        self._in_order = options.in_order
+        self._buffers = Buffers(options.segment_bytes)
         self._hashable: deque[IncomingFile] = deque()
         self._tasks: deque[Task] = deque()
         self._fetchers = 0
@@ -225,7 +226,7 @@ class DownloadQueue:
             return None
         begun = next((file for file in self._begun if file.may_take(fetcher)), None)
         if begun is None:
-            if not self._waiting or self._open >= OPEN_FILES:
+            if not self._waiting or self._open >= OPEN_FILES or (self._in_order and self._begun):
                 return None
             begun = self._waiting.popleft()
             self._begun.append(begun)

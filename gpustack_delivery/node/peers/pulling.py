@@ -39,9 +39,10 @@ from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 
 LISTING_BYTES: Final = 64 << 20
 PROGRESS_SECONDS: Final = 3.0
-_SHAPE: Final = DownloadOptions(retries=1)
-_PARTIAL: Final = DownloadOptions(segment_bytes=1 << 20, retries=1000)
-"""Small segments go down a line of nodes sooner; `source_monitor` says when to give up."""
+_PUBLISHED: Final = DownloadOptions(retries=1)
+_PARTIAL: Final = DownloadOptions(segment_bytes=1 << 20, retries=1000, in_order=True)
+"""Small segments go down a line of nodes sooner, and a request for a later file would hold a stream
+until the source gets there. `source_monitor` says when to give up."""
 _UNREADABLE: Final = (
     msgspec.DecodeError,
     RecursionError,
@@ -153,7 +154,7 @@ class PeerClients:
             self._clock,
             self._disk,
             self._hashing,
-            shape=_PARTIAL if peer.partial else _SHAPE,
+            options=_PARTIAL if peer.partial else _PUBLISHED,
         )
         downloader.fetch(
             targets,

@@ -2,8 +2,8 @@
 
 While files come from it, a thread compares every few seconds what this node has with what others
 have. The source is left, in mid-file, when it answers no more, when it stands still for minutes, or
-when another node got twice as much in the same time and can be read from as well. It is also left
-when it had wrong bytes itself and began a file anew; that is not its fault.
+when its own source got twice as much as this node in the same time. It is also left when it had
+wrong bytes itself and began a file anew; that is not its fault.
 
 `searching` uses it. Rules: PS-CLI-02.
 """
@@ -29,14 +29,14 @@ from gpustack_delivery.ports import Clock
 
 LOOK_SECONDS: Final = 3.0
 COMPARED_BYTES: Final = 256 << 20
-"""What the fastest other node receives before speeds are compared: less is chance."""
+"""What the source's source receives before speeds are compared: less is chance."""
 _SILENT_LOOKS: Final = 2
 _OTHERS_EVERY: Final = 5
 """Looks from one comparison with other nodes to the next."""
 
 
 class StateReader(Protocol):
-    """The way to the other nodes, as far as it is needed here."""
+    """Asks other nodes how far they are."""
 
     def download_states(
         self, peers: Sequence[Peer], digest: str
@@ -107,14 +107,14 @@ class SourceMonitor:
 
     def __init__(
         self,
-        way: StateReader,
+        client: StateReader,
         clock: Clock,
         own_node: str,
         own: PartialTree,
         source: Peer,
         others: Sequence[Peer],
     ) -> None:
-        self._way = way
+        self._client = client
         self._clock = clock
         self._own_node = own_node
         self._own = own
@@ -127,8 +127,7 @@ class SourceMonitor:
         self._looks = 0
         self._seen: tuple[int, ...] = ()
         self._moved_at = clock.monotonic()
-        self._compared: dict[str, int] = {}
-        self._compared_own = 0
+        self._compared = ("", 0, 0)  # with which node, and what this one and that one had
 
     def started(self, digest: str) -> None:
         """Note the source's state before anything is read from it."""
@@ -158,13 +157,15 @@ class SourceMonitor:
             return CircularSource(FailureReason.SOURCE_UNAVAILABLE, "it reads from this node")
         if self._stands_still(source.readable_bytes, own_bytes):
             return AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "its download stands still")
-        found = {n: s.readable_bytes for n, s in states.items() if n != self._source.node}
-        slow = bool(others) and self._much_slower(own_bytes, found)
+        # A slow link further up is mended there. Were everybody behind it to leave as well, they
+        # would all share the link of the last fast node.
+        upstream = states.get(source.source)
+        slow = upstream and self._much_slower(own_bytes, source.source, upstream.readable_bytes)
         message = "another node is much faster"
         return SlowSource(FailureReason.SOURCE_UNAVAILABLE, message) if slow else None
 
     def _states(self, digest: str, *peers: Peer) -> dict[str, DownloadState]:
-        answers = self._way.download_states(peers, digest)
+        answers = self._client.download_states(peers, digest)
         return {node: state for node, state in answers.items() if state is not None}
 
     def _stands_still(self, *moving: int) -> bool:
@@ -179,12 +180,11 @@ class SourceMonitor:
             return None
         return StartedOver(FailureReason.SOURCE_UNAVAILABLE, "it had wrong bytes, and starts over")
 
-    def _much_slower(self, own_bytes: int, others: Mapping[str, int]) -> bool:
-        """Say whether another node got twice as much since the last comparison, and is ahead."""
-        before = self._compared
-        gains = [there - before[node] for node, there in others.items() if node in before]
-        most, own_gain = max(gains, default=0), own_bytes - self._compared_own
-        if before and most < COMPARED_BYTES:
+    def _much_slower(self, own_bytes: int, node: str, their_bytes: int) -> bool:
+        """Say whether a node got twice as much since the last comparison with it, and is ahead."""
+        last_node, own_before, their_before = self._compared
+        gain = their_bytes - their_before
+        if node == last_node and gain < COMPARED_BYTES:
             return False
-        self._compared, self._compared_own = dict(others), own_bytes
-        return own_gain * 2 < most and max(others.values(), default=0) > own_bytes
+        self._compared = node, own_bytes, their_bytes
+        return node == last_node and (own_bytes - own_before) * 2 < gain and their_bytes > own_bytes

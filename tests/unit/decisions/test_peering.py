@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
 from gpustack_delivery.decisions.peering import (
     PATIENCE_SECONDS,
     SLOWEST_BYTES_PER_SECOND,
@@ -167,3 +169,15 @@ def test_no_two_nodes_read_from_each_other() -> None:
     others = {"b": DownloadState(9, source="c"), "c": DownloadState(9, source="a")}
     assert choose_downloading(DIGEST, "a", 5, others) == ""
     assert choose_downloading(DIGEST, "d", 5, others) != ""
+
+
+def test_nodes_that_come_late_together_line_up_behind_the_last() -> None:
+    """Wherever the first two stand in the digest's order, no node gets a second reader."""
+    for first, second in permutations(NODES, 2):
+        states = dict.fromkeys(NODES, DownloadState(0))
+        states |= {first: DownloadState(9), second: DownloadState(9, source=first)}
+        sources = [
+            choose_downloading(DIGEST, late, 0, {n: s for n, s in states.items() if n != late})
+            for late in set(NODES) - {first, second}
+        ]
+        assert len({"", first, *sources}) == len(NODES)

@@ -88,6 +88,19 @@ def test_a_buffer_that_is_free_again_wakes_one_fetcher(tmp_path: Path) -> None:
     assert None not in taken
 
 
+def test_a_source_that_still_downloads_is_asked_in_order(tmp_path: Path) -> None:
+    """A request for its next file would wait until it gets there, and hold a stream meanwhile."""
+    clock = CountingClock()
+    work, file = _work_on_a_file(tmp_path, clock, 2, more=True, in_order=True)
+    taken = [work.take(IdleFetcher())]
+    threading.Thread(target=lambda: taken.append(work.take(IdleFetcher())), daemon=True).start()
+    eventually(lambda: clock.waiting or len(taken) == 2)
+    work.accepted(file, ContentRange(start=0, whole=False))
+    eventually(lambda: len(taken) == 2)
+    taken.append(work.take(IdleFetcher()))
+    assert [piece.file.target.entry.path for piece in taken if piece] == ["f", "f", "g"]
+
+
 def test_an_open_answer_goes_on_by_itself(tmp_path: Path) -> None:
     """What a whole answer is about to bring is asked for by nobody else."""
     clock = CountingClock()
@@ -136,15 +149,15 @@ def test_an_open_answer_waits_for_no_other_request(tmp_path: Path, left: int) ->
 
 
 def _work_on_a_file(
-    root: Path, clock: CountingClock, segments: int, *, more: bool = False
+    root: Path, clock: CountingClock, segments: int, *, more: bool = False, in_order: bool = False
 ) -> tuple[DownloadQueue, IncomingFile]:
-    shape, files = DownloadOptions(segment_bytes=SEGMENT), []
+    options, files = DownloadOptions(segment_bytes=SEGMENT, in_order=in_order), []
     for name in ("f", "g") if more else ("f",):
         content = pattern(SEGMENT * segments)
         target = TargetFile(entry(name, content), f"https://hub/{name}", root / name)
         hasher = Hashing().start("sha256", len(content))
-        files.append(IncomingFile(target, hasher, 0, shape, Workspace(root, len(content))))
-    return DownloadQueue(files, NodeDownloadLimits(clock), clock, shape), files[0]
+        files.append(IncomingFile(target, hasher, 0, options, Workspace(root, len(content))))
+    return DownloadQueue(files, NodeDownloadLimits(clock), clock, options), files[0]
 
 
 def _answer_whole(
