@@ -20,7 +20,11 @@ from typing import Final
 from spec_tests.targets.loopback import enter_private_network
 
 _EVERYBODY: Final = "127.0.0.0/8"
-_BURST: Final = "64kb"
+# The kernel's work for each packet falls on the cores that the nodes share. So frames are large, a
+# burst is larger than what TCP hands over at once, and TCP is Linux's default, which does not pace.
+_MTU: Final = "9000"
+_BURST: Final = "128kb"
+_CONGESTION: Final = ("congctl", "cubic")
 _LONGEST_QUEUE: Final = "50ms"
 
 
@@ -53,13 +57,13 @@ class Links:
         switch = self.inside("switch")
         peer = ("type", "veth", "peer", "name", port, "netns", str(self._folder / "switch"))
         _run(*ip, "link", "add", "eth0", *peer)
-        _run(*switch, "ip", "link", "set", port, "master", "switch", "up")
-        _run(*ip, "link", "set", "eth0", "up")
+        _run(*switch, "ip", "link", "set", port, "mtu", _MTU, "master", "switch", "up")
+        _run(*ip, "link", "set", "eth0", "mtu", _MTU, "up")
         _run(*ip, "link", "set", "lo", "up")
         _run(*ip, "address", "add", own, "dev", "lo")
         _run(*ip, "address", "delete", "127.0.0.1/8", "dev", "lo")
         _run(*self.inside(network), "sysctl", "-qw", "net.ipv4.conf.all.route_localnet=1")
-        _run(*ip, "route", "add", _EVERYBODY, "dev", "eth0", "src", address)
+        _run(*ip, "route", "add", _EVERYBODY, "dev", "eth0", "src", address, *_CONGESTION)
         shape = ("root", "tbf", "rate", self._rate, "burst", _BURST, "latency", _LONGEST_QUEUE)
         _run(*tc, "qdisc", "add", "dev", "eth0", *shape)
         _run(*switch, "tc", "qdisc", "add", "dev", port, *shape)
