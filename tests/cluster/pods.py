@@ -24,19 +24,26 @@ def pod(
         "manifestDigest": artifact["status"]["resolved"]["manifestDigest"],
     }
     csi = {"driver": DRIVER_NAME, "readOnly": True, "volumeAttributes": attributes}
+    body = plain_pod(name, metadata["namespace"], node, command)
+    body["spec"]["volumes"] = [{"name": "model", "csi": csi}]
+    mount = {"name": "model", "mountPath": "/model", "readOnly": True}
+    body["spec"]["containers"][0]["volumeMounts"] = [mount]
+    return body
+
+
+def plain_pod(name: str, namespace: str, node: str = "", command: str = "true") -> dict[str, Any]:
+    """Return a Pod without a volume that runs a command and stays."""
     container = {
         "name": "server",
         "image": WARMUP_IMAGE.default,
         "command": ["sh", "-c", f"{command}; exec sleep infinity"],
-        "volumeMounts": [{"name": "model", "mountPath": "/model", "readOnly": True}],
     }
     spec = {
         "terminationGracePeriodSeconds": 1,  # with 0 its object would not wait for the unmount
         "containers": [container],
-        "volumes": [{"name": "model", "csi": csi}],
         **({"nodeSelector": {"kubernetes.io/hostname": node}} if node else {}),
     }
-    described = {"name": name, "namespace": metadata["namespace"]}
+    described = {"name": name, "namespace": namespace}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": described, "spec": spec}
 
 

@@ -46,6 +46,7 @@ from tests.performance.scenarios import SCENARIOS
 
 _WIDTH: Final = 160  # a table that wraps cannot be copied into a page
 MEASUREMENTS: Mapping[str, Callable[[Bench], list[MeasuredRow]]] = {
+    "pods": pods.waiting,  # first: the others leave the network in which the cluster is reached
     **{scenario.name: partial(downloads.delivery, scenario) for scenario in SCENARIOS},
     "memory": downloads.memory,
     "hash": hashes.throughput,
@@ -55,7 +56,6 @@ MEASUREMENTS: Mapping[str, Callable[[Bench], list[MeasuredRow]]] = {
     "fleet": fleet.at_once,
     "revision": revisions.second,
     "start": starting.to_ready,
-    "pods": pods.waiting,
 }
 
 

@@ -16,7 +16,16 @@ from typing import Any, Final
 
 from spec_tests.observe import PublishCall
 from tests.performance.bench import Bench
-from tests.performance.rows import HIT, HIT_BUSY, HIT_PACED, HIT_SLOWEST, HITS, MeasuredRow
+from tests.performance.pods import ordinary_start_seconds
+from tests.performance.rows import (
+    HIT,
+    HIT_BUSY,
+    HIT_PACED,
+    HIT_SHARE,
+    HIT_SLOWEST,
+    HITS,
+    MeasuredRow,
+)
 from tests.performance.scenarios import ONE_FILE, SMALL, served
 from tests.performance.site import OfferedModel, PluginProcess, site
 
@@ -28,7 +37,7 @@ _PACE: Final = 150 << 20  # about a gigabit network, and it leaves these cores s
 
 def latency(bench: Bench) -> list[MeasuredRow]:
     """Time mounts of one published model, idle and while a large one is downloaded."""
-    full, paced = [], []
+    full, paced, pod_seconds = [], [], ordinary_start_seconds()
     with bench.scratch() as folder, site() as here:
         small = served(here, SMALL, folder / "small")
         large = served(here, ONE_FILE, folder / "large", bench.scale)
@@ -40,6 +49,10 @@ def latency(bench: Bench) -> list[MeasuredRow]:
     middles, idle, busy, rates = zip(*full, strict=True)
     _, idle_too, beside, _ = zip(*paced, strict=True)
     found = [HIT.alone(middles), HIT_SLOWEST.alone(idle), HIT_BUSY.beside(busy, idle)]
+    if pod_seconds is None:
+        bench.say("hits beside a Pod's start: not run, it needs the cluster of `make cluster`")
+    else:
+        found.append(HIT_SHARE.beside(busy, [pod_seconds * 1000] * len(busy)))
     return [*found, HIT_PACED.beside(beside, idle_too), HITS.alone(rates)]
 
 

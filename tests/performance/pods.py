@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
+from functools import cache
 from pathlib import Path
 from statistics import median, quantiles
 from time import monotonic
@@ -23,9 +24,9 @@ from spec_tests.waiting import eventually
 from tests.cluster import programs
 from tests.cluster.cluster import NAMESPACE, Cluster, resolved
 from tests.cluster.config import CONTROL_PLANE, Config
-from tests.cluster.pods import pod, warnings
+from tests.cluster.pods import plain_pod, pod, warnings
 from tests.performance.bench import Bench
-from tests.performance.rows import POD, POD_DELETED, POD_SLOWEST, MeasuredRow
+from tests.performance.rows import POD, POD_DELETED, POD_ORDINARY, POD_SLOWEST, MeasuredRow
 
 _NODES: Final = ("node-1", "node-2")
 _EACH: Final = 10
@@ -37,11 +38,10 @@ _PUBLISHED: Final = re.compile(r"published: digest=(\S+) seconds=([\d.]+)")
 
 def waiting(bench: Bench) -> list[MeasuredRow]:
     """Start all Pods at once; then delete one that still waits."""
-    config = Config.from_environment()
-    if not config.pid("api-server", CONTROL_PLANE):
+    cluster, ordinary = _cluster(), ordinary_start_seconds()
+    if cluster is None or ordinary is None:
         bench.say("Pods are measured on the cluster of `make cluster`, and there is none")
         return []
-    cluster = Cluster(programs.find(config))
     sizes = {f"m{number}": size for number, size in enumerate(_sizes() * len(_NODES))}
     with _hub(cluster, {**sizes, "long": _MIB_A_SECOND * 240}):
         namespace = cluster.namespace("bench")
@@ -58,7 +58,31 @@ def waiting(bench: Bench) -> list[MeasuredRow]:
         gone = _deleted(cluster, resolved(cluster, namespace, "long", "bench/long"))
         cluster.kubectl("delete", "namespace", namespace)
     slowest = quantiles(beyond, n=20)[-1]
-    return [POD.alone([median(beyond)]), POD_SLOWEST.alone([slowest]), POD_DELETED.alone([gone])]
+    return [
+        POD.alone([median(beyond)]),
+        POD_SLOWEST.alone([slowest]),
+        POD_ORDINARY.alone([ordinary]),
+        POD_DELETED.alone([gone]),
+    ]
+
+
+@cache
+def ordinary_start_seconds() -> float | None:
+    """Return the median start of five Pods without a volume; None without a cluster."""
+    cluster = _cluster()
+    if cluster is None:
+        return None
+    namespace = cluster.namespace("bench")
+    took: dict[str, float] = {}
+    for number in range(5):
+        took |= _until_running(cluster, namespace, [plain_pod(f"plain-{number}", namespace)])
+    cluster.kubectl("delete", "namespace", namespace)
+    return median(took.values())
+
+
+def _cluster() -> Cluster | None:
+    config = Config.from_environment()
+    return Cluster(programs.find(config)) if config.pid("api-server", CONTROL_PLANE) else None
 
 
 def _sizes() -> list[int]:

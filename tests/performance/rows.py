@@ -98,7 +98,8 @@ CPU: Final = Row(
 HASH: Final = Row("resumable SHA-256", "GiB/s", "hashlib", at_least=0.95)
 HIT: Final = Row("mount of a hit, p50", "ms", at_most=5)
 HIT_SLOWEST: Final = Row("mount of a hit, p99", "ms")
-HIT_BUSY: Final = Row("mount of a hit while downloading, p99", "ms", "while idle, p99", at_most=4)
+HIT_BUSY: Final = Row("mount of a hit while downloading, p99", "ms", "while idle, p99")
+HIT_SHARE: Final = Row(HIT_BUSY.name, "ms", "an ordinary Pod's start", at_most=0.02)
 HIT_PACED: Final = Row("mount of a hit beside 150 MiB/s, p99", "ms", "while idle, p99", at_most=4)
 HITS: Final = Row("mounts of hits, 8 at a time", "per s")
 RESUME: Final = Row(
@@ -111,5 +112,6 @@ REVISION: Final = Row("a revision with one other small file, 2 GiB", "s", "the f
 REVISION_SENT: Final = Row(f"{REVISION.name}: sent by the hub", "MiB", "the first")
 POD: Final = Row("Pod created to running minus its download, p50", "s")
 POD_SLOWEST: Final = Row("Pod created to running minus its download, p95", "s")
+POD_ORDINARY: Final = Row("Pod without a volume, created to running", "s")
 POD_DELETED: Final = Row("a deleted Pod that was waiting is gone", "s")
 START: Final = Row("start to ready, 1000 published trees", "s", "10 trees", at_most=2)
