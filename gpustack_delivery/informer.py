@@ -1,10 +1,9 @@
-"""A local copy of one kind, kept by listing it once and watching it from there.
+"""An informer: a local cache of one kind, kept current by list and watch.
 
-The copy answers at once and never asks the network, which is what a mount call needs. It is
-`synced` from its first complete list on, and stays so through every disconnection: an old copy
-beats none. A watch that ends is taken up from the last version seen, bookmarks included; a version
-that the server has forgotten (410, as an answer or as an event) means listing again, and what
-vanished meanwhile is told as a deletion. Failures are retried with a jittered, doubling pause.
+Reads never touch the network, as mount calls require. The cache is `synced` after the first
+complete list and keeps serving through disconnections. A watch resumes from the last
+resourceVersion, bookmarks included. 410 Gone causes a relist, and objects missing from it are
+reported as deleted. Failures are retried with jittered exponential backoff.
 
 Objects are decoded once on entry. One that cannot be decoded is logged and treated as absent, so
 that a single odd object never stops the others.
@@ -32,9 +31,9 @@ Key: TypeAlias = tuple[str, str]
 
 Record = TypeVar("Record")
 Listener: TypeAlias = Callable[[Key, Record | None, Record | None], None]
-"""Hears of a change on the informer's own thread: key, old record, new record.
+"""Called on the informer's thread with key, old record and new record.
 
-There is no old one when it was added, no new one when it was deleted. It is quick and never raises.
+The old one is None for an addition, the new one for a deletion. It must not block or raise.
 """
 
 _log = logging.getLogger(__name__)
@@ -51,7 +50,7 @@ class ListWatcher(Protocol):
 
 
 class Informer(Generic[Record]):
-    """The copy of one selection, followed from `start` to `stop`; read it from any thread."""
+    """The cache of one selection; readable from any thread."""
 
     def __init__(
         self,
@@ -72,7 +71,7 @@ class Informer(Generic[Record]):
         self._stopping = False
         self._watch: Watch | None = None
         self._looked_at = -inf
-        self._version = ""  # touched by the informer's own thread alone, like the trouble told of
+        self._version = ""  # only the informer's thread uses this and the next field
         self._trouble: type[ApiFault] | None = None
         self._thread = threading.Thread(
             target=self._run, name=f"informer:{selection.resource.plural}", daemon=True
@@ -83,7 +82,7 @@ class Informer(Generic[Record]):
         self._thread.start()
 
     def stop(self) -> None:
-        """End the watch and wait for the thread; safe twice, and before `start`."""
+        """End the watch and wait for the thread; idempotent, and safe before `start`."""
         with self._changed:
             self._stopping = True
             watch = self._watch
@@ -95,7 +94,7 @@ class Informer(Generic[Record]):
 
     @property
     def synced(self) -> bool:
-        """Say whether one complete list was read since `start`."""
+        """Return whether one complete list was read since `start`."""
         return self._synced
 
     def get(self, name: str, namespace: str = "") -> Record | None:
@@ -109,7 +108,7 @@ class Informer(Generic[Record]):
             return dict(self._records)
 
     def subscribe(self, listener: Listener[Record]) -> None:
-        """Tell a listener of every change from now on; before `start`, of every object."""
+        """Add a listener; one added before `start` also gets the initial objects."""
         with self._changed:
             self._listeners.append(listener)
 
@@ -130,9 +129,9 @@ class Informer(Generic[Record]):
             return self._synced
 
     def look_again(self) -> None:
-        """Take up the watch anew, at most every half minute: somebody misses an object.
+        """Restart the watch after a cache miss, at most every 30 seconds.
 
-        A connection that died in silence looks like one on which nothing happens.
+        A dead connection cannot be distinguished from an idle one.
         """
         with self._changed:
             now = self._clock.monotonic()
@@ -150,12 +149,12 @@ class Informer(Generic[Record]):
                     self._list()
                 good = self._follow()
             except Gone:
-                # Listing again comes at once, unless the server forgets what it has just listed.
+                # Relist at once, unless the version that expired came from a fresh list.
                 self._version, good = "", not fresh
             except ApiFault as fault:
                 self._tell_of(fault)
                 good, wish = False, fault.retry_after_seconds
-            except Exception as error:  # noqa: BLE001 - the last door: a copy must not grow stale
+            except Exception as error:  # noqa: BLE001 - a dead thread means a stale cache
                 stack = "".join(traceback.format_tb(error.__traceback__))
                 _log.error(
                     "informer failed by a mistake of ours: %s at\n%s", type(error).__name__, stack
@@ -164,18 +163,18 @@ class Informer(Generic[Record]):
             if good or (not wish and self._clock.monotonic() - began >= LONGEST_PAUSE_SECONDS):
                 pause = FIRST_PAUSE_SECONDS
                 continue
-            # A watch that ended at once waits too: a server that hangs up is not to be hammered.
+            # Also back off after an empty watch, in case the server closes each one at once.
             self._pause(max(pause, wish))
             pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
 
     def _tell_of(self, fault: ApiFault) -> None:
-        """Log a trouble when it begins: an outage lasts for many tries of many informers."""
+        """Log a new kind of failure as a warning, and its repetitions at debug level."""
         level = logging.DEBUG if self._trouble is type(fault) else logging.WARNING
         kind, self._trouble = self._selection.resource.plural, type(fault)
         _log.log(level, "watch of %s lost: %s (%s)", kind, fault, fault.detail)
 
     def _list(self) -> None:
-        """Read every page, then replace the copy in one step."""
+        """Read every page, then replace the cache in one step."""
         found: dict[Key, Record] = {}
         token = version = ""
         while True:
@@ -204,7 +203,7 @@ class Informer(Generic[Record]):
             call()
 
     def _follow(self) -> bool:
-        """Apply a watch's changes until it ends; say whether it brought any."""
+        """Apply a watch's events until it ends; return whether there were any."""
         watch = self._kube.watch(self._selection, self._version)
         if self._trouble is not None:
             _log.info("watch of %s goes on", self._selection.resource.plural)
@@ -240,8 +239,7 @@ class Informer(Generic[Record]):
         try:
             return self._decode(item)
         except (ValueError, TypeError, KeyError, AttributeError) as error:
-            # The message may quote the object, and the object may hold anything: its kind is
-            # enough.
+            # Logs only the error's type, since its message may quote a Secret.
             kind = type(error).__name__
             _log.error("an object of %s cannot be read: %s", self._selection.resource.plural, kind)
             return None
@@ -251,7 +249,7 @@ class Informer(Generic[Record]):
             listener(key, old, new)
 
     def _pause(self, seconds: float) -> None:
-        wait = seconds * random.uniform(0.5, 1.0)  # noqa: S311 - spreads load, keeps no secret
+        wait = seconds * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography
         deadline = self._clock.monotonic() + wait
         with self._changed:
             while not self._stopping and (left := deadline - self._clock.monotonic()) > 0:

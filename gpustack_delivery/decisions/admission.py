@@ -1,4 +1,4 @@
-"""What the API server may store: the verdicts of the worker's webhooks.
+"""Admission rules for ModelArtifacts and for writes to a status.
 
 A denial names the field and says in one line what to change. The beginnings of the messages are
 part of the contract: people and programs look for them.
@@ -63,7 +63,7 @@ class Denial:
 
 @dataclass(frozen=True, slots=True)
 class Requester:
-    """Who asks: the username, and what the API server knows of the token."""
+    """The requesting user: the username and `userInfo.extra`."""
 
     username: str
     extra: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
@@ -84,7 +84,7 @@ class BoundPod:
 
 @dataclass(frozen=True, slots=True)
 class PodFacts:
-    """What the look-up found: the Pod's UID, and the node it runs on ("" for none yet)."""
+    """What the lookup found: the Pod's UID, and the node it runs on ("" for none yet)."""
 
     uid: str
     node_name: str
@@ -93,8 +93,7 @@ class PodFacts:
 def default_revision(spec: object) -> list[Json]:
     """Return the JSON patch that gives a hub source without a revision its hub's default branch.
 
-    The schema is asked after us: what is of a wrong form is left as it is, for the API server to
-    refuse by its name.
+    Schema validation runs after mutation, so a malformed spec is left for it to reject.
     """
     source = spec.get("source") if isinstance(spec, dict) else None
     if not isinstance(source, dict):
@@ -108,7 +107,7 @@ def default_revision(spec: object) -> list[Json]:
 
 
 def judge_artifact_update(old_spec: Json, new_spec: Json) -> tuple[Denial, ...]:
-    """Judge an update: the whole spec stays, and what stays is not judged again."""
+    """Validate an update: the spec is immutable."""
     if old_spec == new_spec:
         return ()
     message = f"{IDENTITY}: its spec cannot change; create another ModelArtifact instead"
@@ -116,7 +115,7 @@ def judge_artifact_update(old_spec: Json, new_spec: Json) -> tuple[Denial, ...]:
 
 
 def judge_artifact(spec: Json, *, image_volumes: bool) -> tuple[Denial, ...]:
-    """Judge a new artifact's spec, revisions defaulted.
+    """Validate a new artifact's spec, revisions defaulted.
 
     Args:
         spec: the spec on the wire.
@@ -190,7 +189,7 @@ def _judge_image(source: ImageSource, *, image_volumes: bool) -> list[Denial]:
 
 
 def _judge_hub_only(spec: ArtifactSpec) -> list[Denial]:
-    """Judge what only hub sources may carry: patterns and the expected digest."""
+    """Validate what only hub sources may carry: patterns and the expected digest."""
     of_hub = isinstance(spec.source, HubSource)
     denials = []
     for name, patterns in (
@@ -217,7 +216,7 @@ def _judge_hub_only(spec: ArtifactSpec) -> list[Denial]:
 
 
 def judge_artifact_status(requester: Requester, worker: str) -> tuple[Denial, ...]:
-    """Judge an update of an artifact's status; `worker` is the worker's own username."""
+    """Validate an update of an artifact's status; `worker` is the worker's own username."""
     if requester.username == worker:
         return ()
     return (Denial("status", f"{WORKER_ONLY}; this request is by {_shown(requester.username)}"),)
@@ -226,7 +225,7 @@ def judge_artifact_status(requester: Requester, worker: str) -> tuple[Denial, ..
 def judge_store_status(
     requester: Requester, store_name: str, plugin: str
 ) -> tuple[Denial, ...] | BoundPod:
-    """Judge an update of a node's status, as far as the request alone tells.
+    """Validate an update of a node's status, as far as the request alone tells.
 
     Args:
         requester: who asks.
@@ -248,7 +247,7 @@ def judge_store_status(
 
 
 def judge_bound_pod(bound: BoundPod, found: PodFacts | None, store_name: str) -> tuple[Denial, ...]:
-    """Judge the rest of what `judge_store_status` left open.
+    """Validate the rest of what `judge_store_status` left open.
 
     Args:
         bound: the Pod of the token.

@@ -1,4 +1,4 @@
-"""What an artifact's two conditions say, and for how long they have said it."""
+"""Reads and sets an artifact's Resolved and Degraded conditions."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ def held_seconds(
         if condition is None or condition.reason != reason or _is_reached(condition):
             return None
         seconds = now - (condition.transition_time or 0.0)
-        # A little ahead is another machine's clock and is waited for; far ahead, ours was set back.
+        # Slightly in the future is clock skew; far in the future, our clock was set back.
         held.append(-seconds if seconds < -_AHEAD_SECONDS else seconds)
     return max(0.0, min(held))
 
 
 def resolved_message(status: ArtifactStatus) -> str:
-    """Return what the artifact says while it is resolved."""
+    """Return the message of the Resolved condition if it is True."""
     condition = find(status.conditions, RESOLVED)
     return condition.message if condition is not None and condition.status == TRUE else ""
 
@@ -40,21 +40,21 @@ def resolved_message(status: ArtifactStatus) -> str:
 def say_resolved(
     status: ArtifactStatus, value: str, reason: str, message: str, now: float
 ) -> ArtifactStatus:
-    """Return a status whose Resolved condition says this."""
+    """Return the status with this Resolved condition."""
     return _with_condition(status, Condition(RESOLVED, value, reason, message), now)
 
 
 def say_degraded(
     status: ArtifactStatus, value: str, reason: str, message: str, now: float
 ) -> ArtifactStatus:
-    """Return a status whose Degraded condition says this."""
+    """Return the status with this Degraded condition."""
     return _with_condition(status, Condition(DEGRADED, value, reason, message), now)
 
 
 def say_not_asked(status: ArtifactStatus, refusal: StepFailure, now: float) -> ArtifactStatus:
-    """Return a status that says why the source cannot even be asked.
+    """Return the status for a failure that happened before any request to the source.
 
-    Until it was asked for the first time Resolved says so too, where most people look.
+    While Resolved is Unknown it gets the message too, since most users look there.
     """
     degraded = say_degraded(status, TRUE, refusal.reason, refusal.message, now)
     resolved = find(status.conditions, RESOLVED)
@@ -70,7 +70,7 @@ def _is_reached(condition: Condition) -> bool:
 
 def _with_condition(status: ArtifactStatus, wanted: Condition, now: float) -> ArtifactStatus:
     stored = find(status.conditions, wanted.type)
-    # Degraded is stamped anew with each new reason: a refusal is confirmed against its own start.
+    # A new reason resets Degraded's transition time, from which a refusal is confirmed.
     restamp = (
         wanted.type == DEGRADED
         and stored is not None

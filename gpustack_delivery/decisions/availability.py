@@ -1,7 +1,6 @@
-"""What a prefetch's status says: how many of its nodes are there, and why the others are not.
+"""Computes a prefetch's status from the states of its target nodes.
 
-`Lapsed` blames the retention's time to live only for a shortfall that is its doing: if anything
-else keeps the prefetch below its bar too, it stays False.
+`Lapsed` is True only if the retention's TTL alone explains why too few nodes are ready.
 
 Rules: MP-STA-01, MP-STA-02, MP-STA-03, MP-STA-04, MP-STA-05.
 """
@@ -29,7 +28,7 @@ _NAMED: Final = 3
 
 
 class TargetState(Enum):
-    """Where one target node stands."""
+    """The state of one target node."""
 
     READY = "ready"
     WAITING = "waiting"
@@ -39,13 +38,13 @@ class TargetState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class TargetSummary:
-    """A prefetch's targets as they stand.
+    """The states of a prefetch's target nodes.
 
     Attributes:
         artifact: the artifact; None if it is missing.
         states: each target's state, in order of the names.
         entries: what the targets list of the digest.
-        fault: why the placement means nothing, "" if it does.
+        fault: why the placement is invalid, "" if it is valid.
     """
 
     artifact: ModelArtifact | None
@@ -150,7 +149,7 @@ def _lapsed(prefetch: ModelPrefetch, summary: TargetSummary, ready: int, bar: in
 
 
 def _unresolved(artifact: ModelArtifact) -> str:
-    """Say why nothing can be delivered of an artifact yet, "" if it can."""
+    """Return why nothing can be delivered of an artifact yet, "" if it can."""
     if not isinstance(artifact.spec.source, HubSource):
         return "only artifacts of a hub are delivered to nodes; this one never will be"
     if artifact.status.is_resolved:

@@ -1,12 +1,10 @@
-"""What a namespace's warm content takes, measured and projected, and what that makes of its grant.
+"""A namespace's measured and projected usage, and the status of its binding.
 
-Measured: each distinct digest at its full size, for every node that holds it, whatever state its
-entry is in. Who else uses the same tree does not matter, so nobody games the figure by warming what
-another namespace has warmed. A figure that cannot be had is absent, and zero is a measurement.
+Measured: each distinct digest at full size, for every node that lists it in any state. A tree that
+namespaces share counts fully for each. Unknown usage is absent, never zero.
 
-Projected, when a prefetch is admitted: each distinct digest at its resolved size, times the widest
-number of nodes that any prefetch of the namespace asks for. What is not resolved yet weighs
-nothing; the measurement shows it later.
+Projected, at admission: each distinct digest at its resolved size, times the largest number of
+nodes that a prefetch of the namespace targets with it. Unresolved artifacts count as zero.
 
 Rules: MP-BUD-01, MP-BUD-02, MP-BUD-03, MP-BUD-04, MP-BUD-09, MP-BUD-10.
 """
@@ -34,7 +32,7 @@ _NAMED: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Footprint:
-    """What a namespace's content takes; None if it was not measured, and then why."""
+    """A namespace's usage in bytes, or None and the reason why it is unknown."""
 
     used_bytes: int | None
     unmeasured: str = ""
@@ -99,7 +97,7 @@ def account(
     """Return a binding's status.
 
     Args:
-        binding: the grant with the status it has.
+        binding: the binding with its current status.
         missing: the ModelStores that it names and that do not exist.
         footprint: what its namespace takes.
         now: seconds since the epoch.

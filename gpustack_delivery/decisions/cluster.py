@@ -13,7 +13,7 @@ _LEADING_DIGITS: Final = re.compile(r"[0-9]{1,6}")
 
 
 def mounts_images(version: object) -> bool:
-    """Say whether a cluster mounts images as volumes.
+    """Return whether a cluster mounts images as volumes.
 
     Args:
         version: the decoded answer of `/version`; its minor may carry a suffix, such as `35+`.

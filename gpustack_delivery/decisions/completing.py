@@ -1,10 +1,9 @@
-"""What a Pod's author may leave out of an inline volume: the artifact's UID and its digest.
+"""Fills in the artifact's UID and digest in a Pod's inline volumes.
 
-A volume that names its artifact alone is completed from the artifact of that name in the Pod's own
-namespace, which is all that the author could have looked up. What stands in a volume already is
-never changed: a UID or a digest that is not the artifact's is refused here, because the node would
-refuse it later and a Pod's volumes cannot be mended. A volume with both is not looked at, so asking
-twice changes nothing. None of this is permission: the node judges the mount.
+The values come from the named artifact in the Pod's namespace. Existing values are never changed: a
+wrong one is denied here, because the node would refuse the mount and a Pod's volumes are immutable.
+A volume with both is skipped, so the mutation is idempotent. This is not authorization; the node
+does that at mount time.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ class IncompleteVolume:
 
 
 def gaps(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
-    """Return what is to be completed in a Pod; a volume that names no artifact is the node's."""
+    """Return a Pod's incomplete volumes; one without an artifact is left for the node to refuse."""
     found = []
     for index, volume in enumerate((pod.get("spec") or {}).get("volumes") or ()):
         source = volume.get("csi") or {}
@@ -69,7 +68,7 @@ def gaps(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
 
 
 def name_fault(gap: IncompleteVolume) -> Denial | None:
-    """Return why a volume's artifact cannot be the name of one, None when it can."""
+    """Return a denial if the volume's artifact name is invalid."""
     fault = object_name_fault(gap.artifact)
     if not fault:
         return None

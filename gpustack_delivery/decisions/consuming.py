@@ -22,7 +22,7 @@ from gpustack_delivery.vocabulary.resources import PODS, Json, Resource
 from gpustack_delivery.vocabulary.wire import present
 
 CONSUMER_LABEL: Final = "worker.gpustack.ai/consumer"
-# Where a queue places whole groups of Pods, a preference of single ones is in its way.
+# Per-Pod node preferences would interfere with Kueue's topology-aware scheduling.
 TOPOLOGY_ANNOTATION: Final = "kueue.x-k8s.io/podset-preferred-topology"
 _PREFERRED: Final = "preferredDuringSchedulingIgnoredDuringExecution"
 _PARTS: Final[tuple[tuple[str, type], ...]] = (
@@ -57,17 +57,17 @@ class MountedArtifact:
 
 @dataclass(frozen=True, slots=True)
 class PodOwner:
-    """Whose Pod it is."""
+    """The object that controls a Pod."""
 
     resource: Resource
     metadata: Metadata
 
 
 def template_fault(template: Json) -> str:
-    """Say which part of a template has a form that no Pod has, "" if none has.
+    """Return which field of a template has the wrong type, "" if none.
 
-    The schema takes any template, and the API server judges the Pod that is made of it: this is
-    what must hold before one can be made.
+    The CRD accepts any template, and the API server validates the Pod. This checks only what
+    `render` relies on.
     """
     for path, form in _PARTS:
         part: object = template

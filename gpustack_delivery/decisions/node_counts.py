@@ -1,6 +1,6 @@
 """How many nodes hold a digest, in which state, and how far the downloading ones are.
 
-Only numbers come out: they go into an artifact's status, across the border of its namespace.
+No node is named, because tenants can read the result in an artifact's status.
 
 Rule: AR-RES-07.
 """
@@ -35,7 +35,7 @@ def count(entries: Iterable[ModelEntry]) -> NodeCounts:
 
 
 def progress_step(entry: ModelEntry) -> tuple[ModelState, int]:
-    """Return all of an entry that counts can show: its state, and the last step it passed."""
+    """Return what the counts depend on: the entry's state and its progress step."""
     downloading = entry.state is ModelState.DOWNLOADING
     return entry.state, int(_percent(entry)) // STEP_PERCENT if downloading else 0
 

@@ -1,4 +1,4 @@
-"""What came of a step in an artifact's resolution: facts for `decisions.resolution` to weigh."""
+"""The outcomes of an artifact's resolution steps, the input of `resolution.conclude`."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ Outcome: TypeAlias = StepFailure | ResolvedRevision | StepSuccess
 
 @dataclass(frozen=True, slots=True)
 class SecretLookup:
-    """What reading the artifact's Secret came to, without the token.
+    """The result of reading an artifact's Secret, without the token.
 
     `version` is the Secret's resourceVersion, "" for public access; `refusal` says why there is no
     token.

@@ -1,8 +1,8 @@
-"""Which nodes a prefetch means. Admission and delivery both ask here, so they cannot disagree.
+"""Selects a prefetch's target nodes, for both admission and the controller.
 
-A placement names InstanceTypes, or selects nodes by label, or says nothing: then the InstanceTypes
-count that the namespace's deployments run the artifact on. An InstanceType means the nodes that
-carry one of its flavors, which the device manager writes on them as labels.
+A placement names InstanceTypes or has a node selector. An empty one uses the InstanceTypes on which
+the namespace's deployments run the artifact. An InstanceType matches nodes by the flavor labels
+that the device manager sets.
 
 Rules: MP-PLC-01, MP-PLC-02, MP-PLC-03, MP-PLC-04, MP-PLC-05.
 """
@@ -25,11 +25,11 @@ _ARCH: Final = "kubernetes.io/arch"
 
 Labels: TypeAlias = Mapping[str, str]
 Nodes: TypeAlias = Mapping[str, Labels]
-"""The cluster's nodes by name, with their labels; those on their way out are left out."""
+"""The labels of the cluster's nodes by name, except terminating nodes."""
 
 
 def covers(kind: InstanceType, labels: Labels) -> bool:
-    """Say whether a node with these labels carries a flavor of an InstanceType."""
+    """Return whether a node with these labels carries a flavor of an InstanceType."""
     if kind.acceleratable:
         wanted = {ACCELERATOR_PREFIX + kind.accelerator_group: "true"}
     else:
@@ -50,7 +50,7 @@ def derive(deployments: Iterable[ModelDeployment], artifact_name: str) -> tuple[
 
 
 def fault_of(placement: Placement) -> str:
-    """Say why a placement means nothing, "" if it means something."""
+    """Return why a placement is invalid, "" if it is valid."""
     if placement.instance_types and placement.node_selector is not None:
         return f"{BOTH_KINDS}; keep one of them"
     if placement.node_selector is not None and not placement.node_selector.is_valid:
@@ -64,12 +64,12 @@ def fault_of(placement: Placement) -> str:
 def matcher(
     placement: Placement, kinds: Mapping[str, InstanceType], derived: Iterable[str]
 ) -> Callable[[Labels], bool]:
-    """Return what says of a node's labels whether the placement means that node.
+    """Return a placement as a predicate on node labels.
 
     Args:
-        placement: what the prefetch says; a faulty one means no node.
+        placement: the prefetch's; an invalid one matches no node.
         kinds: the cluster's InstanceTypes by name; a name that is not among them adds no node.
-        derived: the InstanceTypes that count when the placement says nothing.
+        derived: the InstanceTypes to use if the placement is empty.
     """
     if fault_of(placement):
         return lambda _labels: False
@@ -80,5 +80,5 @@ def matcher(
 
 
 def expand(means: Callable[[Labels], bool], nodes: Nodes) -> tuple[str, ...]:
-    """Return the names of the nodes that a placement means, in order."""
+    """Return the sorted names of the matching nodes."""
     return tuple(sorted(name for name, labels in nodes.items() if means(labels)))

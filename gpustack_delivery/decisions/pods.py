@@ -1,14 +1,11 @@
 """How Pods are rendered: the volume that mounts an artifact, and the Pod that warms one node.
 
-A warm-up Pod mounts what a consumer would mount, reads every file back and exits; the node's plugin
-does the delivery. The scheduler binds it, to the one node that its affinity names, so that quota
-and the kubelet's admission treat it as any other Pod. It tolerates what its node is tainted with,
-except the taints that say that the node is unwell, not ready or being removed: then it waits. It
-bears the two labels below, those that the cluster's policies ask of every Pod, and no label of its
-prefetch, and so never one that puts it into a queue.
+A warm-up Pod mounts the artifact, reads every file and exits; the node's plugin does the download.
+It is placed by node affinity, so quota and kubelet admission treat it like any Pod. It tolerates
+its node's taints, except those of an unhealthy, starting or terminating node. It has our two labels
+and the configured ones, but none of its prefetch, which might put it into a queue.
 
-Its name tells prefetch, node and attempt apart: asking twice for one attempt is refused by the
-server instead of making two Pods.
+Its name derives from prefetch, node and attempt, so a repeated create fails with AlreadyExists.
 
 Rules: MP-POD-01..07, NS-MNT-01, NS-MNT-02.
 """
@@ -45,8 +42,8 @@ _SCRIPT: Final = f"cd {_MOUNT_PATH} && find . -type f -exec sha256sum {{}} +"
 _NOBODY: Final = 65534
 _MAX_NAME: Final = 253
 _MAX_LABEL: Final = 63
-# Taints that say that a node is unwell, not ready yet or about to go: by Kubernetes, Karpenter, the
-# cluster autoscaler and cloud providers, and startup taints, which agents take away themselves.
+# Taints of unhealthy, starting or terminating nodes, as set by Kubernetes, Karpenter, the cluster
+# autoscaler and cloud providers.
 _PASSING_PREFIXES: Final = (
     "node.kubernetes.io/",
     "node.cloudprovider.kubernetes.io/",
@@ -61,7 +58,7 @@ _PASSING_PREFIXES: Final = (
 _NOT_READY_SUFFIX: Final = "/agent-not-ready"
 _CONTAINER: Final = "warmup"
 _FINISHED: Final = frozenset({"Succeeded", "Failed"})
-# A service mesh's sidecar would run on for ever beside work that ends.
+# A service mesh's sidecar would keep the Pod from completing.
 _NO_SIDECAR: Final = {"sidecar.istio.io/inject": "false", "linkerd.io/inject": "disabled"}
 
 
@@ -81,7 +78,7 @@ class Taint:
 
 @dataclass(frozen=True, slots=True)
 class PodAdditions:
-    """What a cluster asks of every Pod; the pull Secrets are those of the Pod's namespace."""
+    """Extra labels, annotations and pull Secrets (of the Pod's namespace) for warm-up Pods."""
 
     labels: Mapping[str, str] = field(default_factory=dict)
     annotations: Mapping[str, str] = field(default_factory=dict)
@@ -93,7 +90,7 @@ NO_ADDITIONS: Final = PodAdditions()
 
 @dataclass(frozen=True, slots=True)
 class WarmUpTemplate:
-    """What a warm-up Pod is made from, apart from its prefetch: all that may change beneath it."""
+    """The inputs of a warm-up Pod that can change independently of its prefetch."""
 
     artifact: ModelArtifact
     image: str
@@ -129,7 +126,7 @@ class WarmUpPod:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> Self:
-        """Read a Pod that bears our label."""
+        """Read a Pod that has our label."""
         spec, status = body.get("spec") or {}, body.get("status") or {}
         annotations = (body.get("metadata") or {}).get("annotations") or {}
         phase = _own_phase(status)
@@ -146,11 +143,11 @@ class WarmUpPod:
 
     @property
     def is_live(self) -> bool:
-        """Say whether it works, or is about to."""
+        """Whether it is neither finished nor terminating."""
         return self.phase not in _FINISHED and not self.metadata.terminating
 
     def belongs_to(self, prefetch: ModelPrefetch) -> bool:
-        """Say whether a prefetch controls it."""
+        """Return whether a prefetch controls it."""
         return any(
             owner.controller and owner.uid == prefetch.metadata.uid
             for owner in self.metadata.owners
@@ -258,7 +255,7 @@ def _name(prefetch: ModelPrefetch, node: str, digest: str, attempt: int) -> str:
 
 
 def _bounded(text: str, length: int) -> str:
-    """Return a text, cut and made unmistakable if it is too long."""
+    """Truncate a text that is too long, with a hash suffix to keep it unique."""
     suffix = f"-{_short(text)}"
     return text if len(text) <= length else _cut(text, length - len(suffix)) + suffix
 
@@ -304,7 +301,7 @@ def _mounted_digest(spec: Mapping[str, Any]) -> str:
 
 
 def _own_phase(status: Mapping[str, Any]) -> str:
-    """Return a Pod's phase; it has ended with our container, whatever was injected beside it."""
+    """Return a Pod's phase by our container alone, ignoring injected sidecars."""
     phase: str = status.get("phase", "Pending")
     for container in status.get("containerStatuses") or ():
         ended = (container.get("state") or {}).get("terminated")
@@ -314,7 +311,7 @@ def _own_phase(status: Mapping[str, Any]) -> str:
 
 
 def _finished_at(body: Mapping[str, Any]) -> float:
-    """Return when a Pod ended: the latest that any part of it says."""
+    """Return when a Pod ended: the latest of its timestamps."""
     status = body["status"]
     stages = [
         ((container.get("state") or {}).get("terminated") or {}).get("finishedAt")

@@ -1,4 +1,4 @@
-"""What a ModelStore's status says of its pool: how many nodes, what they hold, who overrides it.
+"""Computes a ModelStore's status: node count, capacity and overlap with other stores.
 
 Rules: MP-RES-01, MP-RES-03.
 """
@@ -26,7 +26,7 @@ _NAMED: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class PoolNode:
-    """A node as a pool sees it: its object if there is one, and whether it is to have one."""
+    """A node's labels, whether it runs the plugin, and its NodeModelStore."""
 
     labels: Mapping[str, str]
     has_plugin: bool
@@ -41,7 +41,7 @@ def describe(
     Args:
         store: the store with the status it has.
         others: every other store.
-        nodes: every node by name, those on their way out left out.
+        nodes: every node by name, except terminating ones.
         now: seconds since the epoch.
     """
     matched = {
@@ -72,14 +72,14 @@ def describe(
 
 
 def _applied(store: ModelStore, node: PoolNode) -> bool:
-    """Say whether a node that the store wins has its overrides; one without a cache needs none."""
+    """Return whether a node that the store wins has its overrides; one without a cache needs none."""
     if node.store is None:
         return not node.has_plugin
     return has_overrides(node.store.spec, store)
 
 
 def has_overrides(spec: NodeStoreSpec, store: ModelStore) -> bool:
-    """Say whether a node's configuration is as a store wants it."""
+    """Return whether a node's configuration is as a store wants it."""
     return spec.store == store.metadata.name and _follows(spec, store.spec)
 
 

@@ -1,4 +1,4 @@
-"""Where a Pod would rather run: on nodes that hold its model already.
+"""Preferred node affinity for the nodes that already hold a Pod's model.
 
 It is a preference and never a requirement: a Pod runs elsewhere when those nodes are full, and its
 node then downloads. The preference is taken when the Pod is made and stays as it is.

@@ -1,10 +1,9 @@
-"""What the API server may store of ModelStoreBindings and ModelPrefetches.
+"""Admission rules for ModelStoreBindings and ModelPrefetches.
 
-A binding never shrinks under what was admitted with it: its stores stay, its budget grows, the
-right to pin is not taken back. A prefetch is admitted when what it names exists, its nodes lie
-inside the binding's stores, and the namespace's content would stay within the budget. Only the
-first fault is reported. A spec that stays as it was is not judged again, so that an old object can
-always be deleted.
+A binding can only grow: its stores are immutable, its quota cannot shrink, and `allowPinned` cannot
+be revoked. A prefetch is admitted if its references exist, its nodes are in the binding's stores,
+and the namespace stays within the quota. Only the first error is reported. An unchanged spec is not
+validated again, so an old object can always be deleted.
 
 Rules: MP-RES-04..08, MP-PLC-04, MP-PLC-05, MP-BUD-05..10.
 """
@@ -34,7 +33,7 @@ _NAMED: Final = 3
 
 
 def judge_binding(spec: Json) -> tuple[Denial, ...]:
-    """Judge a binding's shape: it names stores, and its budget is more than nothing."""
+    """Validate that a binding names stores and has a positive quota."""
     denials = [
         Denial(f"spec.storeRefs[{index}].name", "must name a ModelStore")
         for index, name in enumerate(_store_names(spec))
@@ -51,7 +50,7 @@ def judge_binding(spec: Json) -> tuple[Denial, ...]:
 
 
 def judge_stores(names: Sequence[str], existing: Collection[str]) -> tuple[Denial, ...]:
-    """Judge that the stores of a new binding exist."""
+    """Validate that the stores of a new binding exist."""
     return tuple(
         Denial(f"spec.storeRefs[{index}].name", f"no ModelStore named {name} exists; create it")
         for index, name in enumerate(names)
@@ -60,7 +59,7 @@ def judge_stores(names: Sequence[str], existing: Collection[str]) -> tuple[Denia
 
 
 def judge_binding_update(old: Json, new: Json) -> tuple[Denial, ...]:
-    """Judge what an update does to a grant: it may only grow."""
+    """Validate an update of a binding, which may only grow."""
     if denials := judge_binding(new):
         return denials
     found = []
@@ -77,7 +76,7 @@ def judge_binding_update(old: Json, new: Json) -> tuple[Denial, ...]:
 
 
 def read_prefetch(spec: Json) -> PrefetchSpec | tuple[Denial, ...]:
-    """Read a prefetch's spec, or say why it cannot be carried out by anybody."""
+    """Parse a prefetch's spec, or return why it is invalid."""
     try:
         read = PrefetchSpec.from_wire(spec)
     except ValueError:
@@ -91,7 +90,7 @@ def read_prefetch(spec: Json) -> PrefetchSpec | tuple[Denial, ...]:
 def judge_references(
     spec: PrefetchSpec, *, artifact_exists: bool, binding: BindingSpec | None
 ) -> tuple[Denial, ...]:
-    """Judge what a prefetch names in its namespace, and whether the grant lets it pin."""
+    """Validate a prefetch's references, and that its binding allows pinning if it pins."""
     if not artifact_exists:
         message = f"no ModelArtifact named {spec.artifact_name} exists in this namespace"
         return (Denial("spec.artifactRef.name", message),)
@@ -110,11 +109,11 @@ def judge_references(
 def judge_targets(
     spec: PrefetchSpec, targets: Sequence[str], nodes: Nodes, stores: Iterable[StoreSpec]
 ) -> tuple[Denial, ...]:
-    """Judge the target set: inside the grant, and large enough for what is asked of it.
+    """Validate that the targets are in the binding's stores and can satisfy `minReady`.
 
     Args:
         spec: the prefetch's.
-        targets: its expansion.
+        targets: its target nodes.
         nodes: every node with its labels.
         stores: the granted ModelStores that exist.
     """
@@ -135,7 +134,7 @@ def judge_targets(
 def judge_budget(
     mine: PrefetchDemand, others: Iterable[PrefetchDemand], binding_name: str, binding: BindingSpec
 ) -> tuple[Denial, ...]:
-    """Judge the projection: what the namespace asks for with this prefetch fits the budget."""
+    """Validate that the namespace's projected usage with this prefetch fits the quota."""
     reached = project((mine, *others))
     if reached <= binding.quota_bytes:
         return ()

@@ -1,11 +1,9 @@
-"""What a prefetch needs next: which warm-up Pods to make and to remove, which nodes to pin, and
-what its status says.
+"""Plans a prefetch's reconcile: warm-up Pods to create and delete, pins, and the status.
 
-A target waits until its node lists the digest Ready. A waiting target has one live Pod. A Pod that
-ended without success is kept as the record of its attempt, and replaced when its pause is over; the
-pauses double. A failed entry is not hurried either: no new Pod comes before the node would try
-again. There is no fixed time within which a download must end: a Pod is given up only when neither
-it nor its node's entry has moved for a long time.
+A target has one live Pod until its node lists the digest Ready. A failed Pod is kept as the record
+of its attempt and replaced after an exponential backoff, but not before the node's own retry time.
+Downloads have no deadline: a Pod is replaced only if neither it nor its node's entry has made
+progress for `STALL_SECONDS`.
 
 A copy that nothing mounted for the retention's time to live lapses: it is unpinned and not warmed
 again, not even when collection has taken it, until a consumer brings it back or the prefetch is
@@ -39,7 +37,7 @@ Evidence: TypeAlias = tuple[str, str, int, str]
 
 @dataclass(frozen=True, slots=True)
 class PodProgress:
-    """What a Pod and its node's entry looked like when they last moved, and when that was seen."""
+    """The last observed state of a Pod and its node's entry, and when it last changed."""
 
     evidence: Evidence
     since: float
@@ -47,7 +45,7 @@ class PodProgress:
 
 @dataclass(frozen=True, slots=True)
 class PrefetchFacts:
-    """All that a plan rests on.
+    """The inputs of `plan`.
 
     Attributes:
         prefetch: with the status it has.
@@ -57,7 +55,7 @@ class PrefetchFacts:
         entries: what nodes list of the artifact's digest, by node.
         warm_ups: the Pods that it controls.
         fingerprints: what a Pod of each target would be rendered from now; empty if none can be.
-        may_pin: whether its grant exists and lets it pin.
+        may_pin: whether its binding exists and allows pinning.
         pod_progress: those of the last plan, by the Pods' UIDs.
     """
 
@@ -73,14 +71,14 @@ class PrefetchFacts:
 
     @property
     def digest(self) -> str:
-        """Return the digest the artifact stands for, "" while nobody knows."""
+        """Return the artifact's digest, "" until it is resolved."""
         resolved = self.artifact.status.resolved if self.artifact else None
         return resolved.manifest_digest if resolved else ""
 
 
 @dataclass(frozen=True, slots=True)
 class WarmUpAttempt:
-    """A Pod to make: for which node, and the how manieth it is."""
+    """A Pod to create: its node and its attempt number."""
 
     node: str
     number: int
@@ -99,7 +97,7 @@ class PrefetchPlan:
 
 
 def plan(facts: PrefetchFacts, now: float) -> PrefetchPlan:
-    """Plan one pass over a prefetch; `now` is seconds since the epoch."""
+    """Plan one reconcile of a prefetch; `now` is seconds since the epoch."""
     summary = TargetSummary(facts.artifact, _target_states(facts, now), facts.entries, facts.fault)
     pods = _Pods(facts, summary, now)
     pods.decide()
@@ -135,7 +133,7 @@ def _target_states(facts: PrefetchFacts, now: float) -> dict[str, TargetState]:
 
 
 def _target_state(facts: PrefetchFacts, name: str, now: float, *, gone: bool) -> TargetState:
-    """Judge one target; `gone` says that its copy had lapsed when last seen."""
+    """Return a target's state; `gone` means that its copy had lapsed when last seen."""
     entry = facts.entries.get(name) if facts.digest else None
     if entry is None:
         return TargetState.LAPSED if gone else TargetState.WAITING
@@ -169,7 +167,7 @@ def _lapse_waits(facts: PrefetchFacts, summary: TargetSummary, now: float) -> It
 
 
 class _Pods:
-    """Decides over the Pods of one pass."""
+    """Plans the Pods of one reconcile."""
 
     def __init__(self, facts: PrefetchFacts, summary: TargetSummary, now: float) -> None:
         self._facts = facts
@@ -200,7 +198,7 @@ class _Pods:
             self.waits.append(NEXT_BATCH_SECONDS)
 
     def _settled(self, state: TargetState, pods: Sequence[WarmUpPod]) -> None:
-        """Clear a target that needs nothing more; a Pod that reads back may end its work."""
+        """Delete the Pods of a ready or lapsed target; on a ready one a live Pod may finish."""
         for pod in pods:
             if pod.metadata.terminating:
                 continue
@@ -208,7 +206,7 @@ class _Pods:
                 self.remove.append(pod)
 
     def _waiting(self, node: str, pods: Sequence[WarmUpPod]) -> None:
-        """See that a target that waits has one Pod at work, or will have."""
+        """Ensure that a waiting target has one live Pod, now or after its backoff."""
         live = [pod for pod in pods if pod.is_live]
         self.remove += live[1:]
         number = max((pod.attempt for pod in pods), default=0) + 1
@@ -228,7 +226,7 @@ class _Pods:
             self._replace(ended, WarmUpAttempt(node, number))
 
     def _replace(self, old: Sequence[WarmUpPod], attempt: WarmUpAttempt) -> None:
-        """Want a Pod in place of others, which go when its turn has come."""
+        """Plan a new Pod; delete the old ones only if the new one is in this batch."""
         if len(self._wanted) < PODS_PER_PASS:
             self.remove += old
         self._wanted.append(attempt)
@@ -249,7 +247,7 @@ class _Pods:
         return left if left <= LONGEST_SECONDS + FIRST_SECONDS else 0.0  # its clock was ahead
 
     def _stalled(self, pod: WarmUpPod) -> bool:
-        """Say whether nothing has moved for too long; remember when something last did."""
+        """Record a Pod's progress and return whether it has stalled."""
         entry = self._facts.entries.get(pod.node)
         evidence: Evidence = (
             pod.phase,
@@ -269,5 +267,5 @@ class _Pods:
 
 
 def pause(attempt: int) -> float:
-    """Return how many seconds after its end an attempt is followed by the next."""
+    """Return the backoff after an attempt, in seconds."""
     return min(FIRST_PAUSE_SECONDS * 2.0 ** min(attempt - 1, 16), LONGEST_PAUSE_SECONDS)

@@ -1,8 +1,7 @@
-"""How far an artifact's delivery is: the answer of the `progress` subresource.
+"""Computes the `progress` subresource of an artifact.
 
-Counts come from the nodes' own reports; a plugin that answered live can only raise what its node
-has reported, because a report that is newer than the reading would otherwise be turned back. No
-node, Pod or repository is in the answer.
+Counts come from the nodes' statuses. A live reading from a plugin can only raise its node's byte
+count, since the status may be newer. The result names no node, Pod or repository.
 
 Rules: VW-PRG-01..03.
 """
@@ -32,7 +31,7 @@ class DeliveryProgress:
         ready, downloading, failed: how many nodes.
         percent: how far the downloading nodes are on average, whole, None when none downloads.
         downloading_bytes: what they have received together.
-        live: how many of them were heard just now.
+        live: how many of them gave a live reading.
         failures: how many nodes failed for each reason.
         reason: why there is nothing to count, "" when there is.
     """
@@ -49,7 +48,7 @@ class DeliveryProgress:
     reason: str = ""
 
     def to_wire(self, namespace: str, name: str, now: float) -> Json:
-        """Write the answer about an artifact; its zeros are measurements and stay."""
+        """Return the response body; zero counts are included."""
         body: Json = {
             "kind": KIND,
             "apiVersion": f"{GROUP}/v1",
@@ -72,7 +71,7 @@ class DeliveryProgress:
 
 
 def uncountable(artifact: ModelArtifact) -> str:
-    """Say why nothing can be counted about an artifact, "" if something can."""
+    """Return why nothing can be counted about an artifact, "" if something can."""
     source = artifact.spec.source
     if isinstance(source, ClaimSource):
         return "a claim is mounted directly: no node downloads it"
@@ -92,7 +91,7 @@ def measure(
     Args:
         artifact: as it is stored.
         entries: its digest's entry on every node that has one.
-        live: bytes received, of the nodes that were heard.
+        live: bytes received, by the nodes that gave a live reading.
     """
     resolved = artifact.status.resolved
     reason = uncountable(artifact)

@@ -1,7 +1,7 @@
-"""An artifact's life: resolved once, then asked about again and again.
+"""The state machine that resolves an artifact once and then revalidates it.
 
-`plan` says what to do next with an artifact; the worker does it, and `conclude` turns what came of
-it into the next status and the time to look again. Neither touches a hub.
+`plan` returns the next step, the worker performs it, and `conclude` turns the outcome into the next
+status and requeue delay. Neither calls a hub.
 
 An artifact is announced (Resolved=Unknown) before the first contact with its source. A hub source
 is then resolved to a commit and a digest, for good: afterwards only access to it is checked. A
@@ -63,18 +63,18 @@ _REVOKING: Final = _KEEPABLE | {ResolutionReason.DIGEST_MISMATCH}
 class ResolutionAction(Enum):
     """What to do with an artifact next."""
 
-    ANNOUNCE = auto()  # say that resolution has begun
+    ANNOUNCE = auto()  # set Resolved=Unknown
     RESOLVE = auto()  # resolve the revision and list its tree
     PROBE = auto()  # check that the credential still reads the commit
     RELIST = auto()  # list the commit again and compare its digest
     FIND_CLAIM = auto()  # look whether the claim exists
-    SETTLE = auto()  # conclude with `Step.outcome`: nothing has to be asked
+    SETTLE = auto()  # conclude with `Step.outcome`, without a request
     REST = auto()  # nothing before `Step.wait_seconds`; None waits for a change
 
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """When an artifact is due again (None: on a change), and with which credential it was asked."""
+    """When an artifact is due again (None: on a change), and the Secret version last used."""
 
     due: float | None
     credential_version: str
@@ -91,7 +91,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Conclusion:
-    """The status to store, and in how many seconds to look again; None waits for a change."""
+    """The status to write and the requeue delay; None waits for a change."""
 
     status: ArtifactStatus
     again_seconds: float | None
@@ -104,11 +104,11 @@ def plan(
     now: float,
     interval_seconds: float,
 ) -> Step:
-    """Say what to do with an artifact now.
+    """Return what to do with an artifact now.
 
     Args:
         artifact: the artifact as stored.
-        credential: what reading its Secret came to.
+        credential: the result of reading its Secret.
         schedule: what was noted after the last conclusion; None after a restart or a lost write.
         now: seconds since the epoch.
         interval_seconds: how often a healthy artifact is revalidated.
@@ -138,8 +138,8 @@ def _plan_hub(
     if credential.refusal is not None:
         return Step(ResolutionAction.SETTLE, credential.refusal)
     due = _due(artifact.status, credential, schedule, interval_seconds)
-    # What is due later than anything in this state was noted before the clock was set back, or
-    # before somebody took the status away.
+    # A due time beyond the longest interval means that the clock was set back or the status was
+    # cleared.
     longest = max(REFUSED_SECONDS, interval_seconds if artifact.status.is_resolved else 0.0)
     if due is None or 0 < due - now <= longest:
         return Step(ResolutionAction.REST, wait_seconds=None if due is None else due - now)
@@ -159,8 +159,7 @@ def _due(
         return 0.0
     checked = status.resolved.last_validated_time if status.resolved else None
     if checked is not None and status.is_resolved and not holds(status.conditions, DEGRADED):
-        # What is healthy waits for its turn, also after a restart: a new leader does not ask about
-        # everything at once, and a changed interval holds from the last check on.
+        # Counts from the last check, so a new leader does not revalidate everything at once.
         return checked + interval_seconds
     return schedule.due if schedule is not None else 0.0
 
@@ -170,9 +169,9 @@ def _ask(spec: ArtifactSpec, status: ArtifactStatus) -> Step:
     if resolved is None:
         return Step(ResolutionAction.RESOLVE)
     if resolved.digest_source is DigestSource.EXPECTED:
-        # There is no commit to ask about: the digest is its own proof.
+        # An expected digest has no commit to revalidate.
         return Step(ResolutionAction.SETTLE, StepSuccess())
-    # What is resolved again says again which patterns match nothing, and only a listing tells.
+    # Becoming resolved again needs a listing, to report the patterns that match nothing.
     listed = spec.expected_digest or (spec.patterns != Patterns() and not status.is_resolved)
     return Step(ResolutionAction.RELIST if listed else ResolutionAction.PROBE)
 
@@ -185,11 +184,11 @@ def conclude(
     *,
     keeps_refused: bool = False,
 ) -> Conclusion:
-    """Turn what came of a step into the next status and the time to look again.
+    """Turn a step's outcome into the next status and requeue delay.
 
     Args:
         artifact: the artifact as stored.
-        outcome: what came of the step.
+        outcome: the step's result.
         now: seconds since the epoch.
         interval_seconds: how often a healthy artifact is revalidated.
         keeps_refused: whether a resolved artifact without a Secret survives its hub's refusal.
@@ -216,7 +215,7 @@ def conclude(
 
 
 def announce(artifact: ModelArtifact, now: float) -> ArtifactStatus:
-    """Return the status that stands while the source is asked for the first time."""
+    """Return the initial status, Resolved=Unknown."""
     status = replace(artifact.status, observed_generation=artifact.metadata.generation)
     return say_resolved(status, UNKNOWN, "Resolving", "the source has not been asked yet", now)
 
@@ -291,7 +290,7 @@ def _unavailable(
 def _refused_outside(
     spec: ArtifactSpec, status: ArtifactStatus, refusal: StepFailure, now: float
 ) -> Conclusion:
-    """Conclude a refusal that no hub spoke: a missing Secret or claim, or an unknown source."""
+    """Conclude a failure without a hub: a missing Secret or claim, or an unknown source."""
     if refusal.reason is ResolutionReason.SOURCE_UNAVAILABLE:
         return Conclusion(say_not_asked(status, refusal, now), UNAVAILABLE_SECONDS)
     again = REFUSED_SECONDS if isinstance(spec.source, HubSource) else None
@@ -309,14 +308,14 @@ def _revalidation_refused(status: ArtifactStatus, refusal: StepFailure, now: flo
 
 
 def _keep(status: ArtifactStatus, refusal: StepFailure, now: float) -> Conclusion:
-    """Let nodes go on with what they hold, and say so, once the refusal is confirmed."""
+    """Keep the artifact resolved but Degraded, once the refusal is confirmed."""
     degraded = find(status.conditions, DEGRADED)
     kept = degraded is not None and degraded.reason == SOURCE_REFUSED
     since = held_seconds(status, (DEGRADED,), refusal.reason, now)
     if not kept and (since is None or since < CONFIRM_SECONDS):
         return Conclusion(_degrade(status, refusal, now), CONFIRM_SECONDS - (since or 0.0))
     message = f"{refusal.message}; nodes keep and share what they hold, as the Settings say"
-    # Also where it was revoked before the administrator chose so.
+    # Also restores an artifact that was revoked before the Setting became `Keep`.
     resolved = say_resolved(status, TRUE, "Resolved", resolved_message(status), now)
     return Conclusion(say_degraded(resolved, TRUE, SOURCE_REFUSED, message, now), REFUSED_SECONDS)
 

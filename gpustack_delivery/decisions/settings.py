@@ -1,13 +1,13 @@
-"""What the Settings' values must look like, and what they are worth.
+"""Parses and validates the Settings.
 
 A value comes from the Settings' Secret, or from its seed in the worker's environment, or is the
-built-in default. An edit through the public API is judged before it is stored; a value that reached
-the Secret directly is judged where it is used, and a bad one changes nothing. A bad seed stops the
+built-in default. An edit through the public API is validated before it is stored; a value that reached
+the Secret directly is validated where it is used, and a bad one changes nothing. A bad seed stops the
 worker at its start.
 
-Each `parse_…` returns a value in its unit or raises ValueError with the check in words. None
-repeats the value. What passes and still is not what anybody means, such as a hundred bytes a
-second, is refused in an edit; where it is stored already it stays in force, and is reported.
+Each `parse_…` returns the value or raises a ValueError that describes the check without quoting the
+value. A valid but implausible value, such as 100 bytes per second, is rejected in an edit; if it is
+stored already, it stays in force and is reported.
 
 Rules: OP-SET-01, OP-SET-02.
 """
@@ -190,7 +190,7 @@ def _doubt_endpoint(text: str, hub: str) -> str:
     if public and hub not in public:
         return f"must be {hub} or a mirror of it, not another hub"
     alone = _PAGE_OF_HUB.split(text)[0]
-    # Over http a token is there for all to read; a redirect from www loses it.
+    # HTTP exposes the token, and the redirect from www drops it.
     unsafe = parts.scheme == "http" or parts.hostname == "www.huggingface.co"
     if public and (unsafe or parts.path.strip("/")):
         alone = public
@@ -235,7 +235,7 @@ def effective(stored: Mapping[str, str], environment: Mapping[str, str]) -> dict
 
 
 def check(values: Mapping[str, str]) -> dict[str, str]:
-    """Say what is wrong with the values of every Setting, by name; empty when nothing is."""
+    """Return what is wrong with the values of every Setting, by name; empty when nothing is."""
     faults = {}
     for setting, parse in _PARSERS.items():
         try:
@@ -249,7 +249,7 @@ def check(values: Mapping[str, str]) -> dict[str, str]:
 
 
 def doubts(values: Mapping[str, str]) -> dict[str, str]:
-    """Say which values pass every check and are still not what anybody means, by name."""
+    """Return a message for each valid but implausible value, by name."""
     faults = check(values)
     found = {
         setting.name: doubt(values[setting.name])
@@ -268,7 +268,7 @@ def edited(stored: Mapping[str, str], name: str, value: str | None) -> dict[str,
 def edit_fault(
     stored: Mapping[str, str], environment: Mapping[str, str], name: str, value: str | None
 ) -> str:
-    """Say what is wrong with an edit of one Setting, "" if nothing is.
+    """Return what is wrong with an edit of one Setting, "" if nothing is.
 
     A fault that another Setting had before is not held against this one; a fault that it would get
     from this edit is.
@@ -284,7 +284,7 @@ def edit_fault(
 
 
 def check_seeds(environment: Mapping[str, str]) -> None:
-    """Judge the seeds.
+    """Validate the seeds.
 
     Raises:
         ConfigurationFault: a seed is invalid; the message names the variable and the check.
@@ -299,7 +299,7 @@ def check_seeds(environment: Mapping[str, str]) -> None:
 
 
 def unknown_seeds(variables: Iterable[str]) -> list[str]:
-    """Say which variables look like a seed and are none, and what the nearest seed is called."""
+    """Return which variables look like a seed and are none, and what the nearest seed is called."""
     return [
         f"the variable {variable} seeds no Setting and changes nothing"
         + (f"; the nearest that does is {near.seed_variable}" if near else "")

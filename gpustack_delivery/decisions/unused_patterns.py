@@ -1,8 +1,8 @@
 """Which patterns of an artifact match no file, and what was probably meant by them.
 
-Patterns mean what the contract and Hugging Face say they do, and an artifact's spec cannot change.
-So people are told what they got: a `./` in front, a comma between two patterns or a folder without
-its slash would otherwise leave files out without a word.
+The contract and Hugging Face define the pattern syntax, and an artifact's spec is immutable.
+Without a warning, a leading `./`, a comma between patterns or a folder without its slash would
+silently leave files out.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
 
 
 def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
-    """Say what a pattern misses, "" if it does what it seems to."""
+    """Return what a pattern misses, "" if it does what it seems to."""
     if _matches_any(pattern, paths):
         return _describe_missed_root(pattern, paths, listed)
     some = paths[:_MOST_PATHS]
@@ -72,7 +72,7 @@ def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[s
 
 
 def _near(pattern: str) -> Iterator[Sequence[str]]:
-    """Yield what people who know another tool mean by a pattern, the nearest first."""
+    """Yield corrections for the syntax of other tools, the closest first."""
     plain = normalize("NFKC", pattern).strip().strip(_QUOTES).strip().replace("\\", "/")
     plain = re.sub(r"^(\.?/)+", "", plain)
     if not plain:

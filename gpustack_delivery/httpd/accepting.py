@@ -1,8 +1,7 @@
-"""What the accepting thread waits for: new clients, clients that hang up, and the word to stop.
+"""The accept loop: polls for new connections, client disconnects and shutdown.
 
-A thread that serves a watch sleeps until the next event and would not notice that nobody listens
-any more. So the accepting thread, which waits on the kernel anyway, watches those sockets as
-well. Linux only, like the rest of the node: epoll says `RDHUP` even while unread bytes are
+A thread that serves a watch blocks until the next event and would not notice a disconnect, so the
+accept thread polls those sockets too. Linux only: epoll reports `RDHUP` even while unread bytes are
 queued.
 """
 
@@ -14,8 +13,7 @@ import socket
 import threading
 from collections.abc import Callable
 
-# After a failed accept (no descriptors, no room) the listener is left alone for a moment instead
-# of spinning.
+# Keeps the loop from spinning while descriptors or connection slots are exhausted.
 _PAUSE_SECONDS = 0.05
 
 
@@ -38,7 +36,7 @@ class ConnectionPoller:
         return self._stopped
 
     def serve(self, admit: Callable[[socket.socket], bool]) -> None:
-        """Hand every new socket to `admit` until `stop`; one it has no room for is kept waiting.
+        """Pass each new socket to `admit` until `stop`; retry one that it does not take.
 
         Returns when stopped, with the listener closed.
         """

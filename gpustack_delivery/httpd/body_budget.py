@@ -1,9 +1,9 @@
-"""What the bodies of all requests may hold together.
+"""A memory limit that the request bodies of all connections share.
 
-A body no larger than a head may be costs what its connection does, and always passes. The others
-count from before they are read until their answer is there. One for which there is no room waits
-a little; then clients that have been sent for longer than that make room, and if all are being
-answered, the newcomer is told to come back.
+A body no larger than the header limit is not counted. A larger one reserves its size from before it
+is read until the handler returns. If the budget is exhausted, the request waits briefly and then
+evicts older connections that are still uploading. If that frees too little, it gets a 503 with
+Retry-After.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ class BodyOwner(Protocol):
     """A connection whose request has a body."""
 
     def give_way(self) -> bool:
-        """End it now if it only waits for its client, and say whether it did."""
+        """Close the connection if it is waiting for its client; return whether it was closed."""
 
 
 class BodyBudget:
-    """The room that the large bodies of one server share; safe on any number of threads."""
+    """One server's memory budget for large request bodies; thread-safe."""
 
     def __init__(self, limits: ServerLimits) -> None:
         self._limits = limits
@@ -37,10 +37,10 @@ class BodyBudget:
 
     @contextmanager
     def hold(self, holder: BodyOwner, length: int | None) -> Iterator[None]:
-        """Keep room for a body of this length; None is one in chunks, which may become the largest.
+        """Reserve memory for a body; a chunked one (length None) reserves the maximum.
 
         Raises:
-            HttpError: there is none, and nobody who could make some.
+            HttpError: the budget is exhausted and no connection can be evicted.
         """
         limits = self._limits
         size = min(limits.body_bytes if length is None else length, limits.bodies_bytes)
@@ -66,14 +66,14 @@ class BodyBudget:
             self._held[holder] = (time.monotonic(), size)
 
     def _give_back(self, holder: BodyOwner) -> None:
-        _, size = self._held.pop(holder, (0.0, 0))  # nothing is left of one that made room
+        _, size = self._held.pop(holder, (0.0, 0))  # an evicted one is released already
         self._free += size
         self._freed.notify_all()
 
     def _part_with_slow(self, size: int, began: float) -> None:
-        """End those that were being read before a newcomer came, as many as stand in its way.
+        """Evict uploads that started before `began`, oldest first, until `size` bytes are free.
 
-        Never a younger one: a crowd of the diligent would else only cut each other off.
+        Newer ones are spared, or a burst of fast clients would evict each other.
         """
         for holder, (since, _) in list(self._held.items()):
             if self._free < size and since < began and holder.give_way():

@@ -1,7 +1,7 @@
 """Certificates for loopback and cluster-internal servers, made in memory.
 
-Keys exist as PEM text in memory; the one moment a key lies in a file is while a context is handed
-it for OpenSSL, in a private directory that is gone when it returns.
+Keys are kept as PEM text in memory. OpenSSL loads a key only from a file, so `server_context`
+writes it to a private temporary directory for the duration of the call.
 
 Validity is a fixed span, because what is issued here lives no longer than the process that trusts
 it.
@@ -88,7 +88,7 @@ class Authority:
 
 
 def self_signed(hosts: Sequence[str]) -> KeyPair:
-    """Return a server's certificate that vouches for itself: the client trusts the very one.
+    """Return a self-signed server certificate.
 
     Args:
         hosts: DNS names and IP addresses; the first is also the common name.
@@ -151,7 +151,7 @@ def server_context(pair: KeyPair, client_ca: str | None = None) -> ssl.SSLContex
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["http/1.1"])
-    # The key lies in a file for a moment, mode 0700 around it.
+    # load_cert_chain reads only files; the directory has mode 0700.
     with tempfile.TemporaryDirectory(prefix="gpustack-tls-") as private:
         certificate, key = Path(private, "tls.crt"), Path(private, "tls.key")
         certificate.write_text(pair.certificate_pem)

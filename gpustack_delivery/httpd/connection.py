@@ -1,8 +1,7 @@
-"""One client connection, from handshake to farewell, on a thread of its own.
+"""One client connection, from handshake to close, on its own thread.
 
-Whatever the client sends or the handler raises, the thread ends in order: bodies closed, socket
-closed, nothing left registered. A client that left is no event worth a log line; a handler's
-exception is.
+Whatever the client sends or the handler raises, bodies and socket are closed and unregistered. A
+handler's exception is logged; a client's disconnect is not.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ _log = logging.getLogger(__name__)
 
 
 class DisconnectWatcher(Protocol):
-    """Watches sockets for the other end's farewell, and knows of the server's own."""
+    """Reports client disconnects and server shutdown."""
 
     @property
     def stopping(self) -> bool:
@@ -48,7 +47,7 @@ class DisconnectWatcher(Protocol):
 
 
 class Connection:
-    """Serves the requests of one socket until either side has had enough.
+    """Serves the requests of one socket until either side closes it.
 
     Args:
         sock: the accepted socket, now owned here.
@@ -81,7 +80,7 @@ class Connection:
 
     @property
     def waiting_since(self) -> float | None:
-        """Since when it waits for its client, on the monotonic clock; None while it is answered."""
+        """When it began to wait for its client (monotonic); None while a request is handled."""
         return self._waiting_since
 
     def run(self, handler: Handler, hangups: DisconnectWatcher) -> None:
@@ -100,15 +99,15 @@ class Connection:
                 "an answer to %s was cut short: %s", self._client[0], cut, exc_info=cut.__cause__
             )
         except OSError:
-            pass  # the client left, speaks something else, or took nothing for too long
-        except Exception:  # noqa: BLE001 - a fault of ours ends one connection, and is told
+            pass  # disconnect, protocol error or write timeout
+        except Exception:  # noqa: BLE001 - a bug ends only this connection
             orderly = False
             _log.exception("the connection of %s failed", self._client[0])
         finally:
             self._close(orderly=orderly)
 
     def drain(self) -> None:
-        """End an idle connection now and a busy one after its answer. For other threads."""
+        """Close an idle connection now and a busy one after its response. For other threads."""
         with self._lock:
             self._draining = True
             if self._idle:
@@ -142,7 +141,7 @@ class Connection:
             if error.reason == "HTTP_REQUEST":
                 answer = _plain(400, "this port speaks HTTPS")
                 framed = writing.frame(answer, to_head=False, http_1_0=True, keep_alive=False)
-                # Beneath the TLS layer, which has nothing to say to this client.
+                # Bypasses TLS, since the client sent plain HTTP.
                 socket.socket.sendall(secure, framed.head + b"this port speaks HTTPS\n")
                 self._linger()
             raise
@@ -151,7 +150,7 @@ class Connection:
     def _serve_one(
         self, reader: RequestReader, handler: Handler, hangups: DisconnectWatcher
     ) -> bool:
-        """Read and answer one request; return whether the connection lives on."""
+        """Serve one request; return whether to keep the connection alive."""
         try:
             head = self._next_head(reader)
             if head is None:
@@ -172,7 +171,7 @@ class Connection:
     def _answer(
         self, head: RequestHead, reader: RequestReader, handler: Handler
     ) -> Response | None:
-        """Read a request's body and ask the handler; None if it had to give way meanwhile.
+        """Read the body and call the handler; None if the connection was closed meanwhile.
 
         Raises:
             HttpError: the body is malformed, too large or too slow.
@@ -199,7 +198,7 @@ class Connection:
             if self._draining:
                 return None
             self._idle = not reader.pending
-            if self._waiting_since is None:  # or it waits already, since its answer was ready
+            if self._waiting_since is None:  # otherwise set when the last response was sent
                 self._waiting_since = time.monotonic()
         try:
             return reader.head(self._patience)
@@ -209,7 +208,7 @@ class Connection:
             self._patience = self._limits.idle_seconds
 
     def _turn_to_answer(self) -> bool:
-        """Wait for the client no longer, its request is whole; False if it had to give way."""
+        """Protect the connection from eviction; False if it was closed already."""
         with self._lock:
             self._waiting_since = None
             return not self._over
@@ -217,11 +216,11 @@ class Connection:
     def _send(
         self, response: Response, head: RequestHead | None, hangups: DisconnectWatcher
     ) -> bool:
-        """Send a response, close its body and return whether the connection lives on."""
+        """Send a response, close its body and return whether to keep the connection alive."""
         body, done = response.body, response.done
         try:
             framed = self._frame(response, head, hangups)
-        except Exception:  # noqa: BLE001 - whatever the handler built, the client gets an answer
+        except Exception:  # noqa: BLE001 - an invalid response becomes a 500
             _close_body(body)
             _log.exception("a handler's answer cannot be sent")
             response = _failed()
@@ -241,7 +240,7 @@ class Connection:
         return framed.keep_alive
 
     def _wait_for_client(self) -> None:
-        """Note that it is the client's turn: to take what the socket does not hold, or to ask."""
+        """Mark the connection as waiting for its client, which makes it evictable."""
         self._waiting_since = time.monotonic()
 
     def _frame(
@@ -255,19 +254,19 @@ class Connection:
         )
 
     def _linger(self) -> None:
-        """Say goodbye and read on a moment: to close over unread bytes takes the answer back."""
+        """Half-close and discard input: closing with unread bytes would reset the response."""
         self._sign_off()
         with suppress(OSError):
             self._shutdown(socket.SHUT_WR)
             deadline = time.monotonic() + _LINGER_SECONDS
             while (remaining := deadline - time.monotonic()) > 0:
                 self._sock.settimeout(remaining)
-                # Beneath TLS as well: what still comes is thrown away.
+                # Bypasses TLS, since the bytes are discarded.
                 if not socket.socket.recv(self._sock, 65536):
                     break
 
     def _sign_off(self) -> None:
-        """Send TLS's own farewell without waiting for the client's."""
+        """Send TLS close_notify without waiting for the client's."""
         if isinstance(self._sock, ssl.SSLSocket):
             with suppress(OSError, ValueError):
                 self._sock.settimeout(0)
@@ -282,7 +281,7 @@ class Connection:
         if orderly:
             self._sign_off()
         with self._lock:
-            if not orderly:  # a reset: whoever reads until the end must not take this for one
+            if not orderly:  # reset, so that a truncated body does not look complete
                 with suppress(OSError):
                     self._sock.setsockopt(
                         socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
@@ -293,7 +292,7 @@ class Connection:
 def _ask(handler: Handler, request: Request) -> Response:
     try:
         return handler(request)
-    except Exception:  # noqa: BLE001 - a handler's fault is an answer, never a dead thread
+    except Exception:  # noqa: BLE001 - a handler's exception becomes a 500
         _log.exception("%s %s failed", request.method, request.path)
         return _failed()
 

@@ -1,8 +1,7 @@
 """What passes between the server and its handlers: requests, responses and limits.
 
-A handler sees a request only when it is whole and well-formed: its head parsed, its body read and
-bounded. It answers with one of three bodies, and the server knows for each how to frame it, how to
-end it and whom to close.
+A handler gets only complete, well-formed requests, with the body already read. A response body is
+bytes, an iterator or a part of a file.
 """
 
 from __future__ import annotations
@@ -86,7 +85,7 @@ Body: TypeAlias = bytes | Iterator[bytes] | FileSlice
 
 @dataclass(slots=True)
 class Response:
-    """An answer.
+    """An HTTP response.
 
     The body decides the framing. Bytes and FileSlice get a Content-Length. An iterator is sent in
     chunks as it yields, or as it is when the headers name a Content-Length, which it then has to
@@ -97,7 +96,7 @@ class Response:
     must make a `__next__` that is blocked end. Generators cannot be closed while they run, so a
     live body is an object.
 
-    `done` is called once when the answer is over, however it ended.
+    `done` is called once after the response was sent or has failed.
     """
 
     status: int = 200
@@ -112,14 +111,14 @@ Handler: TypeAlias = Callable[[Request], Response]
 
 @dataclass(frozen=True, slots=True)
 class ServerLimits:
-    """What one client may cost.
+    """Size limits and timeouts of a server.
 
-    `idle_seconds` is longer than the 90 s after which an API server gives up a connection of its
-    own accord: were it shorter, a review might be sent into the moment in which we close, and fail.
-    `header_seconds` counts from a head's first byte and also bounds the silence of a fresh
-    connection; `body_seconds` is for a whole body; `write_seconds` for a client that takes
-    nothing at all. `body_bytes` bounds one body, `bodies_bytes` those of all clients together that
-    are larger than a head may be; `room_seconds` is how long one waits for others to end.
+    `idle_seconds` exceeds the API server's own idle timeout of 90 s, so that it never sends a
+    review on a connection that we are closing. `header_seconds` counts from a request's first byte
+    and also limits the wait for that byte on a new connection. `body_seconds` is for a whole body,
+    `write_seconds` for a client that reads nothing. `body_bytes` limits one body, `bodies_bytes`
+    the sum of all bodies larger than `head_bytes`; a request waits `budget_wait_seconds` for its
+    share.
     """
 
     head_bytes: int = 64 * 1024
@@ -137,7 +136,7 @@ class ServerLimits:
 
 
 class HttpError(Exception):
-    """A request that is answered with a status and the end of the connection, not served.
+    """Rejects a request with a status code and closes the connection.
 
     `retry_seconds` is when to try again, 0 if that would not help.
     """

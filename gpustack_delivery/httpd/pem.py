@@ -1,4 +1,4 @@
-"""Reads certificates from files as people save them, and gives them back as plain PEM.
+"""Reads certificates in the common file formats and returns plain PEM.
 
 Comments in any script, a byte order mark, UTF-16, Windows line ends, a private key beside the
 certificates, DER, PKCS#7, and base64 of any of these are read. OpenSSL and Python's `ssl` refuse
@@ -18,9 +18,9 @@ _COMMENT: Final = re.compile(r"^[\s\ufeff]*#.*", re.MULTILINE)
 _CERTIFICATE: Final = re.compile(
     r"-----BEGIN (?:(?:X509 |TRUSTED )?CERTIFICATE|PKCS ?#?7[A-Z ]*|CMS)-----([^-]*)"
 )
-_PKCS7: Final = bytes.fromhex("2a864886f70d010702")  # what its signed data is called in DER
+_PKCS7: Final = bytes.fromhex("2a864886f70d010702")  # the OID of signedData
 _LABEL: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
-# Real ones, the escaped ones of JSON and environment variables, and marks that show as nothing.
+# Whitespace, its escaped forms in JSON and environment variables, and zero-width characters.
 _SPACE: Final = re.compile(r"\s|\\[nrt]|[\ufeff\u200b]")
 
 
@@ -32,7 +32,7 @@ def read_certificates(source: str | bytes) -> tuple[str, ...]:
     """
     data = source.encode("utf-8", "replace") if isinstance(source, str) else source
     found = _of_der(data) or _of_text(data)
-    if not found:  # base64 without any marks: the value of a Secret's key, or of `binaryData`
+    if not found:  # bare base64, as in a Secret's data or in `binaryData`
         with_marks = _decoded(_text(data))
         found = _of_der(with_marks) or _of_text(with_marks)
     if not found:
@@ -43,12 +43,12 @@ def read_certificates(source: str | bytes) -> tuple[str, ...]:
 
 
 def read_text(data: bytes) -> str:
-    """Return the text of a PEM file without what an editor put before or between its characters."""
+    """Decode a PEM file, dropping a byte order mark and the NUL bytes of UTF-16."""
     return _text(data).lstrip("\ufeff")
 
 
 def _text(data: bytes) -> str:
-    # Without its zeros UTF-16 is ASCII wherever PEM stands; the rest is comment.
+    # PEM is ASCII, so dropping NUL bytes decodes UTF-16 everywhere but in comments.
     return data.replace(b"\0", b"").decode("utf-8", "replace")
 
 

@@ -1,12 +1,10 @@
-"""Bytes to requests: the strict half of the server.
+"""A strict HTTP/1.1 request parser.
 
-Two parties that read one byte stream differently can be played against each other, so nothing
-here is lenient. Lines end in CRLF and nothing else; a request has one Host and one way to say how
-long it is; a chunk is exactly as long as it says. What does not fit is refused with a status, and
-the connection closes, because nobody can say any more where the next request would begin.
+Lenient parsing enables request smuggling. So lines must end in CRLF, a request must have one Host
+and one length, and a chunk must match its size. Anything else gets an error status and closes the
+connection, because the start of the next request is unknown.
 
-Deadlines are those of real sockets, hence `time.monotonic`: no simulated clock reaches the other
-end.
+Deadlines use `time.monotonic`, since sockets do not follow a test's clock.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ class RequestHead:
 
     @property
     def keep_alive(self) -> bool:
-        """Whether the client lets the connection live on; HTTP/1.0 never does here."""
+        """Whether the client allows keep-alive; never for HTTP/1.0."""
         if self.http_1_0:
             return False
         options = ",".join(self.headers.get_all("connection")).lower().split(",")
@@ -79,7 +77,7 @@ class RequestReader:
         return bool(self._buffer)
 
     def head(self, patience_seconds: float) -> RequestHead | None:
-        """Return the next request's head; None when the client left or stayed silent too long.
+        """Return the next request's head; None on disconnect or idle timeout.
 
         Args:
             patience_seconds: how long to wait for the first byte.

@@ -1,10 +1,9 @@
 """A threaded HTTP/1.1 server on the standard library, plain or TLS.
 
-The plugin's endpoints, the webhooks and the public API stand on it. One thread accepts and does
-nothing slow: the handshake and everything after it happen on the connection's own thread, so a
-client that connects and stays silent delays nobody. When every connection is taken, the one that
-has waited for its client the longest is closed for the next; and large bodies share so much memory
-and no more (`room`).
+It serves the plugin's endpoints, the webhooks and the public API. One thread accepts; the handshake
+and everything after it run on the connection's own thread, so an idle client blocks no other. At
+the connection limit, the connection that has waited longest for its client is evicted. `BodyBudget`
+limits the memory of large request bodies.
 
     with Server(handler, name="hub") as server:
         requests.get(server.url)
@@ -31,7 +30,7 @@ _log = logging.getLogger(__name__)
 
 
 def everywhere() -> str:
-    """Return the host that means every address of the machine, of both families if it has both."""
+    """Return the wildcard address, dual-stack if the machine supports it."""
     return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - asked for by name
 
 
@@ -40,12 +39,12 @@ class Server:
 
     Args:
         handler: answers requests, on many threads at once.
-        name: names the threads, as one would search for them in a log.
+        name: the prefix of the threads' names.
         host: an IPv4 or IPv6 address to listen on; `::` is every address of both families.
         port: 0 takes a free one; see `port` after `start`.
-        tls: serves HTTPS with this context, see `certificates.server_context`; a function is asked
-            for each connection's. A context in use is no place for another certificate: for a
-            moment it would hold the one and the key of the other.
+        tls: the context for HTTPS (see `certificates.server_context`), or a function called for
+            each connection. Rotate certificates with the function: reloading a context in use would
+            briefly pair the new certificate with the old key.
     """
 
     def __init__(
@@ -108,10 +107,10 @@ class Server:
     def stop(self, drain_seconds: float = 5.0) -> None:
         """Stop listening, end idle connections and live bodies, and give the others time to finish.
 
-        A handler may call it: its own connection is cut.
+        A handler may call it: its own connection is aborted.
 
         Args:
-            drain_seconds: after this, connections are cut.
+            drain_seconds: after this, connections are aborted.
         """
         poller, acceptor = self._poller, self._acceptor
         if poller is None or acceptor is None:
@@ -135,14 +134,14 @@ class Server:
         poller.close()
 
     def _admit(self, sock: socket.socket, poller: ConnectionPoller) -> bool:
-        """Give a new socket its thread; False when there is no room for it yet."""
+        """Start a thread for a new socket; False if no slot or thread is available."""
         with self._lock:
             taken = len(self._connections) - len(self._leaving)
         if taken >= self._limits.connections and not self._make_room():
             return False
         try:
             client = sock.getpeername()[:2]
-        except OSError:  # left already
+        except OSError:  # disconnected already
             sock.close()
             return True
         tls = self._tls() if callable(self._tls) else self._tls
@@ -172,9 +171,9 @@ class Server:
                 self._leaving.discard(connection)
 
     def _make_room(self) -> bool:
-        """Part with the client that has been waited for the longest; False if all are answered.
+        """Evict the connection that has waited longest for its client; False if all are busy.
 
-        One that is slow, or has nothing to say, must not keep out a probe that has.
+        Slow or idle clients must not lock out health probes.
         """
         with self._lock:
             staying = self._connections.keys() - self._leaving

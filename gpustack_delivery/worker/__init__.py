@@ -1,1 +1,1 @@
-"""The worker: controllers that keep artifacts and nodes true, and webhooks that guard them."""
+"""The worker: the operator's controllers, admission webhooks and public API."""

@@ -1,8 +1,7 @@
-"""What the artifacts' controller fetches from outside: Secrets, claims, and the hubs' answers.
+"""Reads Secrets and claims and queries hubs for the artifact controller.
 
-A question never raises for what a hub or a missing object says: that is its outcome, and
-`decisions.resolution` weighs it. A token is read for the question that needs it and forgotten with
-it.
+A hub's error or a missing object is returned as an `Outcome` for `decisions.resolution`, not
+raised. Tokens are read for each query and never cached.
 
 Rules: AR-HF-01, AR-HF-02, AR-REV-01, AR-REV-03, AR-REV-04, AR-CLM-01.
 """
@@ -44,7 +43,7 @@ _log = logging.getLogger(__name__)
 
 
 class ArtifactSources:
-    """Asks an artifact's hub, Secret and claim; safe from any thread."""
+    """Queries an artifact's hub, Secret and claim; thread-safe."""
 
     def __init__(
         self,
@@ -73,28 +72,27 @@ class ArtifactSources:
         return source.claim_name if isinstance(source, ClaimSource) else ""
 
     def credential(self, artifact: ModelArtifact) -> SecretLookup:
-        """Say which version of its Secret an artifact would be asked with."""
+        """Return the version of an artifact's Secret, or why it has no usable token."""
         name, namespace = self.secret_of(artifact), artifact.metadata.namespace
         if not name:
             return SecretLookup()
         seen = self._informers.secrets.get(name, namespace)
         if seen is not None and seen.has_token:
             return SecretLookup(seen.version)
-        # What the copy lacks may be newer than the copy, or of a type that is not watched.
+        # The Secret may be newer than the cache, or of a type that is not watched.
         credential, _ = self._read(name, namespace)
         return credential
 
     def run(self, artifact: ModelArtifact, action: ResolutionAction, *, renewed: bool) -> Outcome:
-        """Do what has to be done for an artifact, and return what came of it.
+        """Perform a resolution action and return its outcome.
 
         Args:
             artifact: the artifact.
             action: one of RESOLVE, PROBE, RELIST and FIND_CLAIM.
-            renewed: whether its credential was never asked with before: then the hub is also asked
-                whether it takes the token at all.
+            renewed: whether this version of the Secret is new; if so, the token is verified too.
 
         Raises:
-            Unreachable: the question was ended together with the term; it has no outcome.
+            Unreachable: the request was cancelled because leadership ended.
         """
         source = artifact.spec.source
         if not isinstance(source, HubSource):
@@ -117,7 +115,7 @@ class ArtifactSources:
         return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, TOO_LONG)
 
     def end(self) -> None:
-        """End every question that is under way."""
+        """Cancel all hub requests in flight."""
         self._timeouts.end()
 
     def _visit(
@@ -138,9 +136,9 @@ class ArtifactSources:
         except HubFault as fault:
             return _refusal(fault)
         except (ConfigurationFault, ApiFault) as fault:
-            # Nobody asked the hub: the way to it is what fails.
+            # The client could not be configured, so no request was sent.
             return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, str(fault), from_hub=False)
-        except Exception as error:  # noqa: BLE001 - the artifact must say it, not only our log
+        except Exception as error:  # noqa: BLE001 - reported in the artifact's status too
             stack = "".join(traceback.format_tb(error.__traceback__))
             _log.error("the hub cannot be asked: %s at\n%s", type(error).__name__, stack)
             message = f"the hub cannot be asked, the worker's log says why: {type(error).__name__}"
@@ -165,7 +163,7 @@ class ArtifactSources:
         try:
             accepted = hub.accepts(token)
         except HubFault:
-            return  # the question itself says what there is to say of the hub
+            return  # the main request reports the hub's errors
         if not accepted:
             message = (
                 "the hub does not accept the token in the artifact's Secret; replace it, or remove "
@@ -181,7 +179,7 @@ class ArtifactSources:
         return StepFailure(ResolutionReason.CLAIM_NOT_FOUND, message, from_hub=False)
 
     def _read(self, name: str, namespace: str) -> tuple[SecretLookup, Token | None]:
-        """Read a Secret now."""
+        """Read a Secret from the API server."""
         try:
             secret = self._kube.get(SECRETS, name, namespace)
         except NotFound:

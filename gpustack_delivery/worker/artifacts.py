@@ -1,9 +1,9 @@
-"""ModelArtifacts: resolved, kept under watch, counted, and protected while somebody uses them.
+"""The ModelArtifact controller: resolution, revalidation, node counts and the finalizer.
 
-Each pass asks `decisions.resolution` what is next for one artifact, does it, and stores the
-verdict. What would cost a request to a hub is planned again on the object as the server holds it,
-so that an old copy never asks twice. The schedule is kept only after the verdict is stored: a lost
-write asks the hub again.
+A reconcile gets the next step from `decisions.resolution`, performs it and writes the status.
+Before a hub request the artifact is read from the API server and planned again, so a stale cache
+causes no duplicate request. The schedule is saved after the status, so a failed write repeats the
+request.
 
 Rules: AR-RES-05, AR-RES-07, AR-RES-08, AR-HF-01, AR-REV-01..04, AR-ANC-01..03, AR-CLM-01, NS-FR-08.
 """
@@ -57,7 +57,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ArtifactRecord:
-    """What is remembered of an artifact between passes, by its UID."""
+    """The in-memory state of an artifact between reconciles."""
 
     schedule: Schedule | None = None
     counted_at: float | None = None
@@ -65,7 +65,7 @@ class ArtifactRecord:
 
 @dataclass(frozen=True, slots=True)
 class ReconcileResult:
-    """What a pass came to: the status to store, when to look again, and the schedule to keep."""
+    """The status to write, when to requeue, and the schedule to save."""
 
     status: ArtifactStatus
     again_seconds: float | None
@@ -73,10 +73,10 @@ class ReconcileResult:
 
 
 class HubObserver(Observer, Protocol):
-    """Also hears of every question to a hub."""
+    """An observer that also counts hub queries."""
 
     def asked_hub(self, result: str) -> None:
-        """Note a question: `Answered`, or the reason why it failed."""
+        """Count a hub query: `Answered`, or the reason why it failed."""
 
 
 class Artifacts:
@@ -118,12 +118,12 @@ class Artifacts:
         settings.subscribe(self._settings_changed)
 
     def start(self) -> None:
-        """Begin to work; the informers are synced by then."""
+        """Start reconciling; the informers must be synced."""
         self._controller.start()
         self._enqueue(self._informers.artifacts.items())
 
     def stop(self) -> None:
-        """Let the work under way end; what waits for a hub ends at once."""
+        """Cancel hub requests and wait for running reconciles."""
         self._sources.end()
         self._controller.stop()
 
@@ -144,7 +144,7 @@ class Artifacts:
             self._enqueue(self._by_digest.keys(digest))
 
     def _settings_changed(self) -> None:
-        """Ask again at once, where a source failed, when the way to the hubs is another one."""
+        """Requeue all artifacts; retry failed ones at once if the hub Settings changed."""
         access = self._hub_access()
         if access != self._access:
             self._access = access
@@ -154,7 +154,7 @@ class Artifacts:
         self._enqueue(self._informers.artifacts.items())
 
     def _hub_access(self) -> tuple[HubAccess | None, bool]:
-        """Return how hubs are reached, None by bad Settings, and whether refused files stay."""
+        """Return the hub access (None if the Settings are invalid) and `keeps_refused`."""
         values = self._settings.values()
         try:
             return hub_access(values), keeps_refused(values)
@@ -200,11 +200,11 @@ class Artifacts:
         return self._advance_stored(seen, credential)
 
     def _advance_stored(self, seen: ModelArtifact, credential: SecretLookup) -> float | None:
-        """Do a pass on the object as the server holds it, and store what it comes to."""
+        """Reconcile the artifact as read from the API server, and write its status."""
         body = self._kube.get(MODEL_ARTIFACTS, seen.metadata.name, seen.metadata.namespace)
         artifact = ModelArtifact.from_wire(body)
         if artifact.metadata.uid != seen.metadata.uid or artifact.metadata.terminating:
-            return None  # the change is on its way here
+            return None  # the informer will requeue it
         progress = self._advance(artifact, self._plan(artifact, credential), credential)
         if progress.status != artifact.status:
             stored = body.get("status") or {}
@@ -221,7 +221,7 @@ class Artifacts:
         )
 
     def _interval(self, artifact: ModelArtifact) -> float:
-        """Return how often its hub is asked: soon where nodes are refused what others may keep."""
+        """Return the revalidation interval, shortened under `Keep` while a node is denied."""
         values = self._settings.values()
         interval = revalidate_seconds(values)
         if self._sources.secret_of(artifact) or not keeps_refused(values):
@@ -234,7 +234,7 @@ class Artifacts:
     def _advance(
         self, artifact: ModelArtifact, step: Step, credential: SecretLookup
     ) -> ReconcileResult:
-        """Carry a step out; what has to be asked of a hub is asked here."""
+        """Perform a step, including its hub request."""
         note = self._notes.get(artifact.metadata.uid, ArtifactRecord())
         if step.action is ResolutionAction.REST:
             return self._counted(
@@ -255,7 +255,7 @@ class Artifacts:
         conclusion = resolution.conclude(artifact, outcome, now, interval, keeps_refused=keeps)
         again = conclusion.again_seconds
         if again is not None and access != self._access:
-            again = 0.0  # it failed, perhaps, by what was corrected meanwhile
+            again = 0.0  # the Settings changed during the request
         schedule = Schedule(None if again is None else now + again, credential.version)
         return self._counted(artifact, ReconcileResult(conclusion.status, again, schedule))
 
@@ -282,7 +282,7 @@ class Artifacts:
         self._notes[uid] = ArtifactRecord(progress.schedule, counted_at)
 
     def _announce_changes(self, artifact: ModelArtifact, status: ArtifactStatus) -> None:
-        """Tell as Events what people should see: a new trouble, and that it is over."""
+        """Record an Event when Resolved or Degraded becomes True or changes its reason."""
         for kind, good in ((RESOLVED, NORMAL), (DEGRADED, WARNING)):
             before, after = find(artifact.status.conditions, kind), find(status.conditions, kind)
             if after is None or after.status != TRUE:
@@ -292,10 +292,10 @@ class Artifacts:
                 self._events.tell(MODEL_ARTIFACTS, artifact.metadata, good, after.reason, message)
 
     def _protect(self, artifact: ModelArtifact) -> bool:
-        """Give the finalizer to an artifact that is named, and take it from one that is not.
+        """Add the finalizer to an artifact that a consumer references, else remove it.
 
-        One that nobody names has none, so that without a worker its namespace can still be deleted.
-        Returns whether anything was written.
+        Unreferenced artifacts have none, so that their namespace can be deleted while no worker
+        runs. Returns whether anything was written.
         """
         key, finalizers = artifact.metadata.key, artifact.metadata.finalizers
         named = bool(self._deployments.keys(key) or self._instances.keys(key))
@@ -305,7 +305,7 @@ class Artifacts:
         return not named and self._unprotect(artifact)
 
     def _unprotect(self, artifact: ModelArtifact) -> bool:
-        """Take the finalizer away, unless the API server knows somebody who names it."""
+        """Remove the finalizer, unless an uncached list shows a consumer of the artifact."""
         finalizers = artifact.metadata.finalizers
         if FINALIZER not in finalizers or any(holders(self._kube, *artifact.metadata.key)):
             return False
@@ -313,14 +313,14 @@ class Artifacts:
         return True
 
     def _release(self, artifact: ModelArtifact) -> float | None:
-        """Let a deleted artifact go once nobody in its namespace names it."""
+        """Remove a deleted artifact's finalizer once no consumer references it."""
         self._notes.pop(artifact.metadata.uid, None)
         if FINALIZER not in artifact.metadata.finalizers or self._unprotect(artifact):
             return None
         return REFERRER_SECONDS
 
     def _write_finalizers(self, artifact: ModelArtifact, finalizers: tuple[str, ...]) -> None:
-        # The version read makes this end in a conflict if anybody changed the list meanwhile.
+        # The resourceVersion turns a concurrent change of the list into a conflict.
         metadata: Json = {
             "finalizers": list(finalizers),
             "resourceVersion": artifact.metadata.resource_version,
@@ -340,5 +340,5 @@ def _named_artifacts(key: Key, consumer: ModelDeployment | Instance) -> set[Key]
 
 
 def _renewed(schedule: Schedule | None, credential: SecretLookup) -> bool:
-    """Say whether the credential is one that was not asked with before."""
+    """Return whether this version of the Secret has not been used yet."""
     return schedule is None or schedule.credential_version != credential.version

@@ -1,4 +1,4 @@
-"""ModelStoreBindings: what the namespace's prefetches have made nodes hold, against the grant.
+"""The ModelStoreBinding controller: reports a namespace's prefetched bytes against its quota.
 
 Rules: MP-BUD-01, MP-BUD-02, MP-BUD-03, MP-BUD-04.
 """
@@ -50,13 +50,13 @@ class Bindings:
         digest_index.subscribe(self._entry_changed)
 
     def start(self) -> None:
-        """Begin to work; the informers are synced by then."""
+        """Start reconciling; the informers must be synced."""
         self._controller.start()
         for key in self._informers.bindings.items():
             self._controller.enqueue(key)
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
         self._controller.stop()
 
     def _enqueue_in(self, namespaces: Iterable[str], delay_seconds: float = 0.0) -> None:
@@ -91,7 +91,7 @@ class Bindings:
                 self._controller.enqueue(place)
 
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:
-        """Look again where a digest counts that a node came to list, or lists no longer."""
+        """Requeue the bindings whose usage changes with a node's entry."""
         if old is not None and new is not None and old.size_bytes == new.size_bytes:
             return
         concerned = {

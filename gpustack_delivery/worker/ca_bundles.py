@@ -1,8 +1,8 @@
-"""Keeps the webhook configurations trusting the certificate that the worker serves.
+"""Keeps the worker's CA in the `caBundle` of the webhook configurations.
 
-The chart cannot know the certificate, and an upgrade may write its own empty bundle back: every
-replica looks before it serves one, and the leader every minute. A configuration that is not there
-is none of its business.
+The chart does not know the certificate, and an upgrade may reset the bundle. So every replica
+injects the CA before it serves a certificate, and the leader again every minute. A missing
+configuration is ignored.
 
 Rule: NS-OWN-12.
 """
@@ -46,7 +46,7 @@ _log = logging.getLogger(__name__)
 
 
 def establish_all(kube: Kube, name: str, ca_pem: str) -> None:
-    """Make both configurations of a name trust a certificate, now.
+    """Add a CA to the mutating and the validating configuration of this name.
 
     Raises:
         ApiFault: one cannot be read or written.
@@ -62,7 +62,7 @@ def establish_all(kube: Kube, name: str, ca_pem: str) -> None:
 
 
 def establish(kube: Kube, resource: Resource, name: str, ca_pem: str) -> None:
-    """Make a configuration trust a certificate; one that does, or is not there, is not touched."""
+    """Add a CA to a configuration, if it exists and lacks the CA."""
     try:
         configuration = kube.get(resource, name)
     except NotFound:
@@ -95,13 +95,13 @@ class CaBundleWriter:
         self._controller = Controller("trust", self._reconcile, clock, observer, threads=1)
 
     def start(self) -> None:
-        """Begin to look."""
+        """Start reconciling."""
         self._controller.start()
         for plural in _CONFIGURATIONS:
             self._controller.enqueue(("", plural))
 
     def stop(self) -> None:
-        """Let the look under way end."""
+        """Stop, and wait for a running reconcile."""
         self._controller.stop()
 
     def _reconcile(self, key: Key) -> float | None:

@@ -1,15 +1,13 @@
 """The worker's serving certificate: where it comes from, and how it is replaced without a restart.
 
-Three sources, the first that is configured: a directory with `tls.crt`, `tls.key` and perhaps
-`ca.crt`, as certificate managers mount it; a Secret that the worker's replicas share, made by the
-first of them; or one made in memory. `refresh` looks at the source again. A new certificate is
-trusted before it is shown: the look that finds it has its authority trusted beside the others, and
-the next one puts it in service, when API servers and replicas have heard of that.
+The first configured source is used: a mounted directory with `tls.crt`, `tls.key` and optionally
+`ca.crt`; a Secret that the first replica creates and all share; or a certificate generated in
+memory. Rotation takes two calls of `refresh`: the first adds the new CA to the `caBundle`s, and the
+second serves the certificate, by when the API servers have seen the bundles.
 
-What the worker makes is signed by an authority whose key is thrown away: it vouches for this one
-certificate only. A shared certificate that lacks a name of what this replica serves is made anew,
-for its names and ours together, so that replicas of two versions agree after one round; and with
-the authority before it still trusted, so that nobody is refused while the others take it up.
+A generated certificate is signed by a CA whose key is then discarded. A shared certificate that
+lacks one of this replica's host names is reissued for the union of the names, so replicas of two
+versions converge. The previous CA stays trusted while the other replicas reload.
 """
 
 from __future__ import annotations
@@ -50,7 +48,7 @@ _FILES: Final = (_CERTIFICATE, _KEY, _CA)
 _AUTHORITY: Final = "gpustack-delivery webhooks"
 _END: Final = "-----END CERTIFICATE-----\n"
 _PEM: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
-# Enough for replicas that are some replacements apart.
+# Old CAs stay in a bundle for replicas that are a few rotations behind.
 _KEPT: Final = 3
 _ATTEMPTS: Final = 5
 
@@ -73,12 +71,12 @@ class CertificateSource(Protocol):
 
         Raises:
             ConfigurationFault: there is none that could be used.
-            ApiFault: the API server does not give it.
+            ApiFault: the API request failed.
         """
 
 
 class CertificateDirectory:
-    """A mounted directory; without a `ca.crt` the certificate must vouch for itself."""
+    """A mounted directory; without a `ca.crt` the certificate must be self-signed."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -112,7 +110,7 @@ class SharedSecret:
         self._hosts = hosts
 
     def read(self) -> ServingIdentity:
-        """Read the Secret; make it, or make it anew, when nobody has for all that is served."""
+        """Read the Secret; create it if missing, and reissue it if it lacks a host name."""
         for _ in range(_ATTEMPTS):
             try:
                 secret = self._kube.get(SECRETS, self._name, self._namespace)
@@ -121,7 +119,7 @@ class SharedSecret:
             try:
                 return self._made() if secret is None else self._covering(secret)
             except (AlreadyExists, Conflict):
-                continue  # another replica was faster: what it made is read
+                continue  # another replica wrote first: read its certificate
         message = f"the Secret {self._name} changes faster than it can be read"
         raise ConfigurationFault(message)
 
@@ -131,7 +129,7 @@ class SharedSecret:
         return made
 
     def _covering(self, secret: Mapping[str, Any]) -> ServingIdentity:
-        """Return the Secret's certificate, made anew if it is ours and lacks a name."""
+        """Return the Secret's certificate, reissued if it is ours and lacks a host name."""
         held = self._decode(secret)
         names, issuer = self._described(held)
         missing = [host for host in self._hosts if host not in names]
@@ -149,7 +147,7 @@ class SharedSecret:
         before = held.ca_pem.partition(_END)[0] + _END
         made = ServingIdentity(made.pair, made.ca_pem + before)
         try:
-            # Type and labels are whoever's they are; the version keeps two replicas apart.
+            # Keeps type and labels; the resourceVersion detects a concurrent replica.
             self._kube.update(SECRETS, {**secret, "data": self._encode(made)["data"]})
         except (Forbidden, Invalid):  # rights of an older chart, or a Secret that is immutable
             _log.warning(
@@ -199,7 +197,7 @@ class SharedSecret:
 
 
 class InMemory:
-    """A certificate of this very process."""
+    """A certificate that exists only in this process."""
 
     def __init__(self, hosts: Sequence[str]) -> None:
         self._identity = made_in_memory(hosts)
@@ -210,13 +208,13 @@ class InMemory:
 
 
 def made_in_memory(hosts: Sequence[str]) -> ServingIdentity:
-    """Make a certificate for hosts, and the authority that vouches for it."""
+    """Generate a CA and a certificate for these hosts."""
     authority = Authority(_AUTHORITY)
     return ServingIdentity(authority.issue(hosts[0][:64], hosts), authority.certificate_pem)
 
 
 def _read_identity(certificate: bytes, key: bytes, ca: bytes) -> ServingIdentity:
-    """Read the three files; without CA certificates the certificate must vouch for itself.
+    """Parse the three files; without a CA the certificate must be self-signed.
 
     Raises:
         ValueError: a certificate is missing or damaged.
@@ -228,9 +226,9 @@ def _read_identity(certificate: bytes, key: bytes, ca: bytes) -> ServingIdentity
 
 
 def trusting(bundle: str, ca_pem: str) -> str:
-    """Return a `caBundle` that trusts CA certificates (PEM), too; one that does stays as it is.
+    """Return a `caBundle` with these CA certificates (PEM) added, unchanged if it has them.
 
-    What was trusted before stays so: other replicas show their certificates for some looks more.
+    Recent CAs are kept, because other replicas may still serve their old certificates.
     """
     held = _certificates(base64.b64decode(bundle).decode("ascii", "replace"))
     ours = _certificates(ca_pem)
@@ -245,17 +243,16 @@ def _certificates(pem: str) -> list[str]:
 
 
 class ServingCertificate:
-    """The certificate a server shows, kept up to date by `refresh`.
+    """A server's certificate, kept up to date by `refresh`.
 
     Args:
         source: where it comes from.
-        trust: has those who call the server trust CA certificates (PEM), too, before it shows one
-            of theirs; it may be told of the same ones again.
-        client_ca: PEM of the CA that clients' certificates must be of, None to ask for none.
+        trust: publishes a CA (PEM) to clients before its certificate is served; must be idempotent.
+        client_ca: the CA (PEM) for client certificates, None to request none.
 
     Raises:
         ConfigurationFault: the source has none that could be used.
-        ApiFault: the API server does not give it, or nobody can be told to trust it.
+        ApiFault: the certificate cannot be read, or its CA cannot be published.
     """
 
     def __init__(
@@ -285,7 +282,7 @@ class ServingCertificate:
         return self._identity.ca_pem
 
     def refresh(self) -> None:
-        """Take a replaced certificate into service; one that cannot be used changes nothing."""
+        """Reload the certificate; keep the current one if the new one is unusable."""
         try:
             identity = self._source.read()
             if identity == self._identity:

@@ -107,6 +107,6 @@ def _add_serving_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
-    """Run the worker until it is told to stop, on the machine's clock unless another is given."""
+    """Run the worker until a signal stops it; `clock` defaults to the system clock."""
     # Imported now, so that --help and a mistyped flag are answered at once.
     return int(importlib.import_module("gpustack_delivery.worker.process").run(args, clock))

@@ -1,4 +1,4 @@
-"""Runs the Pods of ModelDeployments and Instances, where nobody else does.
+"""Runs the Pods of ModelDeployments and Instances in clusters without the full operator.
 
 A deployment has so many Pods for each of its roles, and a Pod that ended is replaced; an instance
 has one Pod, which stays as it ended. A Pod is rendered once, when its artifacts are resolved:
@@ -74,7 +74,7 @@ class Consumers:
         informers.artifacts.subscribe(self._artifact_changed)
 
     def start(self) -> None:
-        """Begin to work; the informers are synced by then."""
+        """Start reconciling; the informers must be synced."""
         self._deployments.start()
         self._instances.start()
         for key in self._informers.deployments.items():
@@ -83,7 +83,7 @@ class Consumers:
             self._instances.enqueue(key)
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
         self._deployments.stop()
         self._instances.stop()
 
@@ -137,7 +137,7 @@ class Consumers:
         return self._run(_Plan(owner, templates, found.volumes, replaces=False))
 
     def _is_malformed(self, owner: PodOwner, templates: Iterable[Json]) -> bool:
-        """Tell the author of a template that no Pod can be made of; what runs then stays."""
+        """Record an Event if a template is invalid; existing Pods are then left alone."""
         given = list(templates)
         fault = next(filter(None, map(template_fault, given)), "")
         if not fault and any(one.get("spec") and not _runs(one) for one in given):
@@ -147,7 +147,7 @@ class Consumers:
         return bool(fault)
 
     def _run(self, plan: _Plan) -> float | None:
-        """Delete the Pods that are too many or ended, and make those that are missing."""
+        """Delete surplus and finished Pods, and create missing ones."""
         pods = {pod.metadata.name: pod for pod in self._pods_of(plan.owner.metadata)}
         for name, pod in pods.items():
             ended = plan.replaces and pod.ended
@@ -156,7 +156,7 @@ class Consumers:
         missing = plan.templates.keys() - pods.keys()
         uses = self._uses(plan) if missing else []
         if uses is None:
-            return None  # the artifact's next change brings us back
+            return None  # requeued when the artifact changes
         hostnames = self._hostnames(uses) if missing else {}
         again = None
         for name in sorted(missing):
@@ -164,7 +164,7 @@ class Consumers:
             try:
                 self._kube.create(PODS, body, plan.owner.metadata.namespace)
             except AlreadyExists:
-                again = _LOOK_AGAIN_SECONDS  # ours and not seen yet, or somebody else's
+                again = _LOOK_AGAIN_SECONDS  # not in the cache yet, or not ours
             except (Invalid, Forbidden) as fault:
                 said = f"the Pod {name} is refused: {fault.detail or fault}"
                 about = plan.owner.resource, plan.owner.metadata
@@ -222,7 +222,7 @@ class Consumers:
         try:
             self._kube.delete(PODS, pod.name, pod.namespace, uid=pod.uid)
         except (NotFound, Conflict):
-            return  # gone, or another one by now
+            return  # already deleted or replaced
 
 
 def _resolution(artifact: ModelArtifact) -> tuple[bool, str]:

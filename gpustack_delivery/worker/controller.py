@@ -1,13 +1,11 @@
-"""Work that is named by a key and done until it holds: a queue, some threads, and retries.
+"""A work queue with threads and retries, like that of controller-runtime.
 
-A controller calls its `reconcile` for one key at a time on each of its threads, and never for the
-same key on two of them. A key that is asked for while it is worked on is worked on again
-afterwards. `reconcile` returns in how many seconds it wants to be called again, None for never;
-what it raises is logged and retried after a growing, jittered pause, so that one broken object
-neither stops the others nor spins. A write that met an object gone or moved on is no failure the
-first time: the copy it was made from is behind, and by the next pass it is not.
+A key is never reconciled on two threads at once; one that is enqueued during its reconcile is
+reconciled again afterwards. An exception is logged and retried with jittered exponential backoff. A
+first NotFound or Conflict is retried without counting as a failure, since it usually means a stale
+cache.
 
-Everything that waits here waits on the clock it was given.
+All waits use the injected clock.
 """
 
 from __future__ import annotations
@@ -27,20 +25,20 @@ FIRST_PAUSE_SECONDS: Final = 1.0
 LONGEST_PAUSE_SECONDS: Final = 300.0
 
 Reconcile: TypeAlias = Callable[[Key], float | None]
-"""Bring one object to where it should be; return when to look again, in seconds, None for never."""
+"""Reconciles one object; returns the seconds until it is requeued, or None."""
 
 _log = logging.getLogger(__name__)
 
 
 class Observer(Protocol):
-    """Hears of every pass, for the metrics."""
+    """Receives the metrics of reconciles."""
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
-        """Note one pass: whose, how long it took, and whether it raised."""
+        """Record a reconcile's duration and result."""
 
 
 class Controller:
-    """A keyed queue and the threads that work it off, from `start` to `stop`."""
+    """A queue of keys and the threads that reconcile them."""
 
     def __init__(
         self, name: str, reconcile: Reconcile, clock: Clock, observer: Observer, *, threads: int = 2
@@ -61,12 +59,12 @@ class Controller:
         ]
 
     def start(self) -> None:
-        """Begin to work."""
+        """Start the threads."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """Let the passes under way end, and begin no other."""
+        """Stop, and wait for running reconciles."""
         with self._changed:
             self._stopping = True
             self._changed.notify_all()
@@ -75,7 +73,7 @@ class Controller:
                 thread.join()
 
     def enqueue(self, key: Key, delay_seconds: float = 0.0) -> None:
-        """Ask for a pass over a key; the earliest of all that were asked for counts."""
+        """Schedule a reconcile; if the key is queued already, the earlier time wins."""
         with self._changed:
             self._schedule(key, self._clock.monotonic() + delay_seconds)
 
@@ -96,7 +94,7 @@ class Controller:
                 if again is not None:
                     self._schedule(key, self._clock.monotonic() + again)
                 if key in self._due:
-                    # It was asked for while it ran; whoever saw it then put it aside.
+                    # `_take` drops the heap entries of running keys, so push it again.
                     heapq.heappush(self._heap, (self._due[key], key))
                     self._changed.notify()
 
@@ -109,7 +107,7 @@ class Controller:
                     due, key = self._heap[0]
                     wait = due - self._clock.monotonic()
                     if key in self._running or self._due.get(key) != due:
-                        heapq.heappop(self._heap)  # a later entry, or the end of the pass, counts
+                        heapq.heappop(self._heap)  # superseded, or pushed again by `_work`
                         continue
                     if wait <= 0:
                         heapq.heappop(self._heap)
@@ -120,7 +118,7 @@ class Controller:
             return None
 
     def _pass(self, key: Key) -> tuple[float | None, bool]:
-        """Reconcile one key; return when to look again, and whether it failed."""
+        """Reconcile one key; return the requeue delay and whether it failed."""
         try:
             again = self._reconcile(key)
         except DeliveryError as error:
@@ -138,4 +136,4 @@ class Controller:
     def _pause(self, key: Key) -> float:
         failures = self._failures[key] = self._failures.get(key, 0) + 1
         longest = min(FIRST_PAUSE_SECONDS * 2.0 ** min(failures - 1, 16), LONGEST_PAUSE_SECONDS)
-        return longest * random.uniform(0.5, 1.0)  # noqa: S311 - spreads load, keeps no secret
+        return longest * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography

@@ -1,8 +1,8 @@
-"""What is said to whoever deletes a ModelArtifact: who holds it, and which Pods have it mounted.
+"""Admission warnings for deleting a ModelArtifact that is still in use.
 
-A ModelDeployment or Instance that names an artifact holds it: until none does, the artifact stays
-and new Pods mount it. Pods that have it mounted run on in any case. A deletion is never refused for
-that, nor for anything that cannot be looked up.
+While a ModelDeployment or Instance references the artifact, its finalizer keeps it and new Pods can
+mount it. Pods that have mounted it keep running either way. The deletion is always allowed, even if
+a lookup fails.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _CONSUMERS: Final[Mapping[Resource, type[ModelDeployment | Instance]]] = {
 
 
 def deletion_warnings(artifact: Metadata, lookups: LookupGroup) -> list[str]:
-    """Return what to know about the deletion of an artifact, or nothing."""
+    """Return the warnings for deleting an artifact."""
     namespace, name = artifact.key
 
     def look_for_holders(kube: Kube) -> list[str]:
@@ -72,7 +72,7 @@ def holders(kube: Kube, namespace: str, artifact: str) -> Iterator[str]:
                 if artifact in consumer.artifact_names:
                     yield f"{resource.kind} {consumer.metadata.name}"
         except NotFound:
-            continue  # a cluster without this kind has nobody who names an artifact in it
+            continue  # the CRD is not installed
 
 
 def _found(answer: Answer[list[str]]) -> list[str]:
@@ -100,7 +100,7 @@ def _has_mounted(pod: Mapping[str, Any], artifact: str) -> bool:
 
 
 def _volumes_are_mounted(status: Mapping[str, Any]) -> bool:
-    """Say whether a Pod runs, or is past its mounts: kubelet makes its sandbox after them."""
+    """Return whether a Pod runs, or is past its mounts: kubelet makes its sandbox after them."""
     conditions = {one["type"]: one["status"] for one in status.get("conditions") or ()}
     has_sandbox = conditions.get("PodReadyToStartContainers") == "True"
     phase = status.get("phase")

@@ -1,6 +1,6 @@
-"""Which nodes list which digest: the nodes' reports turned around, digest first.
+"""An index of NodeModelStore entries by digest and node.
 
-Made up from the informers' changes, so that one node's report costs what changed in it and no more.
+It is updated from informer events, so a node's report touches only its changed entries.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from gpustack_delivery.vocabulary.node_store import ModelEntry, NodeModelStore
 from gpustack_delivery.worker.informers import Informers
 
 Listener: TypeAlias = Callable[[str, ModelEntry | None, ModelEntry | None], None]
-"""Hears of a digest whose entry changed on some node: digest, old entry, new entry."""
+"""Called with digest, old entry and new entry when a node's entry changes."""
 
 
 class DigestIndex:
@@ -32,7 +32,7 @@ class DigestIndex:
             return dict(self._entries.get(digest, {}))
 
     def subscribe(self, listener: Listener) -> None:
-        """Tell a listener of every changed entry, on the informer's thread."""
+        """Call a listener for every changed entry, on the informer's thread."""
         self._listeners.append(listener)
 
     def _changed(self, key: Key, old: NodeModelStore | None, new: NodeModelStore | None) -> None:

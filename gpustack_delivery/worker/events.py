@@ -1,7 +1,7 @@
-"""Events on the objects that people look at.
+"""Records Kubernetes Events.
 
-An Event that repeats itself is counted instead of written again. A failure to write one is logged
-and costs nothing else: events explain, they decide nothing.
+A repeated Event increments the count of the first. A failed write is only logged, since nothing
+depends on Events.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class _RecordedEvent:
 
 
 class EventRecorder:
-    """Writes Events; safe from any thread."""
+    """Writes Events; thread-safe."""
 
     def __init__(self, kube: Kube, clock: Clock) -> None:
         self._kube = kube
@@ -67,7 +67,7 @@ class EventRecorder:
                 self._told.popitem(last=False)
 
     def _repeat(self, told: _RecordedEvent, namespace: str) -> bool:
-        """Count an Event once more; False if the server has forgotten it."""
+        """Increment an Event's count; False if it has expired."""
         patch = {"count": told.count + 1, "lastTimestamp": format_time(self._clock.now())}
         try:
             self._kube.merge_patch(EVENTS, told.name, patch, namespace)

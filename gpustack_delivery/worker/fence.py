@@ -1,7 +1,6 @@
-"""The API as a leader: reads always, writes only while leading.
+"""A Kubernetes client that writes only while this replica is the leader.
 
-A pass that began before the Lease was lost may end after it; without this its write would meet the
-next leader's.
+A reconcile may outlast the Lease, and its writes would race with the next leader's.
 
 Rule: NS-OWN-04.
 """
@@ -16,14 +15,14 @@ from gpustack_delivery.vocabulary.resources import Json, Resource
 
 
 class FencedKube:
-    """A `ports.Kube` that refuses to write when `leading` says no."""
+    """A `ports.Kube` whose writes raise Unreachable unless `leading()` is true."""
 
     def __init__(self, kube: Kube, leading: Callable[[], bool]) -> None:
         self._kube = kube
         self._leading = leading
 
     def within(self, seconds: float) -> FencedKube:
-        """Return the same for somebody in a hurry."""
+        """Return the same client with another timeout."""
         return FencedKube(self._kube.within(seconds), self._leading)
 
     def get(self, resource: Resource, name: str, namespace: str = "") -> Json:

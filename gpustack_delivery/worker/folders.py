@@ -1,12 +1,9 @@
-"""A local folder as the files of a repository: each file's path, size and the digest a hub gives
-it.
+"""Lists and hashes a local folder as a hub would list the same repository.
 
-Hugging Face keeps large files outside git and knows them by their SHA-256; all others it knows by
-git's blob id. Which is which, the folder's own `.gitattributes` says, as it does on the hub;
-without one, the names that weights usually have and the size beyond which the hub takes no file
-into git. ModelScope knows every file by its SHA-256. What a hub's client leaves beside the files
-that it downloads is none of them.
-`manifest_command` calls it.
+Hugging Face identifies Git LFS files by SHA-256 and all others by git blob id. The folder's
+`.gitattributes` selects the LFS files; without one, the usual extensions of weights do. Files above
+the hub's size limit are always LFS. ModelScope uses SHA-256 for every file. Metadata files of the
+hubs' clients are skipped.
 
 Rules: AR-DIG-01, AR-DIG-02.
 """
@@ -51,7 +48,7 @@ _WEIGHTS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class LargeFiles:
-    """Which files a hub keeps outside git: rules in order, the last that matches decides."""
+    """Which files are in Git LFS; the last matching rule wins."""
 
     rules: tuple[tuple[str, bool], ...]
 
@@ -72,7 +69,7 @@ class LargeFiles:
         return cls(tuple((pattern, True) for pattern in patterns))
 
     def covers(self, path: str, size_bytes: int) -> bool:
-        """Say whether a file is one."""
+        """Return whether a file is in Git LFS."""
         if size_bytes > LARGE_BYTES:
             return True
         found = [large for pattern, large in self.rules if _matches(pattern, path)]
@@ -103,10 +100,10 @@ def read_folder(
 
     Args:
         hub: by whose rules the files are hashed.
-        told: hears how many bytes are read, and of how many.
+        told: called with the bytes read so far and the total.
 
     Raises:
-        ConfigurationFault: the folder is none, or holds something that is neither file nor folder.
+        ConfigurationFault: the path is not a folder, or contains a special file.
         HostFault: something in it cannot be read.
     """
     try:
@@ -161,7 +158,7 @@ def _walk(folder: Path, below: str, bookkeeping: Set[str]) -> Iterator[str]:
 
 
 def _size(file: Path) -> int:
-    with suppress(OSError):  # it is told when its turn comes
+    with suppress(OSError):  # reported when the file is hashed
         return file.stat().st_size
     return 0
 

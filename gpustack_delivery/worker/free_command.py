@@ -1,8 +1,8 @@
 """`gpustack-delivery free-artifacts`: takes the worker's finalizer from every ModelArtifact.
 
-Only a worker does that otherwise, so after an uninstall no artifact could be deleted, and no
-namespace that has one. Helm runs it when the release is gone. While a worker leads it is of no use:
-that one protects them anew.
+After an uninstall no worker removes the finalizer, which would block the deletion of artifacts and
+their namespaces. Helm runs this command after deleting the release. A running worker would add the
+finalizer again.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Free them, and say how many."""
+    """Remove the finalizers and print their number."""
     kube, _ = open_cluster(args)
     try:
         freed = free(kube, args.namespace or "")
@@ -50,7 +50,7 @@ def free(kube: Kube, namespace: str = "") -> int:
     try:
         artifacts = [Metadata.from_wire(body) for body in every(kube, MODEL_ARTIFACTS, namespace)]
     except NotFound:
-        return 0  # the definition is gone, and every artifact with it
+        return 0  # the CRD is not installed
     return sum(_free(kube, artifact) for artifact in artifacts)
 
 

@@ -26,7 +26,7 @@ def read_endpoint(kind: HubKind, environment: Mapping[str, str]) -> str:
     """Return the endpoint that Hugging Face's client would use, "" for the public one.
 
     Raises:
-        ConfigurationFault: it is none.
+        ConfigurationFault: the URL is invalid.
     """
     url = environment.get(_ENDPOINT, "").strip() if kind is HubKind.HUGGING_FACE else ""
     if url and (fault := endpoint_fault(url)):
@@ -38,7 +38,7 @@ def read_token(kind: HubKind, environment: Mapping[str, str]) -> Token | None:
     """Return the token of the environment, or the one that `hf auth login` has stored.
 
     Raises:
-        ConfigurationFault: it is none, or the file cannot be read.
+        ConfigurationFault: the token is invalid, or the file cannot be read.
     """
     variable = TOKEN_VARIABLES[kind]
     if text := environment.get(variable, "").strip():

@@ -1,6 +1,6 @@
-"""Connects the worker to the hubs, with the Settings of the moment.
+"""Opens hub clients with the current Settings.
 
-It asks rarely, so no connection is kept: a changed endpoint, proxy or CA bundle holds at once.
+Queries are rare, so no connection is kept and a new endpoint, proxy or CA applies at once.
 
 Rules: AR-HF-01, AR-MS-01.
 """
@@ -22,14 +22,14 @@ from gpustack_delivery.vocabulary.node_store import CA_BUNDLE_KEY, HubAccess, ca
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
 
 OpenHub: TypeAlias = Callable[[HubKind, HubAccess, str], AbstractContextManager[Hub]]
-"""Opens a hub of a kind under an access, trusting a bundle's certificates beside the system's."""
+"""Opens a hub client, given the kind, the access settings and extra CA certificates (PEM)."""
 
 
 @contextmanager
 def open_hub(
     kind: HubKind, access: HubAccess, ca_pem: str, rate_limits: RateLimits | None = None
 ) -> Iterator[Hub]:
-    """Open a hub over HTTP, with what was heard before of how often it may be asked.
+    """Open a hub client; `rate_limits` carries the hub's limits over from earlier clients.
 
     Raises:
         ConfigurationFault: the access cannot be used.
@@ -62,7 +62,7 @@ class Hubs:
         self._open = opened
 
     def open(self, kind: HubKind) -> AbstractContextManager[Hub]:
-        """Open a hub for one question.
+        """Open a hub client for one query.
 
         Raises:
             ConfigurationFault: a Setting or the CA bundle cannot be used; the message says which.

@@ -1,8 +1,8 @@
-"""Who the worker is to the API server.
+"""Finds the worker's own Kubernetes username.
 
-Only the worker may write an artifact's status, so it must know its own name before it judges. It
-asks; where the API server serves no SelfSubjectReview it has its own token reviewed; and with
-neither it does not start.
+The webhook needs it, because only the worker may write an artifact's status. It comes from a
+SelfSubjectReview, or else a TokenReview of the worker's token. If both fail, the worker does not
+start.
 
 Rule: NS-OWN-19.
 """
@@ -26,7 +26,7 @@ def learn_identity(kube: Kube, own_token: Callable[[], Token | None]) -> str:
         own_token: reads the bearer token the worker authenticates with; None without one.
 
     Raises:
-        ConfigurationFault: the API server does not say.
+        ConfigurationFault: neither review returns a username.
         Unreachable: it does not answer.
     """
     try:

@@ -1,10 +1,7 @@
-"""The informers that a leader works from, one for each kind that it looks at, started and
-stopped together.
+"""The leader's informers, one per kind, started and stopped together.
 
-Secrets and claims are kept only as far as decisions need them: that they exist, which version
-they are, and whether a Secret holds a token. The tokens themselves are read when a hub is asked,
-and kept nowhere. Of Pods only those that warm nodes are kept. The kinds that use artifacts may
-be missing from a cluster.
+Of Secrets only the version and the presence of a token are cached, and of claims only the UID. Of
+Pods only warm-up and consumer Pods are cached. The consumers' CRDs need not be installed.
 
 Rules: NS-OWN-01, NS-OWN-03, AR-REV-01, AR-REV-04, AR-CLM-01.
 """
@@ -54,22 +51,22 @@ from gpustack_delivery.vocabulary.resources import (
 from gpustack_delivery.vocabulary.stores import ModelStore, ModelStoreBinding
 from gpustack_delivery.worker.optional import OptionalKinds
 
-# Helm keeps whole releases in Secrets, and service account tokens are nobody's hub credential.
+# These types never hold a hub token, and Helm's Secrets are large.
 _CREDENTIAL_TYPES: Final = "type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token"
 _CONFIGZ_MINOR: Final = 33
-"""Of Kubernetes: its kubelets know a right for their configuration alone."""
+"""The first Kubernetes minor version with the `nodes/configz` permission."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """A Node as far as its cache is concerned."""
+    """The fields of a Node that the controllers use."""
 
     uid: str
     labels: Mapping[str, str]
     terminating: bool
     taints: tuple[Taint, ...] = ()
     kubelet: str = ""
-    """Where its kubelet shows its configuration to whoever may `get nodes/configz`."""
+    """The kubelet's URL, "" if it does not support `nodes/configz`."""
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> NodeFacts:
@@ -86,7 +83,7 @@ class NodeFacts:
 
 
 def _kubelet(status: Mapping[str, Any]) -> str:
-    """Return the URL of a kubelet that knows the right nodes/configz, "" for an older one."""
+    """Return the URL of a kubelet that supports `nodes/configz`, "" for an older one."""
     version = re.match(r"v1\.(\d+)\.", (status.get("nodeInfo") or {}).get("kubeletVersion", ""))
     endpoint = (status.get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}
     for address in status.get("addresses") or ():
@@ -105,7 +102,7 @@ class ConsumerPod:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> ConsumerPod:
-        """Read a Pod that bears our label."""
+        """Read a Pod that has our label."""
         phase = (body.get("status") or {}).get("phase", "")
         return cls(Metadata.from_wire(body), phase in {"Succeeded", "Failed"})
 
@@ -134,13 +131,13 @@ def read_token(secret: Mapping[str, Any]) -> Token | None:
 
 
 def lists_driver(csi_node: Mapping[str, Any]) -> bool:
-    """Say whether a CSINode lists our driver."""
+    """Return whether a CSINode lists our driver."""
     drivers = (csi_node.get("spec") or {}).get("drivers") or ()
     return any(driver.get("name") == DRIVER_NAME for driver in drivers)
 
 
 def mounts_model(pod: Mapping[str, Any]) -> bool:
-    """Say whether a Pod has a volume of our driver."""
+    """Return whether a Pod has a volume of our driver."""
     volumes = (pod.get("spec") or {}).get("volumes") or ()
     return any((volume.get("csi") or {}).get("driver") == DRIVER_NAME for volume in volumes)
 

@@ -1,4 +1,4 @@
-"""An informer's objects by what they name: artifacts by digest, consumers by artifact."""
+"""A secondary index for an informer: artifacts by digest, consumers by artifact."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ N = TypeVar("N", bound=Hashable)
 
 
 class KeyIndex(Generic[T, N]):
-    """The keys of the objects that name something; safe from any thread.
+    """Maps index values to the keys of objects; thread-safe.
 
     Args:
-        names: returns what an object names, by its key and the object.
+        names: returns an object's index values.
     """
 
     def __init__(self, names: Callable[[Key, T], Iterable[N]]) -> None:
@@ -25,7 +25,7 @@ class KeyIndex(Generic[T, N]):
         self._keys: dict[N, set[Key]] = {}
 
     def changed(self, key: Key, old: T | None, new: T | None) -> set[N]:
-        """Note what an object names now; return what it names since, or no longer."""
+        """Apply an informer event; return the index values that were added or removed."""
         before = set() if old is None else set(self._names(key, old))
         after = set() if new is None else set(self._names(key, new))
         with self._lock:
@@ -38,6 +38,6 @@ class KeyIndex(Generic[T, N]):
         return before ^ after
 
     def keys(self, name: N) -> set[Key]:
-        """Return the keys of the objects that name something."""
+        """Return the keys of the objects with this index value."""
         with self._lock:
             return set(self._keys.get(name, ()))

@@ -1,13 +1,12 @@
-"""What each node's kubelet is set to, read from its configz.
+"""Reads each kubelet's disk thresholds from its `/configz`.
 
-A kubelet since Kubernetes 1.33 is asked itself, with the right `get nodes/configz`. An older one,
-and one whose certificate the cluster's authority did not sign, is asked through the API server's
-node proxy, where we have the right `get nodes/proxy`.
+From Kubernetes 1.33 on the kubelet is called directly, which needs `get nodes/configz`. An older
+kubelet, or one whose certificate the cluster's CA did not sign, is called through the API server,
+if we have `get nodes/proxy`.
 
-A good reading is taken again after half an hour, a failed one after a minute; a failed one keeps
-the last. Readings live in memory: after a restart a node keeps what its spec holds until its
-kubelet was read again. They have threads of their own, so that nodes that do not answer hold nobody
-else up.
+A read is repeated after 30 minutes, or after one minute if it failed; the last good result is kept
+in memory. After a restart a node keeps the thresholds in its spec until its kubelet is read. Reads
+have their own threads, so unresponsive nodes block no other controller.
 
 Rules: NS-OWN-06, NS-OWN-07, OP-CAP-02.
 """
@@ -40,7 +39,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ThresholdReading:
-    """What came of the last attempts: the last good thresholds, None if there never were any."""
+    """The last thresholds read successfully, None if every read has failed."""
 
     thresholds: KubeletThresholds | None
 
@@ -49,9 +48,9 @@ class Kubelets:
     """Reads kubelets from `start` to `stop`.
 
     Args:
-        changed: told the node's name after each attempt that changed its reading.
+        changed: called with the node's name when its reading changes.
         wanted: says whether a node is still to be read.
-        address: returns the URL of a node's kubelet, "" when it cannot be asked itself.
+        address: returns the URL of a node's kubelet, "" if it cannot be called directly.
     """
 
     def __init__(
@@ -76,11 +75,11 @@ class Kubelets:
         self._controller.start()
 
     def stop(self) -> None:
-        """Let the reads under way end."""
+        """Stop, and wait for running reads."""
         self._controller.stop()
 
     def reading(self, node: str) -> ThresholdReading | None:
-        """Return what came of reading a node's kubelet; None before the first attempt has ended."""
+        """Return a node's reading; None until the first attempt has ended."""
         return self._readings.get(node)
 
     def read(self, node: str) -> None:

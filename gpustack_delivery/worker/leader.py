@@ -1,12 +1,11 @@
-"""One leader among the worker's replicas, by a Lease.
+"""Leader election with a Lease.
 
-A replica takes the Lease when nobody holds it or when its holder has not renewed it for its whole
-duration. How long that is, each replica measures on its own monotonic clock from the moment it saw
-the last renewal: the times in the Lease are other machines' and prove nothing. A leader that could
-not renew in time stops leading before anybody else can start, and one that stops in order gives the
-Lease back, so that the next one starts at once.
+A replica acquires the Lease when it is free or was not renewed for its duration. Because of clock
+skew, each replica measures that on its own monotonic clock, from when it saw the last renewal. A
+leader that cannot renew stops leading before the Lease expires. On shutdown it releases the Lease,
+so that the next leader starts at once.
 
-`leading` is the fence: whoever writes on the leader's behalf asks it first.
+`FencedKube` checks `leading` before each write.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from gpustack_delivery.vocabulary.wire import format_micro_time
 
 LEASE_SECONDS: Final = 15
 MAX_LEASE_SECONDS: Final = 3600
-# Of a Lease's duration: how long a leader leads without a renewal, and how often it is asked for.
+# The renew deadline and the retry period, as fractions of the Lease's duration.
 _DEADLINE_SHARE: Final = 2 / 3
 _RETRY_SHARE: Final = 2 / 15
 
@@ -56,10 +55,10 @@ class LeaseOptions:
 
 
 class Elector:
-    """Asks for the Lease from `start` to `stop`, and tells when leading begins and ends.
+    """Runs leader election from `start` to `stop`.
 
-    Both callbacks run on the elector's own thread, `lost` once for each `won`; renewals go on from
-    another thread while `won` works.
+    `identity` must be unique, and `lease_seconds` the same in all replicas. Both callbacks run on
+    the elector's thread, in pairs; another thread renews the Lease meanwhile.
     """
 
     def __init__(
@@ -83,12 +82,12 @@ class Elector:
         self._thread = threading.Thread(target=self._follow, name="leader", daemon=True)
 
     def start(self) -> None:
-        """Begin to ask."""
+        """Join the election."""
         self._renewer.start()
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop leading in order, and give the Lease back."""
+        """Stop leading and release the Lease."""
         with self._changed:
             self._stopping = True
             self._changed.notify_all()
@@ -98,12 +97,12 @@ class Elector:
 
     @property
     def leading(self) -> bool:
-        """Say whether this replica may act now: it renewed within the deadline."""
+        """Return whether this replica may act now: it renewed within the deadline."""
         return self._left_seconds() > 0
 
     @property
     def broken(self) -> bool:
-        """Say whether the thread that begins and ends a leader's work died of a defect."""
+        """Whether the thread that runs the callbacks has crashed."""
         thread = self._thread
         return thread.ident is not None and not thread.is_alive() and not self._stopping
 
@@ -115,7 +114,7 @@ class Elector:
         return renewed_at + self._candidacy.deadline_seconds - self._clock.monotonic()
 
     def _renew(self) -> None:
-        """Take or renew the Lease again and again."""
+        """Acquire or renew the Lease periodically until `stop`."""
         while True:
             began = self._clock.monotonic()
             try:
@@ -129,7 +128,7 @@ class Elector:
                 elif held is False or not self.leading:
                     self._renewed_at = None
                 self._changed.notify_all()
-                spread = random.uniform(0.8, 1.2)  # noqa: S311 - spreads load, keeps no secret
+                spread = random.uniform(0.8, 1.2)  # noqa: S311 - jitter, not cryptography
                 pause = self._candidacy.retry_seconds * spread
                 deadline = self._clock.monotonic() + pause
                 while not self._stopping:
@@ -141,7 +140,7 @@ class Elector:
                     return
 
     def _follow(self) -> None:
-        """Begin and end what a leader does, as the Lease comes and goes."""
+        """Run the callbacks as leadership is won and lost."""
         while self._await(leading=True):
             _log.info("leading as %s", self._candidacy.identity)
             self._won()
@@ -154,16 +153,16 @@ class Elector:
             self._give_back()
 
     def _await(self, *, leading: bool) -> bool:
-        """Wait until leading is so; False if `stop` came first."""
+        """Wait until `self.leading` has this value; False if `stop` came first."""
         with self._changed:
             while not self._stopping and self.leading is not leading:
-                # The end of leading comes by itself, its beginning is always told.
+                # Leadership expires without a notification, so that wait needs a timeout.
                 left = None if leading else self._left_seconds()
                 self._clock.wait(self._changed, left)
             return not self._stopping
 
     def _ask(self) -> bool:
-        """Take or renew the Lease; say whether it is ours."""
+        """Acquire or renew the Lease; return whether we hold it."""
         who = self._candidacy
         try:
             lease = self._kube.get(LEASES, who.lease, who.namespace)
@@ -179,18 +178,18 @@ class Elector:
             return False
         changes = 0 if holder == who.identity else 1
         body = self._body(spec, spec.get("leaseTransitions", 0) + changes)
-        # The version read makes a race end in a conflict: only one replica takes the Lease.
+        # The resourceVersion lets only one of two racing replicas succeed.
         self._kube.update(LEASES, lease | {"spec": body["spec"]})
         return True
 
     def _expired(self, spec: Json) -> bool:
-        """Say whether another's Lease has run out, on our own clock."""
+        """Return whether another's Lease has run out, on our own clock."""
         now = self._clock.monotonic()
         renewal = (spec.get("holderIdentity"), spec.get("renewTime"), spec.get("leaseTransitions"))
         if self._seen is None or self._seen[0] != renewal:
             self._seen = (renewal, now)
         duration = spec.get("leaseDurationSeconds") or self._candidacy.lease_seconds
-        # No candidate asks for more; what says more was written by a stranger, who never renews it.
+        # No replica writes a longer duration, so such a Lease would never be renewed.
         return now - self._seen[1] >= min(duration, MAX_LEASE_SECONDS)
 
     def _body(self, spec: Json, transitions: int) -> Json:

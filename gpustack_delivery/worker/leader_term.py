@@ -1,7 +1,7 @@
 """One term of leadership: informers first, and controllers once each has its first list.
 
-A term begins without blocking whoever began it and ends at any moment, also while its informers are
-still being read. The next term is another object with informers of its own.
+`start` does not block, and `stop` also works before the informers have synced. Each term creates
+its own informers.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ _log = logging.getLogger(__name__)
 
 
 class LeaderComponent(Protocol):
-    """What a term starts when its informers are whole, and stops at its end."""
+    """A controller that runs while this replica is the leader."""
 
     def start(self) -> None:
-        """Begin to work."""
+        """Start reconciling."""
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,13 +134,13 @@ class LeaderTerm:
         self._thread = threading.Thread(target=self._run, name="term", daemon=True)
 
     def start(self) -> None:
-        """Begin to read, and to work as soon as everything is read."""
+        """Start the informers, and the controllers once those have synced."""
         self._settings.start()
         self._informers.start()
         self._thread.start()
 
     def stop(self) -> None:
-        """End all of it; passes under way are let end."""
+        """Stop informers and controllers, and wait for running reconciles."""
         self._stopping = True
         self._settings.stop()
         self._informers.stop()
@@ -151,7 +151,7 @@ class LeaderTerm:
 
     @property
     def broken(self) -> bool:
-        """Say whether a part could not start: a machine may have no threads left, for instance."""
+        """Whether a controller failed to start, for example for lack of threads."""
         thread = self._thread
         ended = thread.ident is not None and not thread.is_alive()
         return ended and not self._complete and not self._stopping

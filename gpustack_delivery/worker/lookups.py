@@ -1,9 +1,8 @@
-"""What has to be asked before something can be judged: all of it at once, and all by one moment.
+"""Concurrent API reads for admission reviews, with one deadline per review.
 
-Whoever asks the webhooks waits for so long and no longer. A look-up that is slow by itself, or
-drips, or comes after other slow ones, must not use up that time without a word: the group ends
-when its time is over, and says so. Look-ups under way then end by their own patience, on threads
-of their own, of which there are only so many.
+A webhook must respond before the API server's timeout, however slow its lookups are. They run on a
+bounded number of threads, and waiting for one raises Unreachable at the deadline. The lookup itself
+continues until its own request times out.
 """
 
 from __future__ import annotations
@@ -21,18 +20,18 @@ _LATE: Final = "the Kubernetes API did not answer in time"
 
 Found = TypeVar("Found")
 Answer: TypeAlias = Callable[[], Found]
-"""Waits for what a look-up finds and returns it, or raises what it raised.
+"""Waits for a lookup and returns its result or raises its exception.
 
-Raises Unreachable when the group's time is over.
+Raises Unreachable at the group's deadline.
 """
 
 
 class Lookups:
-    """Opens groups of look-ups, which share threads; safe on any number of threads.
+    """The thread limit that all lookup groups share; thread-safe.
 
     Args:
-        kube: what is asked; one that gives silence up soon, so that threads come back.
-        at_once: how many look-ups there may be at any moment.
+        kube: a client with a short timeout, so that threads are freed soon.
+        at_once: the maximum number of concurrent lookups.
     """
 
     def __init__(self, kube: Kube, clock: Clock, at_once: int = AT_ONCE) -> None:
@@ -43,23 +42,23 @@ class Lookups:
         self._news = 0
 
     def open(self, seconds: float) -> LookupGroup:
-        """Begin a group of lookups that is over after so many seconds."""
+        """Return a group of lookups with this timeout."""
         return LookupGroup(self, self._clock.monotonic() + seconds)
 
     def until(self, ready: Callable[[], bool], deadline: float, why: str) -> None:
-        """Wait until something is ready, which is looked at whenever a look-up ends.
+        """Wait for a predicate, which is checked whenever a lookup ends.
 
         Raises:
-            Unreachable: it was not by the deadline.
+            Unreachable: the deadline passed.
         """
         with self._changed:
             self._until(ready, deadline, why)
 
     def begin(self, look: Callable[[Kube], None], deadline: float) -> None:
-        """Run a look-up, which never raises, on a thread of its own as soon as one is free.
+        """Run a function, which must not raise, on a new thread once a slot is free.
 
         Raises:
-            Unreachable: none was by the deadline.
+            Unreachable: no thread was available before the deadline.
         """
         with self._changed:
             self._until(lambda: self._free > 0, deadline, _TOO_MUCH)
@@ -77,17 +76,17 @@ class Lookups:
 
     @property
     def news(self) -> int:
-        """How often something was heard of that a verdict may have waited for."""
+        """How often `notify_change` was called."""
         return self._news
 
     def stir(self) -> None:
-        """Let whoever waits for news look again."""
+        """Wake the reviews that are in `wait_for_change`."""
         with self._changed:
             self._news += 1
             self._changed.notify_all()
 
     def pause(self, seconds: float, known: int, deadline: float, why: str) -> None:
-        """Wait for so long, or for more news than were known.
+        """Wait until `change_count` differs from `known`, for at most `seconds`.
 
         Raises:
             Unreachable: the deadline came first.
@@ -114,20 +113,20 @@ class Lookups:
 
 
 class LookupGroup:
-    """The look-ups for one verdict."""
+    """The lookups of one admission review."""
 
     def __init__(self, lookups: Lookups, deadline: float) -> None:
         self._lookups = lookups
         self._deadline = deadline
 
     def ask(self, look: Callable[[Kube], Found]) -> Answer[Found]:
-        """Begin a look-up."""
+        """Start a lookup; call the returned function for its result."""
         found: list[Answer[Found]] = []
 
         def run(kube: Kube) -> None:
             try:
                 result = look(kube)
-            except Exception as error:  # noqa: BLE001 - whoever waits for it hears of it
+            except Exception as error:  # noqa: BLE001 - raised again in the waiting thread
                 found.append(_raising(error))
             else:
                 found.append(lambda: result)
@@ -142,19 +141,19 @@ class LookupGroup:
 
     @property
     def news(self) -> int:
-        """How much had been heard of by now."""
+        """The value to pass to `wait_for_change` as `known`."""
         return self._lookups.news
 
     def pause(self, seconds: float, known: int, why: str) -> None:
-        """Wait for news, or so long, before something is asked again.
+        """Wait for a change before retrying a lookup.
 
         Args:
             seconds: the longest wait.
-            known: the news there were when it was last asked.
-            why: what is said when the time is over.
+            known: `change_count` before the last lookup.
+            why: the error message if the deadline passes.
 
         Raises:
-            Unreachable: the time is over.
+            Unreachable: the deadline passed.
         """
         self._lookups.pause(seconds, known, self._deadline, why)
 

@@ -1,4 +1,4 @@
-"""`gpustack-delivery manifest`: what a folder, or a repository at a revision, is.
+"""`gpustack-delivery manifest`: computes the manifest of a folder or a repository revision.
 
 It prints the manifest's digest, its number of files and its size. With it an administrator writes
 an `expectedDigest` without trusting the hub of the moment, or compares what lies on a disk with
@@ -122,7 +122,7 @@ def _print(manifest: Manifest, args: argparse.Namespace) -> None:
 
 
 def _is_folder(args: argparse.Namespace, hub_flag: str) -> bool:
-    """Say whether a folder is meant: with --hub alone, a path that no repository can be called."""
+    """Return whether the source is a folder; with --hub, a valid repository name is not."""
     if args.endpoint or args.ca_file or (hub_flag and is_repository(args.source.partition("@")[0])):
         return False
     return _is_there(args.source)
@@ -170,13 +170,13 @@ def _list_repository(
     except HubFault as fault:
         why = f" ({fault.detail.rpartition('>')[2]})" if fault.detail else ""
         asked = f"{speakable_url(access.endpoint(kind))} {repository}"
-        # A mistyped folder looks like a repository that belongs to nobody, such as gpt2.
+        # A mistyped folder looks like a repository without an owner, such as gpt2.
         taken = "" if hub_flag or "/" in repository else _TAKEN.format(args.source)
         raise HubFault(fault.reason, f"{asked}: {fault}{why}{taken}") from None
 
 
 def _judge(repository: str, revision: str, args: argparse.Namespace) -> None:
-    """Judge what an artifact with this source and these patterns would be refused for."""
+    """Validate the revision and patterns as the webhook would."""
     source = {"huggingFace": {"repository": repository, "revision": revision}}
     spec = {"source": source, "allowPatterns": args.allow, "ignorePatterns": args.ignore}
     for denial in judge_artifact(spec, image_volumes=False):

@@ -1,4 +1,4 @@
-"""The worker's numbers, as Prometheus reads them. No label names a tenant, an object or a node.
+"""The worker's Prometheus metrics. No label names a tenant, an object or a node.
 
 This is the worker's only importer of `prometheus_client`.
 
@@ -13,7 +13,7 @@ from gpustack_delivery.errors import ResolutionReason
 
 
 class Metrics:
-    """One worker's numbers; each worker has a registry of its own."""
+    """One worker's metrics, in a registry of their own."""
 
     def __init__(self) -> None:
         self._registry = CollectorRegistry()
@@ -49,20 +49,20 @@ class Metrics:
             self._questions.labels(result)
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
-        """Note one pass of a controller."""
+        """Record one reconcile."""
         self._passes.labels(controller, "failed" if failed else "done").inc()
         self._seconds.labels(controller).observe(seconds)
 
     def asked_hub(self, result: str) -> None:
-        """Note a question to a hub: `Answered`, or the reason why it failed."""
+        """Count a hub query: `Answered`, or the reason why it failed."""
         self._questions.labels(result).inc()
 
     def reviewed(self, resource: str, result: str) -> None:
-        """Note one admission review; the result is allowed, denied or failed."""
+        """Record one admission review; the result is allowed, denied or failed."""
         self._reviews.labels(resource, result).inc()
 
     def led(self, *, leading: bool) -> None:
-        """Note whether this replica leads."""
+        """Record whether this replica leads."""
         self._leader.set(1 if leading else 0)
 
     def render(self) -> bytes:

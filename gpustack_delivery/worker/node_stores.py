@@ -1,9 +1,8 @@
-"""One NodeModelStore for each node that runs the plugin, its spec always the merge of the layers.
+"""Keeps a NodeModelStore with the merged configuration for each node that runs the plugin.
 
-The object is created when the node's CSINode lists the driver, and kept when the driver flickers
-out of it, as it does at every restart of the plugin. It goes with its Node, by owner reference, and
-all of them go while there is no CSIDriver. What is written is applied under our own field manager:
-`pinned` has another writer and is never touched.
+The object is created when the CSINode lists the driver, and kept when the driver unregisters, as it
+does at every restart of the plugin. It is owned by its Node; all are deleted if there is no
+CSIDriver. Server-side apply leaves `pinned` to its own field manager, `worker.pins`.
 
 Rules: NS-RES-01, NS-RES-02, NS-RES-03, NS-OWN-01..07, NS-OWN-10, NS-OWN-11, OP-UNI-01.
 """
@@ -59,13 +58,13 @@ class NodeStores:
         self._subscribe()
 
     def start(self) -> None:
-        """Begin to work; the informers are synced by then."""
+        """Start reconciling; the informers must be synced."""
         self._kubelets.start()
         self._controller.start()
         self._enqueue_all()
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
         self._controller.stop()
         self._kubelets.stop()
 
@@ -81,7 +80,7 @@ class NodeStores:
     def _store_changed(
         self, key: Key, old: NodeModelStore | None, new: NodeModelStore | None
     ) -> None:
-        """Look at a node again when its spec or its owner moved; its status is the plugin's."""
+        """Requeue a node when spec or owner changed; the status belongs to the plugin."""
         if (
             old is None
             or new is None
@@ -117,7 +116,7 @@ class NodeStores:
         informers = self._informers
         stored = informers.node_stores.get(name)
         if stored is not None and stored.metadata.terminating:
-            return None  # its end is announced, and then it is made anew
+            return None  # recreated after the deletion event
         node = informers.nodes.get(name)
         if informers.csi_drivers.get(DRIVER_NAME) is None:
             self._remove(stored, "there is no CSIDriver")
@@ -132,12 +131,12 @@ class NodeStores:
         return self._settle(name, node, stored)
 
     def _settle(self, name: str, node: NodeFacts, stored: NodeModelStore | None) -> float | None:
-        """Write a node's object if it is not what the layers make of it."""
+        """Write a node's NodeModelStore if it differs from the merged configuration."""
         reading = self._kubelets.reading(name)
         if reading is None:
             self._kubelets.read(name)
             if stored is None:
-                return None  # the attempt calls back, also when it fails
+                return None  # requeued after the read, even if it fails
         thresholds = reading.thresholds if reading else None
         if thresholds is None and stored is not None:
             thresholds = stored.spec.kubelet
@@ -173,10 +172,10 @@ class NodeStores:
         }
         self._kube.apply(NODE_MODEL_STORES, body, field_manager=FIELD_MANAGER)
         if stored is not None:
-            self._kubelets.read(name)  # what is written rests on a fresh reading, then or at once
+            self._kubelets.read(name)  # the thresholds just written may be stale
 
     def _report(self, name: str, merged: Merged) -> None:
-        """Log what was set aside, once for each change of it."""
+        """Log the invalid values that the merge ignored, once per change."""
         if self._faults.get(name, ()) != merged.faults:
             self._faults[name] = merged.faults
             for fault in merged.faults:

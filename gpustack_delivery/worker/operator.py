@@ -1,8 +1,7 @@
-"""The worker: who it is, its webhooks, and a leader's controllers.
+"""The worker: wires up certificate, webhooks, public API and leader election.
 
-Every replica serves the webhooks from its start on; the controllers run in the one replica that
-holds the Lease. The worker learns its own identity first, because its webhooks cannot guard
-anything without it, and refuses to start on a configuration that cannot be meant.
+Every replica serves the webhooks; only the leader runs the controllers. The worker first finds its
+own username, which the webhooks need. It does not start with an invalid configuration.
 
     options = WorkerOptions(namespace="gpustack-system", model_manager_service_account="plugin")
     worker = Worker(options, clock, kube)
@@ -88,7 +87,7 @@ class Worker:
         self._keeper = threading.Thread(target=self._keep, name="certificate", daemon=True)
 
     def start(self) -> None:
-        """Learn who we are, serve the webhooks, and stand for leader.
+        """Find our username, serve the webhooks and join the leader election.
 
         Raises:
             ConfigurationFault: the identity, the certificate or the address cannot be had.
@@ -109,7 +108,7 @@ class Worker:
             self._prefetch_admission,
             completes_volumes=options.completes_volumes,
         )
-        # The probes are answered with the webhooks: an endpoint that is ready serves both.
+        # Before the server that has /readyz, so that a ready replica serves both ports.
         self._start_public_api()
         self._server = self._listen(certificate)
         self._keeper.start()
@@ -121,18 +120,18 @@ class Worker:
         _log.info("serving as %s on port %d", username, self._server.port)
 
     def retire(self) -> None:
-        """Say that the end is near: a start that waits gives up, and probes hear of it."""
+        """Fail the readiness probe and interrupt a `start` that is retrying."""
         with self._changed:
             self._stopping = True
             self._changed.notify_all()
 
     def stop(self) -> None:
-        """Give the leadership back, then stop serving; safe twice, and after a failed start."""
+        """Release the Lease and stop serving; idempotent, and safe after a failed start."""
         self.retire()
         if self._elector is not None:
             self._elector.stop()
             self._elector = None
-            self._follow()  # of a term that could not begin
+            self._follow()  # in case the term failed to start
         if self._keeper.ident is not None:
             self._keeper.join()
         if self._server is not None:
@@ -170,7 +169,7 @@ class Worker:
 
     @property
     def _broken(self) -> bool:
-        """Whether this replica may hold the Lease and do nothing; only a new process mends that."""
+        """Whether this replica may hold the Lease without controllers, and needs a restart."""
         return any(part is not None and part.broken for part in (self._elector, self._term))
 
     def _lead(self) -> None:
@@ -217,7 +216,7 @@ class Worker:
         return Response(404, text, b"not found\n")
 
     def _keep(self) -> None:
-        """Look after the certificate until the end."""
+        """Refresh the certificates periodically until shutdown."""
         while self._pause(CERTIFICATE_SECONDS):
             if self._certificate is not None:
                 self._certificate.refresh()
@@ -229,7 +228,7 @@ class Worker:
             establish_all(self._kube, self._options.webhook_configuration, ca_pem)
 
     def _patiently(self, attempt: Callable[[], Made]) -> Made:
-        """Try again while the API server does not answer, or others are faster; not for ever."""
+        """Call a function, with a bounded number of retries on Unreachable and Conflict."""
         for _ in range(_START_ATTEMPTS):
             try:
                 return attempt()

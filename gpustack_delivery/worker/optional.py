@@ -1,8 +1,7 @@
-"""Kinds that a cluster may do without: empty until somebody installs them.
+"""List and watch for CRDs that may not be installed.
 
-ModelDeployments, Instances and InstanceTypes belong to others. Where their definitions are missing,
-the API server answers 404 for the whole kind; that is a cluster without such objects, not a
-failure, and it may change at any time.
+Other projects define ModelDeployments, Instances and InstanceTypes. A 404 for the whole kind is
+treated as an empty list and checked again periodically.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ class OptionalKinds:
             return ListPage((), _NEVER)
 
     def watch(self, selection: ListSelection, resource_version: str) -> Watch:
-        """Open a watch; of a kind that is missing, one that soon asks for another list."""
+        """Open a watch; for a missing kind, one that soon forces a relist."""
         if resource_version == _NEVER:
             return _EmptyWatch(self._clock)
         try:
@@ -43,7 +42,7 @@ class OptionalKinds:
 
 
 class _EmptyWatch:
-    """A watch of nothing."""
+    """A watch without events that expires with 410 Gone."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -37,16 +37,16 @@ class WorkerOptions:
         host: the address to listen on.
         webhook_port: webhooks, metrics and health; 0 takes a free port.
         webhook_service: the Service in front of the worker; also the Lease's name.
-        webhook_configuration: the webhook configurations to keep trusting the certificate, "" for
-            none; with it the certificate is shared through the Secret of this name and `-webhook`.
+        webhook_configuration: the webhook configurations whose `caBundle` to maintain, "" for none.
+            If set, replicas share the certificate in the Secret `<name>-webhook`.
         public_api_service: the Service in front of the public API, "" to serve none.
         public_api_port: where the public API listens; 0 takes a free port.
-        runs_consumers: run the Pods of ModelDeployments and Instances, which nobody else does here.
+        runs_consumers: run the Pods of ModelDeployments and Instances.
         startup_taint: the key of a taint to take away from nodes that can mount, "" for none.
-        warm_ups: what the cluster's policies ask of warm-up Pods.
+        warm_ups: extra labels, annotations and pull Secrets for warm-up Pods.
         completes_volumes: complete Pods' inline volumes that name their artifact alone.
         certificate_directory: serve the certificate mounted here instead.
-        replica: this replica's own name among the candidates.
+        replica: this replica's identity in the leader election.
         lease_seconds: how long the leader's Lease lasts unrenewed; another replica leads after it.
         environment: where the Settings' seeds are read from.
         own_token: reads the worker's own bearer token, for an API server without SelfSubjectReview.

@@ -1,8 +1,8 @@
-"""What every node keeps against collection: the union of what the prefetches of all namespaces ask.
+"""Writes each node's pins: the union of the digests that all prefetches pin there.
 
-`spec.pinned` of a NodeModelStore is written here and nowhere else, under a field manager of its
-own, so that no change of the configuration drops a pin and no pin reverts a configuration. Nothing
-is written before every prefetch has been asked once: an empty union would let go what is needed.
+Only this controller writes a NodeModelStore's `spec.pinned`, under its own field manager, so pins
+and configuration never overwrite each other. It starts after every prefetch's pins are known,
+because an incomplete union would unpin trees that are needed.
 
 Rule: MP-PIN-02.
 """
@@ -36,17 +36,17 @@ class Pins:
         informers.node_stores.subscribe(self._store_changed)
 
     def start(self) -> None:
-        """Begin to write; every prefetch's wish is known by then."""
+        """Start reconciling; the pins of every prefetch must be registered first."""
         self._controller.start()
         for key in self._informers.node_stores.items():
             self._controller.enqueue(key)
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
         self._controller.stop()
 
     def wish(self, prefetch: Key, digest: str, nodes: frozenset[str]) -> None:
-        """Take over what a prefetch wants pinned, in place of what it wanted before."""
+        """Replace a prefetch's pins."""
         wanted = (digest, nodes) if nodes else ("", frozenset())
         with self._lock:
             before = self._wishes.get(prefetch, ("", frozenset()))
@@ -84,13 +84,13 @@ class Pins:
         _, node = key
         stored = self._informers.node_stores.get(node)
         if stored is None or stored.metadata.terminating:
-            return  # it is looked at again when there is one
+            return  # requeued when it is created
         with self._lock:
             wanted = tuple(sorted(set(self._by_node.get(node, {}).values())))
         if stored.spec.pinned == wanted:
             return
         body: Json = {
-            # With the UID an object that was made anew meanwhile is not mistaken for this one.
+            # The UID keeps the write from reaching a recreated object.
             "metadata": {"name": node, "uid": stored.metadata.uid},
             "spec": {"pinned": list(wanted)},
         }

@@ -1,4 +1,4 @@
-"""The flags by which a cluster names what its policies ask of warm-up Pods."""
+"""Flags for extra labels, annotations and pull Secrets on warm-up Pods."""
 
 from __future__ import annotations
 

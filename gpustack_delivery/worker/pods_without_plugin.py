@@ -1,8 +1,7 @@
-"""Tells of deleted Pods that cannot end: their model is mounted on a node that has lost its plugin.
+"""Records an Event on Pods that are stuck in Terminating because their node has no plugin.
 
-kubelet asks the plugin to unmount, and keeps the Pod until that is done; only kubelet's log says
-so. A node is looked at when its driver is unregistered for a minute, and again while Pods there
-mount models.
+kubelet keeps a Pod until the plugin has unmounted its volume, and reports that only in its own log.
+A node is checked a minute after its driver unregisters, and again while Pods there mount models.
 """
 
 from __future__ import annotations
@@ -44,17 +43,17 @@ class PodsWithoutPlugin:
         informers.csi_nodes.subscribe(self._csi_node_changed)
 
     def start(self) -> None:
-        """Begin to work; the informers are synced by then."""
+        """Start reconciling; the informers must be synced."""
         self._controller.start()
         for key in self._informers.node_stores.items():
             if not self._informers.csi_nodes.get(key[1]):
                 self._controller.enqueue(key, ABSENT_SECONDS)
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
         self._controller.stop()
 
-    def _csi_node_changed(self, key: Key, old: bool | None, new: bool | None) -> None:  # noqa: FBT001 - an informer's
+    def _csi_node_changed(self, key: Key, old: bool | None, new: bool | None) -> None:  # noqa: FBT001 - a Listener
         if old and new is False:
             self._controller.enqueue(key, ABSENT_SECONDS)
 

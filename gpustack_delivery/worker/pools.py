@@ -1,7 +1,7 @@
-"""Which ModelStores select which nodes, found out once and kept until labels or selectors move.
+"""An index of which ModelStores select which nodes.
 
-A pass over one pool then looks at its own nodes alone, however many others there are, and a node
-that changes is matched with the stores, never a store with all nodes.
+With it, reconciling a store reads only that store's nodes, and a changed node is matched only
+against the stores.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Pools:
         informers.stores.subscribe(self._store_changed)
 
     def nodes_of(self, store: str) -> frozenset[str]:
-        """Return the names of the nodes that a store selects, those that leave left out."""
+        """Return the names of the nodes that a store selects, except terminating ones."""
         with self._lock:
             return frozenset(self._nodes.get(store, ()))
 
@@ -83,5 +83,5 @@ def _selects(store: ModelStore | None, node: NodeFacts | None) -> bool:
 
 
 def moved(old: NodeFacts, new: NodeFacts) -> bool:
-    """Say whether a change of a node may move it between pools."""
+    """Return whether a change of a node may move it between pools."""
     return (old.labels, old.terminating) != (new.labels, new.terminating)

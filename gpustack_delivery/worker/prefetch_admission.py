@@ -1,8 +1,8 @@
-"""What the webhooks look up before they judge a binding or a prefetch.
+"""Gathers the objects needed to validate a ModelStoreBinding or a ModelPrefetch.
 
-What a request names is read from the API server itself: a copy could be older than what its author
-has just made. The nodes come from a copy, which every replica keeps: there may be thousands, and
-their labels hardly ever change. What does not hang on each other is asked at once.
+Referenced objects are read from the API server, since they may have just been created. Nodes come
+from an informer in every replica: there may be thousands, and their labels rarely change.
+Independent lookups run concurrently.
 
 Rules: MP-RES-04..08, MP-PLC-04, MP-PLC-05, MP-BUD-05..10.
 """
@@ -56,17 +56,17 @@ from gpustack_delivery.worker.recent_admissions import (
 from gpustack_delivery.worker.reviews import Review
 from gpustack_delivery.worker.targets import standing_nodes
 
-# How long a prefetch that fits only without one not stored yet waits before it is judged again; on
-# the replica that leads it hears of what is stored before that.
+# The retry interval of a review that waits for another admitted prefetch to be stored. On the
+# leader, the informer wakes it sooner.
 AGAIN_SECONDS: Final = 0.5
 
 Bodies: TypeAlias = Mapping[str, Json]
-"""Objects of one kind and place by their names, as they came over the wire."""
+"""Raw objects of one kind and namespace, by name."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlacementInputs:
-    """What placements of one namespace are expanded over."""
+    """The objects that turn a namespace's placements into target nodes."""
 
     nodes: Nodes
     kinds: Mapping[str, InstanceType]
@@ -80,7 +80,7 @@ class PlacementInputs:
 
 @dataclass(frozen=True, slots=True)
 class AdmissionInputs:
-    """What a prefetch is judged by."""
+    """The objects that a prefetch is validated against."""
 
     artifacts: Bodies
     binding: BindingSpec | None
@@ -94,7 +94,7 @@ class AdmissionInputs:
         return ModelArtifact.from_wire(body) if body is not None else None
 
     def granted(self, binding: BindingSpec) -> list[StoreSpec]:
-        """Return the stores of a grant that exist."""
+        """Return the existing stores of a binding."""
         found = (self.stores.get(name) for name in binding.store_names)
         return [StoreSpec.from_wire(body.get("spec") or {}) for body in found if body is not None]
 
@@ -106,7 +106,7 @@ class AdmissionInputs:
         ]
 
     def _width(self, prefetch: ModelPrefetch) -> int:
-        """Return on how many nodes a prefetch is, or would be delivered now."""
+        """Return a prefetch's number of target nodes."""
         counted = prefetch.status.desired_nodes
         if _is_counted(prefetch):
             return counted
@@ -114,22 +114,22 @@ class AdmissionInputs:
 
 
 class PrefetchAdmission:
-    """Judges bindings and prefetches; safe on any number of threads, from `start` to `stop`."""
+    """Validates bindings and prefetches; thread-safe, from `start` to `stop`."""
 
     def __init__(self, kube: Kube, clock: Clock) -> None:
         self._nodes = Informer(kube, clock, ListSelection(NODES), NodeFacts.from_wire)
         self._admitted = RecentAdmissions(clock)
 
     def start(self) -> None:
-        """Begin to follow the nodes."""
+        """Start the node informer."""
         self._nodes.start()
 
     def stop(self) -> None:
-        """End it."""
+        """Stop the node informer."""
         self._nodes.stop()
 
     def judge_new_binding(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
-        """Judge a binding that is to be created."""
+        """Validate a binding that is to be created."""
         spec = review.new_spec
         if denials := judge_binding(spec):
             return denials
@@ -137,11 +137,11 @@ class PrefetchAdmission:
         return judge_stores(names, lookups.ask(_all(MODEL_STORES))().keys())
 
     def judge_binding_update(self, old: Json, new: Json) -> tuple[Denial, ...]:
-        """Judge a change of a binding."""
+        """Validate a change of a binding."""
         return () if old == new else judge_binding_update(old, new)
 
     def judge_prefetch(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
-        """Judge a prefetch that is to be created, or changed."""
+        """Validate a prefetch that is to be created, or changed."""
         if review.old_spec == review.new_spec:
             return ()
         spec = read_prefetch(review.new_spec)
@@ -159,7 +159,7 @@ class PrefetchAdmission:
     def _judge(
         self, review: Review, spec: PrefetchSpec, lookups: LookupGroup
     ) -> tuple[Denial, ...] | None:
-        """Judge by what the API server holds now; None if it is to be asked again."""
+        """Validate against the current objects; None means wait and retry."""
         sight = self._look(review, spec, lookups)
         self._admitted.notice(sight.others)
         artifact, binding = sight.artifact(spec.artifact_name), sight.binding
@@ -181,7 +181,7 @@ class PrefetchAdmission:
         return () if entered else None
 
     def _look(self, review: Review, spec: PrefetchSpec, lookups: LookupGroup) -> AdmissionInputs:
-        """Read what a prefetch is judged by."""
+        """Read the objects that a prefetch is validated against."""
         namespace, began = review.namespace, self._admitted.moment()
         artifacts = lookups.ask(_all(MODEL_ARTIFACTS, namespace))
         binding = lookups.ask(_binding(spec.binding_name, namespace))
@@ -189,7 +189,7 @@ class PrefetchAdmission:
         prefetches = lookups.ask(_all(MODEL_PREFETCHES, namespace))
         nodes = self._known_nodes(lookups)
         others = _others(prefetches().values(), review.name)
-        # Only the answers so far tell whether these are needed.
+        # Only the results so far show whether these are needed.
         to_expand = [spec, *(other.spec for other in others if not _is_counted(other))]
         by_type = [spec for spec in to_expand if spec.placement.node_selector is None]
         derived = [spec for spec in by_type if not spec.placement.instance_types]
@@ -214,7 +214,7 @@ class PrefetchAdmission:
 
 
 def _all(resource: Resource, namespace: str = "") -> Callable[[Kube], Bodies]:
-    """Return what reads every object of a kind; a kind that the cluster lacks has none."""
+    """Return a lookup that lists a kind; a missing CRD gives no objects."""
 
     def look(kube: Kube) -> Bodies:
         try:
@@ -226,7 +226,7 @@ def _all(resource: Resource, namespace: str = "") -> Callable[[Kube], Bodies]:
 
 
 def _binding(name: str, namespace: str) -> Callable[[Kube], BindingSpec | None]:
-    """Return what reads a grant."""
+    """Return a lookup that gets a binding's spec."""
 
     def look(kube: Kube) -> BindingSpec | None:
         try:
@@ -239,7 +239,7 @@ def _binding(name: str, namespace: str) -> Callable[[Kube], BindingSpec | None]:
 
 
 def _others(bodies: Iterable[Json], name: str) -> list[ModelPrefetch]:
-    """Return the namespace's prefetches but one; what nobody can carry out weighs nothing."""
+    """Return the namespace's other prefetches, except invalid and terminating ones."""
     found = [
         ModelPrefetch.from_wire(body)
         for body in bodies
@@ -253,7 +253,7 @@ def _others(bodies: Iterable[Json], name: str) -> list[ModelPrefetch]:
 
 
 def _is_counted(prefetch: ModelPrefetch) -> bool:
-    """Say whether a prefetch's status tells on how many nodes it is as its spec is now."""
+    """Return whether a prefetch's status is that of its current generation."""
     return prefetch.status.observed_generation == prefetch.metadata.generation
 
 

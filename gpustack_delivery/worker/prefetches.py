@@ -1,13 +1,10 @@
-"""ModelPrefetches: warm-up Pods where content is missing, pins where it is to stay, and a status.
+"""The ModelPrefetch controller: warm-up Pods, pins and status.
 
-Each pass gathers the facts of one prefetch from the informers, has `decisions.prefetching` plan,
-and carries the plan out; every part of it may be carried out twice. A Pod that the server refuses,
-by a
-quota or a policy, is told as an Event, and the rest of the plan is done all the same. A prefetch
-that goes takes its Pods along by their owner references.
+A reconcile gathers facts from the informers, gets a plan from `decisions.prefetching` and applies
+it; each step is idempotent. If a quota or policy rejects a Pod, an Event is recorded and the rest
+of the plan continues. Owner references delete the Pods with their prefetch.
 
-Nodes report often, and a prefetch may have thousands of them: their reports are gathered for a
-second before a pass looks at them.
+A prefetch may have thousands of nodes, so their status changes are batched for a second.
 
 Rules: MP-RES-09, MP-POD-01..07, MP-PIN-01..03, MP-STA-01..05.
 """
@@ -90,7 +87,7 @@ class Prefetches:
         self._subscribe()
 
     def start(self) -> None:
-        """Begin to work; the informers are synced by then."""
+        """Start reconciling; the informers must be synced."""
         for key, prefetch in self._informers.prefetches.items().items():
             if not prefetch.metadata.terminating:
                 facts = self._gather(prefetch)
@@ -100,7 +97,7 @@ class Prefetches:
         self._enqueue_all()
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
         self._controller.stop()
         self._pins.stop()
 
@@ -121,7 +118,7 @@ class Prefetches:
     def _prefetch_changed(
         self, key: Key, old: ModelPrefetch | None, new: ModelPrefetch | None
     ) -> None:
-        """Look again when what is wanted changed; the status is our own."""
+        """Requeue on a change of spec or a deletion, but not on our own status writes."""
         if old is None or new is None or _wish(old) != _wish(new):
             self._controller.enqueue(key)
 
@@ -211,7 +208,7 @@ class Prefetches:
     def _renderings(
         self, artifact: ModelArtifact | None, targets: tuple[str, ...]
     ) -> dict[str, WarmUpTemplate]:
-        """Return what Pods would be made from now; nothing while the artifact is not mountable."""
+        """Return each target's Pod template; none while the artifact is not mountable."""
         if artifact is None or not artifact.status.is_resolved or artifact.metadata.terminating:
             return {}
         image = self._settings.values()[WARMUP_IMAGE.name]
@@ -223,7 +220,7 @@ class Prefetches:
         }
 
     def _carry_out(self, facts: PrefetchFacts, made: PrefetchPlan) -> float | None:
-        """Remove and make Pods; return when to look again, in seconds."""
+        """Delete and create Pods; return the requeue delay in seconds."""
         for pod in made.remove:
             with suppress(NotFound):
                 namespace = pod.metadata.namespace
@@ -242,7 +239,7 @@ class Prefetches:
         try:
             self._kube.create(PODS, body, prefetch.metadata.namespace)
         except AlreadyExists:
-            return _UNSEEN_SECONDS  # an earlier pass made it, and the copy does not show it yet
+            return _UNSEEN_SECONDS  # created earlier, not in the cache yet
         except ApiFault as fault:
             message = f"no warm-up Pod for node {attempt.node}: {fault}"
             _log.warning("%s: %s %s", "/".join(prefetch.metadata.key), message, fault.detail)

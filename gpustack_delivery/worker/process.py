@@ -22,7 +22,7 @@ from gpustack_delivery.worker.public_api.service import PublicApiPorts
 
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
-    """Run the worker until it is told to stop, on the machine's clock unless another is given."""
+    """Run the worker until a signal stops it; `clock` defaults to the system clock."""
     options = _options(args)
     start_log(args.log_level)
     with ending() as end:

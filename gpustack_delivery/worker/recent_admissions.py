@@ -1,11 +1,11 @@
-"""Prefetches that were let pass and that no list shows yet.
+"""Prefetches that were admitted but may not be stored yet.
 
-The API server stores a prefetch only when every webhook has let it pass, so of two that come at
-once each would be judged without the other, and together they could pass the budget. Whoever fits
-only without the other therefore waits until the other is stored or forgotten, and is judged again:
-a prefetch that was let pass and never stored delays another, and refuses none.
+Two concurrent prefetches would each be validated without the other, and could exceed the budget
+together. So a prefetch that fits only without a recently admitted one waits until that one is
+stored or expires, and is validated again. One that is never stored delays others but causes no
+denial.
 
-Each replica remembers its own: two that come to two replicas do not hear of each other.
+The state is per replica, so concurrent requests to different replicas are not covered.
 
 Rule: MP-BUD-09.
 """
@@ -24,15 +24,15 @@ from gpustack_delivery.informer import Key
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchSpec
 
-# By then it was stored, unless another webhook refused it or its author's connection ended.
+# By then it is stored, unless another webhook denied it or the client disconnected.
 FORGOTTEN_SECONDS: Final = 5.0
-# It counts beside a list that was begun before that, and no caller waits longer for a list.
+# An expired admission still counts for lists that began earlier; no list takes this long.
 _KEPT_SECONDS: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
 class JudgedPrefetch:
-    """A prefetch that is judged: what it says, and what it weighs."""
+    """A prefetch under review and its demand on the budget."""
 
     key: Key
     spec: PrefetchSpec
@@ -41,7 +41,7 @@ class JudgedPrefetch:
 
 @dataclass(frozen=True, slots=True)
 class EventTime:
-    """When something was: which event it was of all, and when, on the monotonic clock."""
+    """A sequence number and a monotonic time."""
 
     number: int
     at: float
@@ -49,7 +49,7 @@ class EventTime:
 
 @dataclass(frozen=True, slots=True)
 class PrefetchListing:
-    """A namespace's stored prefetches, and when they were asked for."""
+    """A namespace's stored prefetches, and when the list request began."""
 
     prefetches: Sequence[ModelPrefetch]
     began: EventTime
@@ -57,9 +57,9 @@ class PrefetchListing:
 
 @dataclass(slots=True)
 class _Admission:
-    """One that was let pass: until when it may be on its way, and the event that it was seen by.
+    """An admitted prefetch, its expiry, and the sequence number at which a list first had it.
 
-    A list that begins after it was seen tells what becomes of it.
+    Lists that begin after that are authoritative for it.
     """
 
     wish: JudgedPrefetch
@@ -68,7 +68,7 @@ class _Admission:
 
 
 class RecentAdmissions:
-    """The memory of what was let pass; safe on any number of threads."""
+    """The recently admitted prefetches; thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -77,12 +77,12 @@ class RecentAdmissions:
         self._passed: list[_Admission] = []
 
     def moment(self) -> EventTime:
-        """Return the moment it is; every one is another event."""
+        """Return the current time with a new sequence number."""
         with self._lock:
             return EventTime(next(self._events), self._clock.monotonic())
 
     def notice(self, listing: PrefetchListing) -> None:
-        """Let those that a list shows count by what is stored from now on."""
+        """Mark the admitted prefetches that a list contains as stored."""
         stored = {found.metadata.key: found.spec for found in listing.prefetches}
         with self._lock:
             now = next(self._events)
@@ -98,13 +98,13 @@ class RecentAdmissions:
         *,
         remember: bool,
     ) -> bool:
-        """Say whether a prefetch fits beside what was let pass and may not be listed yet.
+        """Return whether a prefetch fits beside admitted ones that the list may have missed.
 
         Args:
             wish: the prefetch.
-            began: when the stored ones of its namespace were asked for.
-            fits: says whether it fits beside those and what else is asked for.
-            remember: let it count from now on if it fits.
+            began: when the list of the namespace's prefetches began.
+            fits: checks the budget, given the demands of those admitted prefetches.
+            remember: record it as admitted if it fits; False for a dry run.
         """
         namespace = wish.key[0]
         with self._lock:

@@ -1,4 +1,4 @@
-"""Admission reviews: what the API server asks of a webhook, and by when it wants the answer."""
+"""Parses AdmissionReview requests and their timeout."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from gpustack_delivery.vocabulary.duration import parse_duration
 from gpustack_delivery.vocabulary.resources import GROUP, PODS, Json
 
 REVIEW_VERSION: Final = "admission.k8s.io/v1"
-# What the API server waits for if it does not say; so long is what the chart asks for, too.
+# The default webhook timeout, which the chart also sets.
 _TIMEOUT_SECONDS: Final = 10.0
-# The connection, the handshake and a busy machine have their part of it.
+# The rest of the timeout is left for connecting, the handshake and scheduling delays.
 _OURS: Final = 0.8
 
 
 @dataclass(frozen=True, slots=True)
 class Review:
-    """One admission request, as far as a rule looks at it; a dry run stores nothing."""
+    """The fields of an admission request that the webhooks use."""
 
     uid: str
     group: str
@@ -40,7 +40,7 @@ class Review:
         """Read an AdmissionReview.
 
         Raises:
-            ValueError: it is none, or not of the version we speak.
+            ValueError: the body is not an AdmissionReview of `REVIEW_VERSION`.
         """
         request = wire.get("request") if isinstance(wire, dict) else None
         if not isinstance(request, dict) or wire.get("apiVersion") != REVIEW_VERSION:

@@ -1,7 +1,7 @@
-"""The Settings as they are now: the Secret, watched, over the seeds.
+"""The effective Settings: the watched Secret's values override the seeds.
 
-A bad value is said once, in the log and as an Event on the Secret, and then judged where it is
-used.
+An invalid value is reported in the log and as an Event on the Secret, and the last valid value
+stays in force.
 
 Rules: NS-OWN-04, OP-SET-02.
 """
@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Stored:
-    """The Secret's identity, the values of the Settings it holds, and keys that miss their name."""
+    """The Secret's identity, its Settings, and its misspelled keys."""
 
     metadata: Metadata
     values: Mapping[str, str]
@@ -33,7 +33,7 @@ class _Stored:
 
 
 def _decode(body: Json) -> _Stored:
-    # The identity must not differ from one version to the next: only changed values matter.
+    # Drops the resourceVersion, so that only changed values notify listeners.
     read = Metadata.from_wire(body)
     identity = Metadata(read.name, read.namespace, read.uid)
     return _Stored(identity, read_secret(body), read_misspelled(body))

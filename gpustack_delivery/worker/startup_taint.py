@@ -1,7 +1,7 @@
 """Takes a startup taint away from each node that can mount models.
 
-An autoscaler gives new nodes the taint, so that no Pod is scheduled there before the node's plugin
-is registered: kubelet would ask it again only after growing pauses.
+An autoscaler taints new nodes so that no Pod is scheduled before the plugin is registered;
+otherwise kubelet's mount backoff would delay the Pod.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ class StartupTaint:
             informer.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
 
     def start(self) -> None:
-        """Begin to work; the informers are synced by then."""
+        """Start reconciling; the informers must be synced."""
         self._controller.start()
         for key in self._informers.nodes.items():
             self._controller.enqueue(key)
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
         self._controller.stop()
 
     def _reconcile(self, key: Key) -> None:
@@ -53,7 +53,7 @@ class StartupTaint:
         body = self._kube.get(NODES, name)
         taints = (body.get("spec") or {}).get("taints") or []
         left = [taint for taint in taints if taint.get("key") != self._taint]
-        # The version keeps a taint that somebody adds at this moment.
+        # The resourceVersion protects a taint that is added concurrently.
         version = body["metadata"]["resourceVersion"]
         patch = {"metadata": {"resourceVersion": version}, "spec": {"taints": left}}
         self._kube.merge_patch(NODES, name, patch)

@@ -1,7 +1,7 @@
-"""ModelStores: how each pool stands. The overrides themselves are merged by `worker.node_stores`.
+"""The ModelStore controller writes each pool's status; `node_stores` applies the overrides.
 
-A pass looks at every node of its pool, and a pool may have thousands that change one by one: the
-larger it is, the longer are their changes gathered, so that work keeps in step with what changed.
+A reconcile reads every node of the pool, and there may be thousands. So the larger the pool, the
+longer node changes are batched.
 
 Rules: MP-RES-01, MP-RES-03.
 """
@@ -22,11 +22,11 @@ from gpustack_delivery.worker.informers import Informers, NodeFacts
 from gpustack_delivery.worker.pools import Pools, moved
 
 FIELD_MANAGER: Final = "gpustack-delivery-stores"
-# A pool's sums move with every report of its nodes; nobody needs each of their steps.
+# Capacity changes with every node report, so it is batched.
 CAPACITY_SECONDS: Final = 30.0
 # Changed overrides come to all of a pool's nodes within seconds.
 SPEC_SECONDS: Final = 1.0
-# What a pool of ten nodes or more waits for after a change of one of them, for each ten.
+# The batching delay for each ten nodes of a pool.
 TEN_NODES_SECONDS: Final = 1.0
 _THREADS: Final = 2
 
@@ -46,12 +46,12 @@ class Stores:
         informers.node_stores.subscribe(self._report_changed)
 
     def start(self) -> None:
-        """Begin to work; the informers are synced by then."""
+        """Start reconciling; the informers must be synced."""
         self._controller.start()
         self._enqueue_all()
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
         self._controller.stop()
 
     def _enqueue_all(self) -> None:
@@ -59,7 +59,7 @@ class Stores:
             self._controller.enqueue(key)
 
     def _store_changed(self, _key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
-        """Look at every store: whom one overlaps with, only all of them together tell."""
+        """Requeue all stores, since any of them may overlap with the changed one."""
         if old is None or new is None or old.spec != new.spec:
             self._enqueue_all()
 
@@ -81,7 +81,7 @@ class Stores:
             self._enqueue_of(node, CAPACITY_SECONDS)
 
     def _spec_changed(self, node: str, old: NodeStoreSpec, new: NodeStoreSpec) -> None:
-        """Look at the stores that a node came to follow or follows no more; pins are no matter."""
+        """Requeue the stores whose overrides a node gained or lost."""
         for name in self._pools.stores_of(node):
             store = self._informers.stores.get(name)
             if store is not None and has_overrides(old, store) != has_overrides(new, store):
@@ -97,7 +97,7 @@ class Stores:
                 self._enqueue(name)
 
     def _enqueue(self, name: str, delay_seconds: float = 0.0) -> None:
-        """Look at a pool later, at least after so long, for what moved at one of its nodes."""
+        """Requeue a store after the given delay or its batching delay, whichever is longer."""
         gathering = min(self._pools.size_of(name) // 10 * TEN_NODES_SECONDS, CAPACITY_SECONDS)
         self._controller.enqueue(("", name), max(delay_seconds, gathering))
 

@@ -1,7 +1,6 @@
-"""Every prefetch's targets, expanded once and kept until something moves them.
+"""A cache of each prefetch's target nodes.
 
-A node whose labels change moves only the prefetches that mean it before or after, and those are
-found by asking each of them about this one node.
+A change of a node's labels invalidates only the prefetches that start or stop matching it.
 
 Rules: MP-PLC-01, MP-PLC-02, MP-PLC-03, MP-PLC-05.
 """
@@ -20,7 +19,7 @@ from gpustack_delivery.worker.informers import Informers, NodeFacts
 
 @dataclass(frozen=True, slots=True)
 class _Expansion:
-    """What was expanded, and to what; `names` is None until it is needed again."""
+    """A placement and its nodes; `names` is None after invalidation."""
 
     placement: Placement
     artifact_name: str
@@ -29,7 +28,7 @@ class _Expansion:
 
 
 class Targets:
-    """The expansions; safe from any thread. The listeners hear which prefetches moved."""
+    """Caches target nodes by prefetch; thread-safe."""
 
     def __init__(self, informers: Informers) -> None:
         self._informers = informers
@@ -41,7 +40,7 @@ class Targets:
         informers.deployments.subscribe(lambda key, _old, _new: self._forget_where(key[0]))
 
     def subscribe(self, listener: Callable[[Key], None]) -> None:
-        """Tell a listener of every prefetch whose targets may have moved."""
+        """Call a listener for each prefetch whose targets may have changed."""
         self._listeners.append(listener)
 
     def of(self, prefetch: ModelPrefetch) -> tuple[tuple[str, ...], str]:
@@ -49,7 +48,7 @@ class Targets:
         key, spec = prefetch.metadata.key, prefetch.spec
         if fault := fault_of(spec.placement):
             return (), fault
-        # The lock is held throughout, so that a node that changes meanwhile is heard of afterwards.
+        # Holds the lock throughout, so that a concurrent node change invalidates the result.
         with self._lock:
             known = self._expansions.get(key)
             if known is None or (known.placement, known.artifact_name) != (
@@ -93,7 +92,7 @@ class Targets:
         self._tell(moved)
 
     def _forget_where(self, namespace: str | None = None) -> None:
-        """Forget the expansions of a namespace that follow from deployments; None for all."""
+        """Invalidate a namespace's targets that derive from deployments; None invalidates all."""
         with self._lock:
             moved = [
                 key
@@ -111,7 +110,7 @@ class Targets:
 
 
 def standing_nodes(nodes: dict[Key, NodeFacts]) -> Nodes:
-    """Return the labels of the nodes that are not on their way out, by name."""
+    """Return the labels of the nodes that are not terminating, by name."""
     return {name: node.labels for (_, name), node in nodes.items() if not node.terminating}
 
 

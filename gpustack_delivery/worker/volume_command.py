@@ -1,7 +1,7 @@
 """`gpustack-delivery volume ARTIFACT -n NAMESPACE`: the volume by which a Pod mounts an artifact.
 
-It prints what stands in a Pod's `volumes`, to be pasted into a manifest of one's own. An artifact
-that cannot be mounted now is said, with what its conditions say.
+It prints an entry for a Pod's `volumes`. If the artifact cannot be mounted, it fails with the
+reason from the Resolved condition.
 
 Rules: NS-MNT-01, NS-MNT-02, NS-REQ-02.
 """
@@ -22,7 +22,7 @@ from gpustack_delivery.vocabulary.artifact import RESOLVED, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import find
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 
-# Volumes are named by the rules of DNS labels, which know no dots.
+# A volume's name is a DNS label.
 _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 EXAMPLES: Final = """\

@@ -1,15 +1,13 @@
-"""The webhooks: AdmissionReview in, verdict out.
+"""The validating and mutating admission webhooks.
 
-One handler serves every path below `/validate` and `/mutate`; what is judged, and by which rule,
-the review itself says. A review this worker has no rule for is refused with a word on the
-configuration that sent it: letting it pass would make a guard look present that is not.
+One handler serves every path below `/validate` and `/mutate` and dispatches on the review's
+resource and operation. A review without a validation rule is denied, so that a misconfigured
+webhook does not look like a working check.
 
-Pods come to `/mutate` only where an administrator chose that the worker completes their volumes. A
-volume is completed from the artifact as the API server has it, and not from a copy, which may be
-older than the artifact. Without the choice a Pod that comes all the same passes as it is.
+Pods are mutated only with `--complete-volumes`. Their artifacts are read from the API server, since
+a cache may be stale.
 
-What has to be looked up is asked within the time that the caller gave; when that is over, the
-review is refused as one that could not be judged, in words that the caller still gets to see.
+Lookups end before the webhook's timeout, so that the client sees our error message.
 
 Rules: AR-RES-01..06, NS-OWN-12..18, MP-RES-05..07, MP-PLC-04, MP-BUD-05..09.
 """
@@ -47,17 +45,17 @@ from gpustack_delivery.worker.lookups import Answer, LookupGroup, Lookups
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.reviews import REVIEW_VERSION, Review, answer_seconds
 
-# A look-up that meets silence is tried twice, and may still be of use to a caller that waits 10 s.
+# A lookup that times out is tried twice, which fits into the webhook's timeout of 10 s.
 LOOK_SECONDS: Final = 4.0
 
 _log = logging.getLogger(__name__)
 
 
 class ReviewObserver(Protocol):
-    """Hears of every review, for the metrics."""
+    """Receives the metrics of admission reviews."""
 
     def reviewed(self, resource: str, result: str) -> None:
-        """Note one review."""
+        """Record one review."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,11 +68,11 @@ class Principals:
 
 
 Rule: TypeAlias = Callable[[Review, LookupGroup], tuple[Denial, ...]]
-"""Judges a review by what it says and by what lookups find."""
+"""Validates a review and returns its denials."""
 
 
 class _Denied(Exception):
-    """A review whose object cannot be what it says."""
+    """Denies a review during mutation."""
 
     def __init__(self, *denials: Denial) -> None:
         super().__init__()
@@ -82,7 +80,7 @@ class _Denied(Exception):
 
 
 class Webhooks:
-    """Judges reviews; safe on any number of threads."""
+    """Validates reviews; thread-safe."""
 
     def __init__(
         self,
@@ -151,7 +149,7 @@ class Webhooks:
         target = review.target or "other"
         if (target, review.operation) == ("modelartifacts", "DELETE"):
             self._observer.reviewed(target, "allowed")
-            artifact = Metadata.from_wire(review.old)  # one by one of a collection, too
+            artifact = Metadata.from_wire(review.old)  # a deletecollection has no review.name
             warnings = deletion_warnings(artifact, lookups)
             return {"allowed": True, "warnings": warnings}
         rule = self._rules.get((target, review.operation))
@@ -178,8 +176,8 @@ class Webhooks:
         """Return the patch that completes a Pod's volumes.
 
         Raises:
-            _Denied: one names an artifact that cannot be mounted; all such are said at once.
-            ApiFault: the API server does not say.
+            _Denied: for all volumes whose artifact cannot be mounted.
+            ApiFault: a lookup failed.
         """
         completing = [_completing(gap, review.namespace, lookups) for gap in gaps(review.new)]
         found = [complete_one() for complete_one in completing]
@@ -204,7 +202,7 @@ class Webhooks:
 def _completing(
     gap: IncompleteVolume, namespace: str, lookups: LookupGroup
 ) -> Answer[list[Json] | Denial]:
-    """Begin to look for what completes a volume."""
+    """Start the lookup that completes a volume."""
     if fault := name_fault(gap):
         return lambda: fault
 
@@ -228,7 +226,7 @@ def _mounts_images(kube: Kube) -> bool:
 
 
 def _find_pod(kube: Kube, name: str, namespace: str) -> PodFacts | None:
-    """Look a Pod up, not in a copy: the plugin's Pod may be younger than any copy."""
+    """Read a Pod from the API server, since it may be newer than any cache."""
     try:
         pod = kube.get(PODS, name, namespace)
     except NotFound:

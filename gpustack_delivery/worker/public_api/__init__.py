@@ -1,10 +1,9 @@
 """The public API: `worker.gpustack.ai/v1` and `gpustack.ai/v1`, behind the cluster's aggregator.
 
-The API server passes a request on with the name of who asked. This server believes the name because
-the request came with the front proxy's certificate, asks the API server whether that person may,
-and only then does what was asked: for the five kinds it sends the request on to the stored
-`v1alpha1` under the worker's own identity, for Settings it reads or writes their Secret, and
-`progress` is computed and stored nowhere.
+The aggregator forwards a request with the user's name, authenticated by the front proxy's client
+certificate. This server authorizes the user with a SubjectAccessReview. It then proxies requests
+for the five kinds to `v1alpha1` under the worker's identity, serves Settings from their Secret, and
+computes `progress` on demand.
 
 Nothing else depends on it. Mounts, webhooks and controllers go on while it is down.
 

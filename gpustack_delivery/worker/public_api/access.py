@@ -1,6 +1,6 @@
-"""Whether somebody may: one SubjectAccessReview a request, asked before anything is done.
+"""Authorizes each request with a SubjectAccessReview.
 
-Answers are not remembered, so that a right that is taken away is gone with the next request.
+Results are not cached, so a revoked permission applies to the next request.
 
 Rule: VW-AUT-01.
 """
@@ -24,7 +24,7 @@ REVIEW_SECONDS: Final = 2.0
 
 @dataclass(frozen=True, slots=True)
 class RequestedAccess:
-    """What somebody wants to do, as RBAC writes it; `name` and `namespace` may be empty."""
+    """A request's RBAC attributes; `name` and `namespace` may be empty."""
 
     verb: str
     group: str
@@ -40,16 +40,16 @@ class RequestedAccess:
 
 
 class AccessReviewer:
-    """Asks the API server about other people's rights."""
+    """Sends SubjectAccessReviews."""
 
     def __init__(self, forwarder: ApiForwarder) -> None:
         self._forwarder = forwarder
 
     def allows(self, caller: AuthenticatedUser, action: RequestedAccess) -> bool:
-        """Say whether the caller may.
+        """Return whether the caller is authorized.
 
         Raises:
-            StatusError: nobody can say so now.
+            StatusError: the review failed.
         """
         review = {
             "apiVersion": SUBJECT_ACCESS_REVIEWS.api_version,
@@ -91,10 +91,10 @@ class AccessReviewer:
         return bool(status.get("allowed")) and not status.get("denied")
 
     def demand(self, caller: AuthenticatedUser, action: RequestedAccess) -> None:
-        """Let an action pass that its caller may do.
+        """Raise unless the caller is authorized.
 
         Raises:
-            StatusError: they may not, or nobody can say so now.
+            StatusError: access is denied, or the review failed.
         """
         if self.allows(caller, action):
             return

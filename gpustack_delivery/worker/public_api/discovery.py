@@ -1,4 +1,4 @@
-"""What the public API says of itself: groups, versions and resources, for whoever may ask.
+"""The discovery documents of the public API: groups, versions and resources.
 
 Rules: VW-RES-01, NS-OWN-09.
 """

@@ -1,9 +1,8 @@
 """OpenAPI of the public versions, made from what the API server publishes of the stored one.
 
-The schemas stand in the CustomResourceDefinitions and nowhere else: a document of `v1` is the
-stored version's with its names changed, cut down to the kinds and verbs that are served here.
-Settings borrow the paths of a stored kind, whose parameters mean the same there, and have a schema
-of their own, like `progress`.
+The CRDs are the only source of the schemas: a `v1` document is the stored version's, renamed and
+reduced to the kinds and verbs served here. Settings reuse the paths of a stored kind; they and
+`progress` have their schemas in this module.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ _BODIES: Final = frozenset(
     }
 )
 _SETTING_BODIES: Final = _BODIES - {"application/json-patch+json"}
-# A kind whose paths are those of any object in a namespace.
+# The namespaced kind whose paths Settings reuse.
 _PATTERN: Final = next(one for one in SERVED[GROUP] if one.resource.plural == "modelartifacts")
 
 
@@ -114,7 +113,7 @@ def _path_item(
     served: PublicResource,
     bodies: frozenset[str],
 ) -> Json:
-    """Return what is served of a stored path: nothing, or its methods with a verb we have."""
+    """Return the served operations of a stored path, if any."""
     kept: Json = {}
     if path in _paths_of(before):
         for method, operation in item.items():
@@ -127,7 +126,7 @@ def _path_item(
 
 
 def _spoken(operation: Json, bodies: frozenset[str]) -> Json:
-    """Return an operation with the media types that are read and written here alone."""
+    """Return an operation with only the media types that this server supports."""
     spoken = copy.deepcopy(operation)
     if body := spoken.get("requestBody"):
         body["content"] = {media: at for media, at in body["content"].items() if media in bodies}
@@ -155,7 +154,7 @@ def _schema_name(resource: Resource, version: str, end: str = "") -> str:
 
 
 def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
-    """Return what puts one kind's public name in place of its stored one, in names and schemas."""
+    """Return a function that replaces a kind's stored name by its public one."""
     names = {
         _schema_name(before, STORED_VERSION, end): _schema_name(after, VERSION, end)
         for end in ("", "List")
@@ -226,7 +225,7 @@ def _object(resource: Resource, description: str, properties: Json) -> Json:
 
 
 def _own_schemas() -> Json:
-    """Return the schemas of what is stored under no kind of its own."""
+    """Return the schemas of the kinds that have no CRD."""
     setting = _object(
         SETTINGS,
         "Setting is one of the operator's Settings; all of them always exist.",

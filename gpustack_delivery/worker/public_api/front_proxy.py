@@ -1,8 +1,8 @@
-"""Who asks: what the cluster's aggregator says in headers, believed because of its certificate.
+"""Request-header authentication for requests from the aggregator.
 
-The API server publishes the CA of its front-proxy certificate, the certificate's allowed names and
-the headers' names in one ConfigMap of kube-system. TLS checks the CA; the name is checked here. A
-request without that certificate is nobody's, whatever its headers claim.
+A ConfigMap in kube-system has the front proxy's CA, its allowed common names and the header names.
+TLS verifies the CA and this module the name. A request without that certificate is unauthenticated,
+whatever its headers claim.
 
 Rule: VW-AUT-01.
 """
@@ -26,7 +26,7 @@ CONFIG_MAP_NAMESPACE: Final = "kube-system"
 
 @dataclass(frozen=True, slots=True)
 class AuthenticatedUser:
-    """Who asked, in the words of the API server that authenticated them."""
+    """The user as the API server authenticated them."""
 
     username: str
     groups: tuple[str, ...] = ()
@@ -53,7 +53,7 @@ class FrontProxy:
         """Read the ConfigMap.
 
         Raises:
-            ConfigurationFault: this API server passes requests on to nobody.
+            ConfigurationFault: the API server has no aggregation layer configured.
         """
         data = config_map.get("data") or {}
         ca_pem = data.get("requestheader-client-ca-file", "")
@@ -73,7 +73,7 @@ class FrontProxy:
         )
 
     def caller(self, request: Request) -> AuthenticatedUser:
-        """Return who asked.
+        """Return the authenticated user.
 
         Raises:
             StatusError: the request did not come through the aggregator.

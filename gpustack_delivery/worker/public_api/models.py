@@ -1,9 +1,9 @@
-"""`worker.gpustack.ai/v1`: requests for the five kinds, sent on to where they are stored.
+"""`worker.gpustack.ai/v1`: proxies requests for the five kinds to their stored version.
 
-The request has been allowed when it comes here. It goes to `v1alpha1` under the worker's identity
-with the client's own query, patch and options, and the answer comes back in the public version; so
-the API server's validation, webhooks, conflicts and watches are everybody's. The stored kinds have
-a `status` subresource and this API has none: a status in a body is ignored there.
+An authorized request goes to `v1alpha1` under the worker's identity, with the client's query, patch
+and options, and the response is converted back. The API server's validation, webhooks and conflicts
+thus apply unchanged. A status in a body is ignored, since the stored kinds have a `status`
+subresource and this API does not.
 
 Rules: VW-RES-01, VW-RES-02, NS-OWN-09.
 """
@@ -37,7 +37,7 @@ _PASSED_BACK: Final = ("Warning", "Retry-After")
 
 
 class Models:
-    """Sends requests on, and answers in the public version."""
+    """Proxies requests and converts responses to the public version."""
 
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
         self._forwarder = forwarder
@@ -46,15 +46,15 @@ class Models:
     def answer(
         self, target: RequestTarget, request: Request, may_create: Callable[[], bool]
     ) -> Response:
-        """Do what an allowed request asks for.
+        """Handle an authorized request.
 
         Args:
-            target: what it is for; anything but a subresource.
+            target: the parsed request; never a subresource.
             request: the request.
-            may_create: says whether the caller may also create, for an apply that would.
+            may_create: checks the create permission, which applying a new object needs.
 
         Raises:
-            StatusError: the request cannot be sent on.
+            StatusError: the request cannot be forwarded.
             ApiFault: the API server does not answer.
         """
         wanted = form(request.headers.get("Accept") or "")
@@ -102,7 +102,7 @@ class Models:
             return msgspec.json.encode(stored_object(request.body, content_type))
         patch = stored_patch(request.body, content_type)
         if content_type.startswith(APPLY_PATCH) and not may_create():
-            # Only what is there already may be changed: a uid lets an apply create nothing.
+            # With a UID an apply can only update, never create.
             uid = self._stored(target)["metadata"]["uid"]
             patch["metadata"] = {"uid": uid} | (patch.get("metadata") or {})
         return msgspec.json.encode(patch)
@@ -129,7 +129,7 @@ class Models:
         try:
             body = published(msgspec.json.decode(raw))
         except (msgspec.DecodeError, AttributeError, TypeError, ValueError):
-            # Not the API's own words: a proxy's page, or a server that is going down.
+            # Probably a proxy's error page, or a server that is shutting down.
             raise StatusError(
                 503, "ServiceUnavailable", f"the API server answered {reply.status} without JSON"
             ) from None
@@ -163,9 +163,9 @@ class Models:
 
 
 def _accept(wanted: ResponseForm, verb: str) -> str:
-    """Return an Accept header for the stored version, which answers protobuf where it may.
+    """Return an Accept header that makes the API server respond with JSON.
 
-    Go's controllers name protobuf first for metadata, so the client's own header is never sent on.
+    The client's header is not forwarded, because Go clients prefer protobuf for metadata.
     """
     match wanted:
         case ResponseForm.WHOLE:

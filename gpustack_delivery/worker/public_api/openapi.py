@@ -1,9 +1,8 @@
-"""`/openapi/v3` and `/openapi/v2`: what kubectl explains and validates by, for whoever may ask.
+"""`/openapi/v3` and `/openapi/v2`, for `kubectl explain` and client-side validation.
 
-Documents are made from what the API server publishes of the stored version, which is read every
-half minute, so a CRD with a new field is explained by a worker that has never heard of it. They are
-answered from memory: the cluster's aggregator lets nobody read `/openapi/v3` while it waits for the
-answer, so a question to the API server in between would wait for itself.
+The documents derive from the stored version's, which is fetched every 30 seconds, so a new CRD
+field needs no new worker. They are served from memory: the aggregator locks `/openapi/v3` while it
+waits for our response, so fetching during a request would deadlock.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Document:
-    """One document as it is sent, and its hash, under which clients keep it."""
+    """An encoded document and its hash, which is its ETag."""
 
     content: bytes
     hash: str
@@ -45,14 +44,14 @@ class _Document:
 
 @dataclass(frozen=True, slots=True)
 class _Documents:
-    """Everything that was made of one version of the stored document, by path below the root."""
+    """The documents derived from one version of the stored document, by relative path."""
 
     etag: str
     pages: dict[str, _Document]
 
 
 class OpenApi:
-    """Answers requests for OpenAPI from `start` to `stop`; safe on any number of threads."""
+    """Answers requests for OpenAPI from `start` to `stop`; thread-safe."""
 
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
         self._forwarder = forwarder
@@ -68,7 +67,7 @@ class OpenApi:
         self._reader.start()
 
     def stop(self) -> None:
-        """End the reading; safe before `start`."""
+        """Stop refreshing; safe before `start`."""
         with self._changed:
             self._stopping = True
             self._changed.notify_all()
@@ -95,7 +94,7 @@ class OpenApi:
         return Response(200, [("Content-Type", "application/json"), *headers], page.content)
 
     def read(self) -> bool:
-        """Ask the API server what it stores; False when it does not say, and the old stays."""
+        """Fetch the stored version's document; on failure keep the old one and return False."""
         known = self._edition
         headers = {"Accept": "application/json"}
         if known.etag:

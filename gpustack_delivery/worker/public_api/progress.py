@@ -1,8 +1,8 @@
-"""`GET …/modelartifacts/NAME/progress`: how far a delivery is right now, stored nowhere.
+"""`GET …/modelartifacts/NAME/progress`: an artifact's delivery progress, computed on demand.
 
-The counts come from a copy of the nodes' reports that every replica keeps. Between two reports a
-download moves on, so the plugins of downloading nodes are asked as well: at most 64 of them, 16 at
-once and 2 seconds each, so that the whole answer comes within 13 seconds whatever they do.
+Counts come from a NodeModelStore informer in every replica. For current byte counts, the plugins of
+downloading nodes are queried too: at most 64, 16 at once, with a timeout of 2 seconds. That bounds
+the response time at 13 seconds.
 
 Rules: VW-PRG-01..03, NS-MET-09.
 """
@@ -52,7 +52,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class LivePlugin:
-    """Where a node's plugin listens; the address is empty while it is not to be asked."""
+    """Where a node's plugin listens; the address is empty unless its Pod is ready."""
 
     node: str
     address: str
@@ -60,7 +60,7 @@ class LivePlugin:
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> LivePlugin:
-        """Read the plugin's Pod: asked only while it is Ready and not being deleted."""
+        """Read the plugin's Pod."""
         spec, status = body.get("spec") or {}, body.get("status") or {}
         ready = not body["metadata"].get("deletionTimestamp") and any(
             condition["type"] == "Ready" and condition["status"] == "True"
@@ -83,10 +83,10 @@ class Deliveries:
     """Measures deliveries, from `start` to `stop`.
 
     Args:
-        kube: what the informers are kept from.
-        forwarder: what artifacts are read through, within bounds of time.
+        kube: for the informers.
+        forwarder: reads artifacts, with a timeout.
         clock: for the informers and the timestamp.
-        plugins: the way to the plugins' ports.
+        plugins: the client for the plugins' download endpoint.
         namespace: where the plugins run.
     """
 
@@ -108,18 +108,18 @@ class Deliveries:
         self._pods = Informer(kube, clock, pods, LivePlugin.from_wire)
 
     def start(self) -> None:
-        """Begin to follow the nodes' reports and the plugins' Pods."""
+        """Start the informers."""
         self._stores.start()
         self._pods.start()
 
     def stop(self) -> None:
-        """End it."""
+        """Stop the informers."""
         self._stores.stop()
         self._pods.stop()
 
     @property
     def synced(self) -> bool:
-        """Say whether the reports and Pods were read once."""
+        """Return whether the reports and Pods were read once."""
         return self._stores.synced and self._pods.synced
 
     def progress(self, namespace: str, name: str) -> Json:
@@ -142,7 +142,7 @@ class Deliveries:
         return measure(artifact, entries, live).to_wire(namespace, name, self._clock.now())
 
     def _artifact(self, namespace: str, name: str) -> ModelArtifact:
-        """Read the artifact itself: a copy could be older than what its author has just made."""
+        """Read the artifact from the API server, since it may have just been created."""
         forwarded = ForwardedRequest(
             "GET", MODEL_ARTIFACTS.path(namespace, name), {"Accept": "application/json"}
         )
@@ -163,7 +163,7 @@ class Deliveries:
         }
 
     def _live(self, digest: str, entries: Mapping[str, ModelEntry]) -> dict[str, int]:
-        """Return what the plugins of downloading nodes say now, of those that answer."""
+        """Return the downloaded bytes by node, from the plugins that respond."""
         plugins = {plugin.node: plugin for plugin in self._pods.items().values() if plugin.address}
         downloading = sorted(
             node
@@ -178,7 +178,7 @@ class Deliveries:
             return {node: received for node, received in heard if received is not None}
 
     def _received(self, plugin: LivePlugin, digest: str) -> int | None:
-        """Return the bytes that one node has of a digest, None if it does not say."""
+        """Return the bytes that one node has of a digest, None if unknown."""
         try:
             raw = self._plugins.read(plugin.address, plugin.port, timeout_seconds=LIVE_SECONDS)
             downloads = msgspec.json.decode(raw, type=_Downloads).downloads
@@ -189,7 +189,7 @@ class Deliveries:
 
 
 class _Download(msgspec.Struct):
-    """One running download, in the wire's own words."""
+    """One running download, in its wire format."""
 
     digest: str
     downloadedBytes: int = 0  # noqa: N815 - the wire's name

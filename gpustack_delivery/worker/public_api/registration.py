@@ -1,8 +1,7 @@
-"""Keeps the APIServices trusting the certificate that the public API serves.
+"""Keeps the worker's CA in the `caBundle` of the APIServices.
 
-The chart cannot know the certificate. Every replica looks before it serves one and every minute
-after. An APIService that is not there, or that somebody pointed elsewhere, is
-none of its business.
+The chart does not know the certificate, so every replica injects the CA before serving and then
+every minute. An APIService that is missing or points to another Service is ignored.
 
 Rule: VW-RES-01.
 """
@@ -26,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 def establish(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
-    """Make the APIServices of one Service trust a certificate; those that do are not touched.
+    """Add a CA to the APIServices of one Service, where they lack it.
 
     Raises:
         ApiFault: one cannot be read or written now.
@@ -43,6 +42,6 @@ def establish(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
         held = spec.get("caBundle") or ""
         if not ours or (bundle := trusting(held, ca_pem)) == held:
             continue
-        # Without a precondition: its status moves often, and the patch says the bundle alone.
+        # No resourceVersion: the status changes often, and only the bundle is patched.
         kube.merge_patch(API_SERVICES, name, {"spec": {"caBundle": bundle}})
         _log.info("the APIService %s trusts the worker's certificate", name)

@@ -1,7 +1,7 @@
-"""The one difference between the public objects and the stored ones: what they call their version.
+"""Converts between public and stored objects, which differ only in their API version.
 
-It stands in an object's `apiVersion`, in its managedFields, and in patches that speak of either.
-Everything else is passed through untouched, so that a newer field needs no newer worker.
+The version appears in `apiVersion`, in managedFields, and in patches of either. Everything else
+passes through unchanged, so a new field needs no new worker.
 
 Rule: VW-RES-01.
 """
@@ -27,7 +27,7 @@ _PATCHES: Final = ("application/merge-patch+json", JSON_PATCH, APPLY_PATCH)
 
 
 class _PlainLoader(yaml.SafeLoader):
-    """Loads YAML without aliases, by which a small text could stand for a huge object."""
+    """A YAML loader that rejects aliases, which allow a billion-laughs attack."""
 
     def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
         """Read one node."""
@@ -37,7 +37,7 @@ class _PlainLoader(yaml.SafeLoader):
 
 
 def published(body: Json) -> Json:
-    """Return an answer with every version in it public: an object, a list or a Table."""
+    """Convert an object, a list or a Table to the public version."""
     body = _renamed(body, STORED, PUBLIC)
     if isinstance(body.get("items"), list):
         body["items"] = [_renamed(item, STORED, PUBLIC) for item in body["items"]]
@@ -70,10 +70,10 @@ def stored_object(raw: bytes, content_type: str) -> Json:
 
 
 def stored_patch(raw: bytes, content_type: str) -> Any:
-    """Return a patch that does to the stored object what it says of the public one.
+    """Convert a patch to the stored version.
 
     Raises:
-        StatusError: it is no patch, or of a kind that custom resources do not take.
+        StatusError: the patch is malformed, or of a type that custom resources do not support.
     """
     media = _media(content_type)
     if media not in _PATCHES:
@@ -94,7 +94,7 @@ def delete_options(raw: bytes, content_type: str) -> bytes:
     """Return DeleteOptions that any group version takes.
 
     Raises:
-        StatusError: the body is none, or not in JSON or YAML.
+        StatusError: the body is not DeleteOptions in JSON or YAML.
     """
     if not raw:
         return raw

@@ -1,9 +1,8 @@
-"""The public API's own server: from who the front proxy is to a Status for every refusal.
+"""The public API's server: authentication, authorization, routing and error responses.
 
-It listens on a port of its own, because only here is a client certificate asked for. The front
-proxy's CA is read when the worker starts and looked at every minute; until it can be read, or while
-the port is taken, the API is not served, which the log says. The worker's readiness does not depend
-on it, nor does anything else the worker does.
+It has its own port, because only it requests client certificates. The front proxy's CA is read at
+startup and every minute. While the CA is unavailable or the port is in use, the API is not served
+and a warning is logged; readiness and the rest of the worker are unaffected.
 
 Rules: VW-RES-01, VW-AUT-01, NS-OWN-09.
 """
@@ -58,7 +57,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class PublicApiPorts:
-    """What only the public API needs: the way for others' requests, and to the plugins' ports."""
+    """The clients that only the public API needs."""
 
     forwarder: ApiForwarder
     plugins: PluginDownloads
@@ -93,14 +92,14 @@ class PublicApi:
         self._port = options.public_api_port
 
     def start(self) -> None:
-        """Begin to serve if that is possible now, and else as soon as it is."""
+        """Start serving; if that fails, `refresh` retries."""
         self._deliveries.start()
-        # Before it listens: an aggregator that is refused here asks again after minutes.
+        # Before listening: after an error the aggregator retries OpenAPI only minutes later.
         self._openapi.start()
         self.look()
 
     def stop(self) -> None:
-        """End it; safe before `start`, and not while `look` runs."""
+        """Stop serving; safe before `start`, but not during `refresh`."""
         if self._server is not None:
             self._server.stop()
             self._server = None
@@ -109,11 +108,11 @@ class PublicApi:
 
     @property
     def port(self) -> int:
-        """The port it listens on, 0 while it never has on a free one."""
+        """The listening port; 0 if a free port was requested and is not bound yet."""
         return self._port
 
     def look(self) -> None:
-        """Follow the front proxy's CA and our own certificate; the worker calls it every minute."""
+        """Reload the front proxy's CA and our certificate; called every minute."""
         try:
             config_map = self._kube.get(CONFIG_MAPS, CONFIG_MAP, CONFIG_MAP_NAMESPACE)
             proxy = FrontProxy.from_wire(config_map)
@@ -133,7 +132,7 @@ class PublicApi:
             establish(self._kube, options.public_api_service, options.namespace, ca_pem)
 
     def _serve(self, proxy: FrontProxy) -> None:
-        """Serve with a front proxy's CA. TLS cannot forget one it trusts, so it begins anew."""
+        """Restart the server with a front proxy's CA, since a TLS context cannot drop a CA."""
         certificate = ServingCertificate(self._source, self._trust, proxy.ca_pem)
         before, self._server = self._server, None
         if before is not None:
@@ -185,7 +184,7 @@ class PublicApi:
 
 
 def _as_refused(fault: ApiFault) -> StatusError:
-    """Return what a caller hears of a failure of the worker's own request."""
+    """Map a failure of the worker's own API request to the client's error."""
     match fault:
         case Unreachable():
             return StatusError(503, "ServiceUnavailable", f"{fault}; try again")

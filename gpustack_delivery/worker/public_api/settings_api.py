@@ -38,7 +38,7 @@ class SettingsApi:
         self._store = store
 
     def answer(self, target: RequestTarget, request: Request) -> Response:
-        """Do what an allowed request asks for.
+        """Handle an authorized request.
 
         Raises:
             StatusError: it cannot be done.
@@ -107,7 +107,7 @@ class SettingsApi:
             message = "sendInitialEvents: Forbidden: settings are listed first and then watched"
             raise StatusError(422, "Invalid", message)
         held = self._store.read()
-        self._chosen(target, held)  # refuses a selector while it still can
+        self._chosen(target, held)  # rejects a bad selector before streaming starts
         watch = self._kube.watch(self._store.selection, held.version)
 
         def show(one: Json) -> Json:
@@ -122,7 +122,7 @@ class SettingsApi:
 
 
 class _Events:
-    """The body of a watch on Settings: an event for every one that a change of the Secret moved."""
+    """The body of a watch on Settings: one event per Setting that changes in the Secret."""
 
     def __init__(self, watch: Watch, chosen: Any, show: Any) -> None:
         self._watch = watch
@@ -133,7 +133,7 @@ class _Events:
         self._due: list[bytes] = []
 
     def begin(self, held: SettingsSecret, since: str) -> None:
-        """Say what somebody who knows the state of a version, or of none, has to hear first."""
+        """Queue the initial events for a watch that starts at resourceVersion `since`."""
         self._known = self._chosen(held)
         if since in {"", "0"}:
             self._due = [self._line("ADDED", one) for one in self._known.values()]
@@ -165,7 +165,7 @@ class _Events:
         return self._due.pop(0)
 
     def close(self) -> None:
-        """End the watch; from any thread, and twice."""
+        """End the watch; thread-safe and idempotent."""
         self._watch.close()
 
     def _moved(self, held: SettingsSecret) -> None:
@@ -196,7 +196,7 @@ def _encode(kind: str, body: Json) -> bytes:
 
 
 def _unchanged_since(held: SettingsSecret, since: str) -> bool:
-    """Say whether the Secret is no younger than a version; unsure means no."""
+    """Return whether the Secret is unchanged since a resourceVersion; False if unknown."""
     versions = (held.secret_version, since)
     if not all(version.isascii() and version.isdigit() for version in versions):
         return held.version == since

@@ -1,7 +1,7 @@
-"""An edit of a Setting, read: a whole object, a JSON merge patch or a server-side apply.
+"""Parses an edit of a Setting: an update, a merge patch or a server-side apply.
 
-The object is flat and has one field that is anybody's to write, so that the three mean the same,
-and a strategic merge patch too. Nobody owns that field: an apply never conflicts with another.
+Only `spec.value` is writable, so these and a strategic merge patch are equivalent. Field ownership
+is not tracked, so applies never conflict.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ _FIELDS: Final = frozenset({"apiVersion", "kind", "metadata", "spec", "status"})
 
 
 def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]:
-    """Read an update or a patch; return it with what its author should be warned of.
+    """Parse an update or a patch; return the edit and the warnings for the client.
 
     Raises:
-        StatusError: it is none, not of this Setting, or has a field that a Setting has not, and its
-            author wants to hear so.
+        StatusError: the body is malformed, names another Setting, or has an unknown field under
+            strict validation.
     """
     media = (request.headers.get("Content-Type") or "").partition(";")[0].strip().lower()
     accepted = _PATCHES if target.verb == "patch" else ("application/json",)
@@ -59,7 +59,7 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]
 
 
 def _unknown(body: Json, target: RequestTarget) -> list[str]:
-    """Return a warning for each field that a Setting has not.
+    """Return a warning for each unknown field.
 
     Raises:
         StatusError: the author chose strict validation.
@@ -76,20 +76,20 @@ def _unknown(body: Json, target: RequestTarget) -> list[str]:
 
 
 class _Metadata(msgspec.Struct):
-    """What an edit may say of the object's identity."""
+    """The metadata of an edit."""
 
     name: str = ""
     resourceVersion: str = ""  # noqa: N815 - the wire's name
 
 
 class _Spec(msgspec.Struct):
-    """The only part of a Setting that is anybody's to write."""
+    """The writable part of a Setting."""
 
     value: str | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class _Wanted(msgspec.Struct):
-    """An edit, in the wire's own words."""
+    """An edit, in its wire format."""
 
     apiVersion: str = ""  # noqa: N815 - the wire's name
     metadata: _Metadata = msgspec.field(default_factory=_Metadata)

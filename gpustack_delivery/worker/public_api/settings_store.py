@@ -1,8 +1,8 @@
 """The Settings as objects over the one Secret that holds them.
 
-A Setting always exists: `spec.value` is what somebody stored, absent while nobody has, and
-`status.value` is what it comes to with its seed and default. Its version is the Secret's, so two
-edits from the same reading conflict, whichever Setting they are of.
+A Setting always exists. `spec.value` is the stored value, if any; `status.value` is the effective
+one, after seed and default. All Settings share the Secret's resourceVersion, so concurrent edits
+conflict even if they change different Settings.
 
 Rule: OP-SET-01.
 """
@@ -67,7 +67,7 @@ class Edit:
 
 
 class SettingsStore:
-    """Reads and edits the Settings of one worker; safe on any number of threads."""
+    """Reads and edits the Settings of one worker; thread-safe."""
 
     def __init__(self, kube: Kube, namespace: str, environment: Mapping[str, str]) -> None:
         self.namespace = namespace
@@ -81,7 +81,7 @@ class SettingsStore:
         """Read the Secret.
 
         Raises:
-            ApiFault: the API server does not give it.
+            ApiFault: the API request failed.
         """
         page = self._kube.list_page(self.selection)
         secret = next(iter(page.items), None)
@@ -99,7 +99,7 @@ class SettingsStore:
             if near and near.name not in held.stored
         }
         messages |= {name: f"{text}; it is in force" for name, text in doubts(values).items()}
-        # What is in force then, only the leader knows: no value is better than a wrong one.
+        # An invalid Setting shows no value, since only the leader knows the last valid one.
         faults = check(values)
         messages |= {name: f"{text}; {_NOT_IN_FORCE}" for name, text in faults.items()}
         return {
@@ -117,7 +117,7 @@ class SettingsStore:
         }
 
     def edit(self, edit: Edit) -> Json:
-        """Judge an edit, store it unless it is a dry run, and return the Setting as it is then.
+        """Validate an edit, store it unless it is a dry run, and return the Setting as it is then.
 
         Raises:
             StatusError: there is no such Setting, the value is bad, or the version is old.
@@ -134,7 +134,7 @@ class SettingsStore:
             try:
                 secret = self._write(edit.name, after.get(edit.name), held)
             except (Conflict, AlreadyExists, NotFound):
-                continue  # somebody else wrote meanwhile: judge again what is there now
+                continue  # a concurrent write: read and validate again
             version = secret["metadata"]["resourceVersion"]
             return self.objects(SettingsSecret(read_secret(secret), version, version))[edit.name]
         raise _conflict(edit.name)

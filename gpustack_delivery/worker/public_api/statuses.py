@@ -1,4 +1,4 @@
-"""Answers in the API's own words: JSON documents, and the Status that a refusal is.
+"""JSON responses and Kubernetes Status errors.
 
 Any part of the public API raises a StatusError, which `service` answers as a Status.
 """
@@ -22,7 +22,7 @@ class StatusError(Exception):
     Args:
         code: the HTTP status.
         reason: the Status reason, such as `Forbidden`.
-        message: for whoever asked; says what to change.
+        message: for the client; says what to change.
         details: the Status details, if any.
         headers: further headers of the answer.
     """
@@ -44,7 +44,7 @@ class StatusError(Exception):
 
 
 def refusal(refused: StatusError) -> Response:
-    """Return the Status of a refusal."""
+    """Return an error as a Status response."""
     body = {
         "kind": "Status",
         "apiVersion": "v1",
@@ -65,18 +65,18 @@ def document(body: Json, code: int = 200, headers: list[tuple[str, str]] | None 
 
 
 def not_found(group: str, plural: str, name: str) -> StatusError:
-    """Return the refusal for an object that is not there."""
+    """Return the 404 for a missing object."""
     details = {"name": name, "group": group, "kind": plural}
     return StatusError(404, "NotFound", f'{plural}.{group} "{name}" not found', details=details)
 
 
 def no_such_path() -> StatusError:
-    """Return the refusal for a path that leads nowhere."""
+    """Return the 404 for an unknown path."""
     return StatusError(404, "NotFound", "the server could not find the requested resource")
 
 
 def wrong_method(allowed: Sequence[str]) -> StatusError:
-    """Return the refusal for a verb that a resource does not have."""
+    """Return the 405 for an unsupported verb."""
     message = "the server does not allow this method on the requested resource"
     return StatusError(
         405, "MethodNotAllowed", message, headers=[("Allow", ", ".join(sorted(allowed)))]

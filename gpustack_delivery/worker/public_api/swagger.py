@@ -1,7 +1,7 @@
 """OpenAPI v2, written from v3: for the API server's merged document and for older clients.
 
-Version 2 has no word for some of what version 3 says. What is lost makes a schema more lenient and
-never stricter, as in the document that an API server writes of custom resources.
+Version 2 cannot express all of version 3. As in the API server's conversion of CRDs, what is
+dropped only makes a schema more lenient.
 """
 
 from __future__ import annotations

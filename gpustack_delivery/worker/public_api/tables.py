@@ -1,7 +1,7 @@
 """The tables that kubectl prints of artifacts and of nodes' stores.
 
-The other kinds print the columns of their stored version; these two say more than a path into the
-object can: a shortened revision, a size to read, counts of a list.
+The other kinds use their CRD's printer columns. These two need more than a JSONPath: a shortened
+revision, a readable size, counts of list items.
 
 Rule: VW-RES-02.
 """
@@ -92,7 +92,7 @@ class TableLayout:
 
 
 def bad_include(include: str) -> StatusError:
-    """Return the refusal of an `includeObject` that is none of INCLUDED."""
+    """Return the 400 for an invalid `includeObject`."""
     message = (
         f'Unable to convert to Table as requested: includeObject: Invalid value: "{include}": '
         "must be 'Metadata', 'Object', 'None', or empty"

@@ -1,7 +1,7 @@
-"""What a request is for: its resource, verb and form of answer, read strictly.
+"""Parses a request's resource, verb and response format.
 
-A path or a query that could mean one thing here and another to the API server behind is either
-refused or written anew: what was authorized is what is done.
+A path or query that the API server could interpret differently is rejected or normalized, so that
+the forwarded request is the one that was authorized.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ SERVED: Final[Mapping[str, tuple[PublicResource, ...]]] = {
 
 
 class ResponseForm(Enum):
-    """What an answer's objects look like."""
+    """The representation that the Accept header selects."""
 
     WHOLE = "whole"
     TABLE = "Table"
@@ -77,7 +77,7 @@ class ResponseForm(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RequestTarget:
-    """What one request is for."""
+    """A request's resource, verb and query."""
 
     served: PublicResource
     verb: str
@@ -88,7 +88,7 @@ class RequestTarget:
 
     @property
     def action(self) -> RequestedAccess:
-        """Return what has to be allowed."""
+        """Return the attributes to authorize."""
         resource = self.served.resource
         name = self.name or (self._selected_name if self.verb in {"list", "watch"} else "")
         return RequestedAccess(
@@ -107,16 +107,16 @@ class RequestTarget:
         return next((value for key, value in self.query if key == name), "")
 
     def query_without(self, *names: str) -> str:
-        """Return the query for the API server behind."""
+        """Return the query to forward, without these parameters."""
         kept = [(key, value) for key, value in self.query if key not in names]
         return urlencode([*kept, ("watch", "true")] if self.verb == "watch" else kept)
 
 
 def parse(request: Request) -> RequestTarget:
-    """Read what a request is for.
+    """Parse a request's path, method and query.
 
     Raises:
-        StatusError: it is for nothing that is served here, or with a verb that it does not have.
+        StatusError: the resource or the verb is not served.
     """
     parts = request.path.split("/")[1:]
     if len(parts) < 4 or parts[0] != "apis" or parts[2] != VERSION:
@@ -176,7 +176,7 @@ def _name(text: str) -> str:
 def _verb(method: str, query: Sequence[tuple[str, str]], *, named: bool) -> str:
     verb = (_ON_OBJECTS if named else _ON_COLLECTIONS).get(method, "")
     watch = next((value for key, value in query if key == "watch"), "false")
-    # Whatever is neither of these means yes to the API server.
+    # The API server treats every other value as true.
     return "watch" if verb == "list" and watch.lower() not in {"false", "0"} else verb
 
 

@@ -1,8 +1,7 @@
-"""A watch on its way through: every event in the public version, and ended from either side.
+"""Proxies a watch, converting each event to the public version.
 
-An API server may say nothing of a kind at rest, not even by a bookmark, for as long as the watch
-lasts. Silence therefore ends the connection to it and not the client's watch: that goes on, from
-the newest version that an event told of.
+The API server may send nothing on an idle watch, not even bookmarks. So a read timeout does not end
+the client's watch: the upstream one is reopened from the last resourceVersion.
 """
 
 from __future__ import annotations
@@ -21,10 +20,10 @@ from gpustack_delivery.worker.public_api.rewriting import published
 from gpustack_delivery.worker.public_api.targets import RequestTarget
 
 BOOKMARK: Final = "BOOKMARK"
-# The API server sends a bookmark about once a minute; ours asks for them whoever watches.
+# Upstream watches always request bookmarks, which come about once a minute.
 _SILENCE_SECONDS: Final = 150.0
-# What an API server gives a client at least that names no end. An end there must be: only a new
-# watch asks again what its client may see.
+# The API server's minimum default timeout. A watch must end, since it is authorized only at its
+# start.
 _LASTING_SECONDS: Final = 1800.0
 _BEGINNING: Final = ("resourceVersion", "resourceVersionMatch", "sendInitialEvents")
 _log = logging.getLogger(__name__)
@@ -57,14 +56,14 @@ class UpstreamWatch:
         self._until = clock.monotonic() + (seconds or _LASTING_SECONDS)
 
     def open(self) -> ForwardedReply:
-        """Ask as the client did. Raises ApiFault: there is no answer."""
+        """Send the client's watch request. Raises ApiFault if there is no response."""
         return self._ask(self._target.query_without(*self._hidden))
 
     def reopen(self, version: str) -> ForwardedReply | None:
-        """Ask for what came after a version ("": as the client did); None when it is over.
+        """Resume after a resourceVersion ("" for the client's); None once the watch timed out.
 
         Raises:
-            ApiFault: there is no good answer.
+            ApiFault: the request failed.
         """
         left = self._until - self._clock.monotonic()
         if left <= 0:
@@ -88,9 +87,9 @@ class PublicWatchBody:
     """The body of a watch's answer, for `httpd.Response` with `live`.
 
     Args:
-        upstream: where the watch goes on after a silence.
+        upstream: reopens the watch after a read timeout.
         reply: the stored version's watch.
-        show: makes what the client sees of an event's type and its public object.
+        show: formats an event's object for the client.
         bookmarks: whether the client wants bookmarks.
     """
 
@@ -107,14 +106,14 @@ class PublicWatchBody:
         self._lines = reply.lines()
         self._show = show
         self._bookmarks = bookmarks
-        self._version = ""  # the newest that an event told of
+        self._version = ""  # the newest resourceVersion seen
         self._closed = False
 
     def __iter__(self) -> Iterator[bytes]:
         return self
 
     def __next__(self) -> bytes:
-        """Return the next event's line; a watch that breaks off just ends, and is taken up again.
+        """Return the next event's line; an upstream error ends the watch.
 
         Raises:
             StopIteration: the watch is over.
@@ -132,7 +131,7 @@ class PublicWatchBody:
                 return msgspec.json.encode({"type": kind, "object": shown}) + b"\n"
 
     def close(self) -> None:
-        """End the watch; from any thread, and twice."""
+        """End the watch; thread-safe and idempotent."""
         self._closed = True
         self._reply.close()
 
@@ -146,11 +145,11 @@ class PublicWatchBody:
             if reply is None:
                 raise StopIteration
             self._reply, self._lines = reply, reply.lines()
-            if self._closed:  # in the meantime, when it could only close the one before
+            if self._closed:  # `close` ran meanwhile and closed only the previous reply
                 reply.close()
 
     def _note(self, version: str) -> None:
-        """Keep the newest version: what a watch begins with comes in the order of names."""
+        """Keep the highest resourceVersion, since initial events are ordered by name."""
         if _number(version) >= _number(self._version):
             self._version = version or self._version
 
