@@ -30,7 +30,7 @@ def ignores_new_secrets(patch: Patch) -> None:
 @breaks("AR-REV-02")
 def revokes_at_the_first_refusal(patch: Patch) -> None:
     """Confirm nothing."""
-    patch.setattr(resolution, "_held_seconds", lambda *_: resolution.CONFIRM_SECONDS)
+    patch.setattr(resolution, "held_seconds", lambda *_: resolution.CONFIRM_SECONDS)
 
 
 @breaks("AR-REV-03")
