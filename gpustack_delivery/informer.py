@@ -23,8 +23,8 @@ from gpustack_delivery.errors import ApiFault, Gone
 from gpustack_delivery.ports import Clock, ListPage, ListSelection, Watch, WatchEvent
 from gpustack_delivery.vocabulary.resources import Json
 
-FIRST_PAUSE_SECONDS: Final = 1.0
-LONGEST_PAUSE_SECONDS: Final = 30.0
+INITIAL_BACKOFF_SECONDS: Final = 1.0
+MAX_BACKOFF_SECONDS: Final = 30.0
 
 Key: TypeAlias = tuple[str, str]
 """Namespace and name; the namespace is empty for a cluster-scoped object."""
@@ -70,9 +70,9 @@ class Informer(Generic[Record]):
         self._synced = False
         self._stopping = False
         self._watch: Watch | None = None
-        self._looked_at = -inf
+        self._restarted_at = -inf
         self._version = ""  # only the informer's thread uses this and the next field
-        self._trouble: type[ApiFault] | None = None
+        self._last_fault: type[ApiFault] | None = None
         self._thread = threading.Thread(
             target=self._run, name=f"informer:{selection.resource.plural}", daemon=True
         )
@@ -135,42 +135,42 @@ class Informer(Generic[Record]):
         """
         with self._changed:
             now = self._clock.monotonic()
-            if self._watch is None or now - self._looked_at < LONGEST_PAUSE_SECONDS:
+            if self._watch is None or now - self._restarted_at < MAX_BACKOFF_SECONDS:
                 return
-            self._looked_at, watch = now, self._watch
+            self._restarted_at, watch = now, self._watch
         watch.close()
 
     def _run(self) -> None:
-        pause = FIRST_PAUSE_SECONDS
+        backoff = INITIAL_BACKOFF_SECONDS
         while not self._stopping:
-            fresh, began, wish = not self._version, self._clock.monotonic(), 0.0
+            fresh, began, retry_after = not self._version, self._clock.monotonic(), 0.0
             try:
                 if fresh:
                     self._list()
-                good = self._follow()
+                good = self._run_watch()
             except Gone:
                 # Relist at once, unless the version that expired came from a fresh list.
                 self._version, good = "", not fresh
             except ApiFault as fault:
-                self._tell_of(fault)
-                good, wish = False, fault.retry_after_seconds
+                self._log_fault(fault)
+                good, retry_after = False, fault.retry_after_seconds
             except Exception as error:  # noqa: BLE001 - a dead thread means a stale cache
                 stack = "".join(traceback.format_tb(error.__traceback__))
                 _log.error(
                     "informer failed by a mistake of ours: %s at\n%s", type(error).__name__, stack
                 )
                 self._version, good = "", False
-            if good or (not wish and self._clock.monotonic() - began >= LONGEST_PAUSE_SECONDS):
-                pause = FIRST_PAUSE_SECONDS
+            if good or (not retry_after and self._clock.monotonic() - began >= MAX_BACKOFF_SECONDS):
+                backoff = INITIAL_BACKOFF_SECONDS
                 continue
             # Also back off after an empty watch, in case the server closes each one at once.
-            self._pause(max(pause, wish))
-            pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
+            self._back_off(max(backoff, retry_after))
+            backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
-    def _tell_of(self, fault: ApiFault) -> None:
+    def _log_fault(self, fault: ApiFault) -> None:
         """Log a new kind of failure as a warning, and its repetitions at debug level."""
-        level = logging.DEBUG if self._trouble is type(fault) else logging.WARNING
-        kind, self._trouble = self._selection.resource.plural, type(fault)
+        level = logging.DEBUG if self._last_fault is type(fault) else logging.WARNING
+        kind, self._last_fault = self._selection.resource.plural, type(fault)
         _log.log(level, "watch of %s lost: %s (%s)", kind, fault, fault.detail)
 
     def _list(self) -> None:
@@ -189,11 +189,11 @@ class Informer(Generic[Record]):
         with self._changed:
             before, self._records = self._records, found
         for key in before.keys() - found.keys():
-            self._tell(key, before[key], None)
+            self._notify(key, before[key], None)
         for key, record in found.items():
             old = before.get(key)
             if old != record:
-                self._tell(key, old, record)
+                self._notify(key, old, record)
         self._version = version
         with self._changed:
             self._synced = True
@@ -202,26 +202,26 @@ class Informer(Generic[Record]):
         for call in calls:
             call()
 
-    def _follow(self) -> bool:
+    def _run_watch(self) -> bool:
         """Apply a watch's events until it ends; return whether there were any."""
         watch = self._kube.watch(self._selection, self._version)
-        if self._trouble is not None:
+        if self._last_fault is not None:
             _log.info("watch of %s goes on", self._selection.resource.plural)
-            self._trouble = None
+            self._last_fault = None
         with self._changed:
             self._watch = watch
             stopping = self._stopping
-        brought = False
+        received = False
         try:
             if not stopping:
                 for change in watch:
                     self._apply(change)
-                    brought = True
+                    received = True
         finally:
             watch.close()
             with self._changed:
                 self._watch = None
-        return brought
+        return received
 
     def _apply(self, change: WatchEvent) -> None:
         if change.type != "BOOKMARK":
@@ -232,7 +232,7 @@ class Informer(Generic[Record]):
                 if record is not None:
                     self._records[key] = record
             if old != record:
-                self._tell(key, old, record)
+                self._notify(key, old, record)
         self._version = change.object["metadata"]["resourceVersion"]
 
     def _read(self, item: Json) -> Record | None:
@@ -244,11 +244,11 @@ class Informer(Generic[Record]):
             _log.error("an object of %s cannot be read: %s", self._selection.resource.plural, kind)
             return None
 
-    def _tell(self, key: Key, old: Record | None, new: Record | None) -> None:
+    def _notify(self, key: Key, old: Record | None, new: Record | None) -> None:
         for listener in tuple(self._listeners):
             listener(key, old, new)
 
-    def _pause(self, seconds: float) -> None:
+    def _back_off(self, seconds: float) -> None:
         wait = seconds * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography
         deadline = self._clock.monotonic() + wait
         with self._changed:

@@ -106,7 +106,7 @@ def default_revision(spec: object) -> list[Json]:
     ]
 
 
-def judge_artifact_update(old_spec: Json, new_spec: Json) -> tuple[Denial, ...]:
+def validate_artifact_update(old_spec: Json, new_spec: Json) -> tuple[Denial, ...]:
     """Validate an update: the spec is immutable."""
     if old_spec == new_spec:
         return ()
@@ -114,7 +114,7 @@ def judge_artifact_update(old_spec: Json, new_spec: Json) -> tuple[Denial, ...]:
     return (Denial("spec", message),)
 
 
-def judge_artifact(spec: Json, *, image_volumes: bool) -> tuple[Denial, ...]:
+def validate_artifact(spec: Json, *, image_volumes: bool) -> tuple[Denial, ...]:
     """Validate a new artifact's spec, revisions defaulted.
 
     Args:
@@ -127,19 +127,19 @@ def judge_artifact(spec: Json, *, image_volumes: bool) -> tuple[Denial, ...]:
         named = f"{' and '.join(given)} are" if given else "none is"
         message = f"exactly one of {', '.join(_SOURCES)} must be set; {named} set"
         return (Denial("spec.source", message),)
-    of_source = _judge_source(read.source, image_volumes=image_volumes)
-    return (*_judge_hub_only(read), *of_source)
+    of_source = _validate_source(read.source, image_volumes=image_volumes)
+    return (*_validate_hub_only(read), *of_source)
 
 
-def _judge_source(source: Source, *, image_volumes: bool) -> list[Denial]:
+def _validate_source(source: Source, *, image_volumes: bool) -> list[Denial]:
     if isinstance(source, HubSource):
-        return _judge_hub(source)
+        return _validate_hub(source)
     if isinstance(source, ClaimSource):
-        return _judge_claim(source)
-    return _judge_image(source, image_volumes=image_volumes)
+        return _validate_claim(source)
+    return _validate_image(source, image_volumes=image_volumes)
 
 
-def _judge_hub(source: HubSource) -> list[Denial]:
+def _validate_hub(source: HubSource) -> list[Denial]:
     where = f"spec.source.{source.hub}"
     denials = []
     if not is_repository(source.repository):
@@ -164,7 +164,7 @@ def _judge_hub(source: HubSource) -> list[Denial]:
     return denials
 
 
-def _judge_claim(source: ClaimSource) -> list[Denial]:
+def _validate_claim(source: ClaimSource) -> list[Denial]:
     where = "spec.source.persistentVolumeClaim"
     denials = []
     if fault := object_name_fault(source.claim_name):
@@ -176,7 +176,7 @@ def _judge_claim(source: ClaimSource) -> list[Denial]:
     return denials
 
 
-def _judge_image(source: ImageSource, *, image_volumes: bool) -> list[Denial]:
+def _validate_image(source: ImageSource, *, image_volumes: bool) -> list[Denial]:
     where = "spec.source.image"
     denials = []
     if not is_image(source.reference, pinned=True):
@@ -188,7 +188,7 @@ def _judge_image(source: ImageSource, *, image_volumes: bool) -> list[Denial]:
     return denials
 
 
-def _judge_hub_only(spec: ArtifactSpec) -> list[Denial]:
+def _validate_hub_only(spec: ArtifactSpec) -> list[Denial]:
     """Validate what only hub sources may carry: patterns and the expected digest."""
     of_hub = isinstance(spec.source, HubSource)
     denials = []
@@ -215,14 +215,14 @@ def _judge_hub_only(spec: ArtifactSpec) -> list[Denial]:
     return denials
 
 
-def judge_artifact_status(requester: Requester, worker: str) -> tuple[Denial, ...]:
+def validate_artifact_status(requester: Requester, worker: str) -> tuple[Denial, ...]:
     """Validate an update of an artifact's status; `worker` is the worker's own username."""
     if requester.username == worker:
         return ()
     return (Denial("status", f"{WORKER_ONLY}; this request is by {_shown(requester.username)}"),)
 
 
-def judge_store_status(
+def validate_store_status(
     requester: Requester, store_name: str, plugin: str
 ) -> tuple[Denial, ...] | BoundPod:
     """Validate an update of a node's status, as far as the request alone tells.
@@ -233,7 +233,7 @@ def judge_store_status(
         plugin: the username of the plugin's ServiceAccount.
 
     Returns:
-        The verdict, or the Pod to look up for `judge_bound_pod`.
+        The verdict, or the Pod to look up for `validate_bound_pod`.
     """
     if requester.username != plugin:
         return _deny_status(f"{PLUGIN_ONLY}; this request is by {_shown(requester.username)}")
@@ -246,8 +246,10 @@ def judge_store_status(
     return () if node == store_name else _deny_status(_wrong_node(node, store_name))
 
 
-def judge_bound_pod(bound: BoundPod, found: PodFacts | None, store_name: str) -> tuple[Denial, ...]:
-    """Validate the rest of what `judge_store_status` left open.
+def validate_bound_pod(
+    bound: BoundPod, found: PodFacts | None, store_name: str
+) -> tuple[Denial, ...]:
+    """Validate the rest of what `validate_store_status` left open.
 
     Args:
         bound: the Pod of the token.

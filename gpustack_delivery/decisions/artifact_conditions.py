@@ -37,31 +37,31 @@ def resolved_message(status: ArtifactStatus) -> str:
     return condition.message if condition is not None and condition.status == TRUE else ""
 
 
-def say_resolved(
+def with_resolved(
     status: ArtifactStatus, value: str, reason: str, message: str, now: float
 ) -> ArtifactStatus:
     """Return the status with this Resolved condition."""
     return _with_condition(status, Condition(RESOLVED, value, reason, message), now)
 
 
-def say_degraded(
+def with_degraded(
     status: ArtifactStatus, value: str, reason: str, message: str, now: float
 ) -> ArtifactStatus:
     """Return the status with this Degraded condition."""
     return _with_condition(status, Condition(DEGRADED, value, reason, message), now)
 
 
-def say_not_asked(status: ArtifactStatus, refusal: StepFailure, now: float) -> ArtifactStatus:
+def with_local_failure(status: ArtifactStatus, refusal: StepFailure, now: float) -> ArtifactStatus:
     """Return the status for a failure that happened before any request to the source.
 
     While Resolved is Unknown it gets the message too, since most users look there.
     """
-    degraded = say_degraded(status, TRUE, refusal.reason, refusal.message, now)
+    degraded = with_degraded(status, TRUE, refusal.reason, refusal.message, now)
     resolved = find(status.conditions, RESOLVED)
     if resolved is None or resolved.status != UNKNOWN:
         return degraded
-    said = f"the source cannot be asked: {refusal.message}"
-    return say_resolved(degraded, UNKNOWN, resolved.reason, said, now)
+    message = f"the source cannot be asked: {refusal.message}"
+    return with_resolved(degraded, UNKNOWN, resolved.reason, message, now)
 
 
 def _is_reached(condition: Condition) -> bool:

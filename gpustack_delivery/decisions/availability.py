@@ -24,7 +24,7 @@ from gpustack_delivery.vocabulary.prefetch import (
     PrefetchStatus,
 )
 
-_NAMED: Final = 3
+_MAX_NAMES_SHOWN: Final = 3
 
 
 class TargetState(Enum):
@@ -64,12 +64,12 @@ class TargetSummary:
 def describe(prefetch: ModelPrefetch, summary: TargetSummary, now: float) -> PrefetchStatus:
     """Return a prefetch's status; it keeps the transition times of the one it has."""
     desired, ready = len(summary.states), summary.count(TargetState.READY)
-    bar = _required(prefetch, desired)
+    required = _required(prefetch, desired)
     wanted = (
         _progressing(summary, desired, ready),
-        _available(summary, ready, bar),
+        _available(summary, ready, required),
         _degraded(summary),
-        _lapsed(prefetch, summary, ready, bar),
+        _lapsed(prefetch, summary, ready, required),
     )
     conditions = prefetch.status.conditions
     for condition in wanted:
@@ -107,20 +107,26 @@ def _progressing(summary: TargetSummary, desired: int, ready: int) -> Condition:
 _MISSING: Final = "the ModelArtifact does not exist in this namespace"
 
 
-def _available(summary: TargetSummary, ready: int, bar: int) -> Condition:
+def _available(summary: TargetSummary, ready: int, required: int) -> Condition:
     if summary.artifact is None:
         return Condition(AVAILABLE, FALSE, "ArtifactMissing", _MISSING)
-    if bar and ready >= bar:
-        message = f"{ready} nodes are ready, {bar} are needed"
+    if required and ready >= required:
+        message = f"{ready} nodes are ready, {required} are needed"
         return Condition(AVAILABLE, TRUE, "MinReadyReached", message)
-    return Condition(AVAILABLE, FALSE, "NotEnoughNodes", f"{ready} of {bar} needed nodes are ready")
+    return Condition(
+        AVAILABLE, FALSE, "NotEnoughNodes", f"{ready} of {required} needed nodes are ready"
+    )
 
 
 def _degraded(summary: TargetSummary) -> Condition:
     failed = summary.named(TargetState.FAILED)
     if failed:
-        causes = [_cause(name, summary.entries[name]) for name in failed[:_NAMED]]
-        more = f"; and {len(failed) - _NAMED} more nodes" if len(failed) > _NAMED else ""
+        causes = [_cause(name, summary.entries[name]) for name in failed[:_MAX_NAMES_SHOWN]]
+        more = (
+            f"; and {len(failed) - _MAX_NAMES_SHOWN} more nodes"
+            if len(failed) > _MAX_NAMES_SHOWN
+            else ""
+        )
         return Condition(DEGRADED, TRUE, "NodeFailed", "; ".join(causes) + more)
     if summary.artifact is None:
         return Condition(DEGRADED, TRUE, "ArtifactMissing", _MISSING)
@@ -128,18 +134,20 @@ def _degraded(summary: TargetSummary) -> Condition:
 
 
 def _cause(node: str, entry: ModelEntry) -> str:
-    said = f": {entry.message}" if entry.message else ""
-    return f"{node}: {entry.reason or 'failed'}{said}"
+    detail = f": {entry.message}" if entry.message else ""
+    return f"{node}: {entry.reason or 'failed'}{detail}"
 
 
-def _lapsed(prefetch: ModelPrefetch, summary: TargetSummary, ready: int, bar: int) -> Condition:
+def _lapsed(
+    prefetch: ModelPrefetch, summary: TargetSummary, ready: int, required: int
+) -> Condition:
     lapsed, desired = summary.count(TargetState.LAPSED), len(summary.states)
     if not lapsed:
         return Condition(LAPSED, FALSE, "NoLapsedCopies", "no copy lapsed")
     message = f"{lapsed} of {desired} target node copies lapsed"
-    if ready >= bar:
+    if ready >= required:
         return Condition(LAPSED, FALSE, "NoShortfall", f"{message}; enough nodes are ready")
-    if ready + lapsed < bar:
+    if ready + lapsed < required:
         message += "; the shortfall has other causes as well"
         return Condition(LAPSED, FALSE, "ShortfallBeyondLapse", message)
     message += " past retention.ttlAfterLastUse and are not warmed again"

@@ -27,7 +27,7 @@ from gpustack_delivery.vocabulary.stores import (
     ModelStoreBinding,
 )
 
-_NAMED: Final = 3
+_MAX_NAMES_SHOWN: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,14 +80,14 @@ def measure(
     return Footprint(used)
 
 
-def project(asks: Iterable[PrefetchDemand]) -> int:
+def project(demands: Iterable[PrefetchDemand]) -> int:
     """Return the bytes that a namespace's prefetches ask for together."""
     widest: dict[str, int] = {}
     sizes: dict[str, int] = {}
-    for ask in asks:
-        if ask.digest:
-            widest[ask.digest] = max(widest.get(ask.digest, 0), ask.nodes)
-            sizes[ask.digest] = max(sizes.get(ask.digest, 0), ask.size_bytes)
+    for demand in demands:
+        if demand.digest:
+            widest[demand.digest] = max(widest.get(demand.digest, 0), demand.nodes)
+            sizes[demand.digest] = max(sizes.get(demand.digest, 0), demand.size_bytes)
     return sum(sizes[digest] * nodes for digest, nodes in widest.items())
 
 
@@ -115,7 +115,7 @@ def account(
 
 def _ready(missing: Sequence[str], footprint: Footprint) -> Condition:
     if missing:
-        named = ", ".join(missing[:_NAMED])
+        named = ", ".join(missing[:_MAX_NAMES_SHOWN])
         message = f"no ModelStore named {named} exists; nothing can be warmed on its nodes"
         return Condition(READY, FALSE, "StoreMissing", message)
     if footprint.used_bytes is None:

@@ -51,7 +51,7 @@ class IncompleteVolume:
         return f"spec.volumes[{self.index}].csi.volumeAttributes"
 
 
-def gaps(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
+def incomplete_volumes(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
     """Return a Pod's incomplete volumes; one without an artifact is left for the node to refuse."""
     found = []
     for index, volume in enumerate((pod.get("spec") or {}).get("volumes") or ()):
@@ -67,27 +67,27 @@ def gaps(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
     return tuple(found)
 
 
-def name_fault(gap: IncompleteVolume) -> Denial | None:
+def name_fault(volume: IncompleteVolume) -> Denial | None:
     """Return a denial if the volume's artifact name is invalid."""
-    fault = object_name_fault(gap.artifact)
+    fault = object_name_fault(volume.artifact)
     if not fault:
         return None
     message = f"{fault}; name a ModelArtifact of the Pod's own namespace, without the namespace"
-    return Denial(f"{gap.field}.{ATTRIBUTE_ARTIFACT}", message)
+    return Denial(f"{volume.field}.{ATTRIBUTE_ARTIFACT}", message)
 
 
 def complete(
-    gap: IncompleteVolume, artifact: ModelArtifact | None, namespace: str
+    volume: IncompleteVolume, artifact: ModelArtifact | None, namespace: str
 ) -> list[Json] | Denial:
     """Return the JSON patch that completes a volume, or why there is none.
 
     Args:
-        gap: the volume; its name has no fault.
+        volume: the volume; its name has no fault.
         artifact: the artifact of that name in the Pod's namespace, None when there is none.
         namespace: the Pod's.
     """
-    name = gap.artifact
-    here = f"{gap.field}.{ATTRIBUTE_ARTIFACT}"
+    name = volume.artifact
+    here = f"{volume.field}.{ATTRIBUTE_ARTIFACT}"
     if artifact is None:
         message = (
             f"there is no ModelArtifact {name} in the Pod's namespace {namespace}: create it "
@@ -108,20 +108,20 @@ def complete(
         )
         return Denial(here, message)
     wanted = {ATTRIBUTE_UID: artifact.metadata.uid, ATTRIBUTE_DIGEST: resolved.manifest_digest}
-    for key, value in gap.given.items():
+    for key, value in volume.given.items():
         if value != wanted[key]:
             message = (
                 f"the ModelArtifact {name} has another {key}: leave it out, and it is filled in"
             )
-            return Denial(f"{gap.field}.{key}", message)
+            return Denial(f"{volume.field}.{key}", message)
     patch: list[Json] = [
-        {"op": "add", "path": f"{gap.path}/volumeAttributes/{key}", "value": value}
+        {"op": "add", "path": f"{volume.path}/volumeAttributes/{key}", "value": value}
         for key, value in wanted.items()
-        if key not in gap.given
+        if key not in volume.given
     ]
-    if source.secret_name and not gap.has_secret:
+    if source.secret_name and not volume.has_secret:
         named = {"name": source.secret_name}
-        patch.append({"op": "add", "path": f"{gap.path}/{_SECRET_REF}", "value": named})
+        patch.append({"op": "add", "path": f"{volume.path}/{_SECRET_REF}", "value": named})
     return patch
 
 

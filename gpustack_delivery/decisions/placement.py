@@ -79,6 +79,6 @@ def matcher(
     return lambda labels: any(covers(kind, labels) for kind in named)
 
 
-def expand(means: Callable[[Labels], bool], nodes: Nodes) -> tuple[str, ...]:
+def expand(matches: Callable[[Labels], bool], nodes: Nodes) -> tuple[str, ...]:
     """Return the sorted names of the matching nodes."""
-    return tuple(sorted(name for name, labels in nodes.items() if means(labels)))
+    return tuple(sorted(name for name, labels in nodes.items() if matches(labels)))

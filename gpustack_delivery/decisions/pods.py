@@ -44,7 +44,7 @@ _MAX_NAME: Final = 253
 _MAX_LABEL: Final = 63
 # Taints of unhealthy, starting or terminating nodes, as set by Kubernetes, Karpenter, the cluster
 # autoscaler and cloud providers.
-_PASSING_PREFIXES: Final = (
+_TRANSIENT_TAINT_PREFIXES: Final = (
     "node.kubernetes.io/",
     "node.cloudprovider.kubernetes.io/",
     "karpenter.sh/",
@@ -109,7 +109,7 @@ class WarmUpTemplate:
         parts = [self.image, _secret_name(self.artifact), *map(repr, _tolerated(self.taints))]
         if self.additions != NO_ADDITIONS:
             parts.append(repr(self.additions))
-        return _short("\n".join(parts))
+        return _short_hash("\n".join(parts))
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +171,7 @@ def volume(artifact: ModelArtifact, name: str = _VOLUME) -> Json:
     return {"name": name, "csi": csi}
 
 
-def warm_up(prefetch: ModelPrefetch, node: str, attempt: int, rendering: WarmUpTemplate) -> Json:
+def warm_up(prefetch: ModelPrefetch, node: str, attempt: int, template: WarmUpTemplate) -> Json:
     """Return the Pod of one attempt to warm one node."""
     owner = OwnerReference(
         MODEL_PREFETCHES.api_version,
@@ -184,35 +184,35 @@ def warm_up(prefetch: ModelPrefetch, node: str, attempt: int, rendering: WarmUpT
         "apiVersion": PODS.api_version,
         "kind": PODS.kind,
         "metadata": {
-            "name": _name(prefetch, node, rendering.digest, attempt),
+            "name": _name(prefetch, node, template.digest, attempt),
             "namespace": prefetch.metadata.namespace,
             "labels": {
-                **rendering.additions.labels,
+                **template.additions.labels,
                 LABEL_PREFETCH: _bounded(prefetch.metadata.name, _MAX_LABEL),
-                LABEL_DIGEST: rendering.digest.removeprefix("sha256:")[:32],
+                LABEL_DIGEST: template.digest.removeprefix("sha256:")[:32],
             },
             "annotations": {
                 **_NO_SIDECAR,
-                **rendering.additions.annotations,
+                **template.additions.annotations,
                 ATTEMPT: str(attempt),
-                RENDERING: rendering.fingerprint,
+                RENDERING: template.fingerprint,
             },
             "ownerReferences": [owner.to_wire()],
         },
-        "spec": _spec(node, rendering),
+        "spec": _spec(node, template),
     }
 
 
-def _spec(node: str, rendering: WarmUpTemplate) -> Json:
+def _spec(node: str, template: WarmUpTemplate) -> Json:
     term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}
     required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}
-    pull_secrets = [{"name": name} for name in rendering.additions.pull_secrets]
+    pull_secrets = [{"name": name} for name in template.additions.pull_secrets]
     return present({"imagePullSecrets": pull_secrets}) | {
         "affinity": {"nodeAffinity": required},
         "tolerations": [
             {"key": taint.key, "operator": "Equal"}
             | present({"value": taint.value, "effect": taint.effect})
-            for taint in _tolerated(rendering.taints)
+            for taint in _tolerated(template.taints)
         ],
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": 10,
@@ -227,7 +227,7 @@ def _spec(node: str, rendering: WarmUpTemplate) -> Json:
         "containers": [
             {
                 "name": _CONTAINER,
-                "image": rendering.image,
+                "image": template.image,
                 "command": ["/bin/sh", "-ec", _SCRIPT],
                 "securityContext": {
                     "allowPrivilegeEscalation": False,
@@ -244,19 +244,19 @@ def _spec(node: str, rendering: WarmUpTemplate) -> Json:
                 ],
             }
         ],
-        "volumes": [volume(rendering.artifact)],
+        "volumes": [volume(template.artifact)],
     }
 
 
 def _name(prefetch: ModelPrefetch, node: str, digest: str, attempt: int) -> str:
     identity = "\n".join((prefetch.metadata.uid, node, digest, str(attempt)))
-    suffix = f"-{_short(identity)}"
+    suffix = f"-{_short_hash(identity)}"
     return _cut(f"{prefetch.metadata.name}-warmup-{node}", _MAX_NAME - len(suffix)) + suffix
 
 
 def _bounded(text: str, length: int) -> str:
     """Truncate a text that is too long, with a hash suffix to keep it unique."""
-    suffix = f"-{_short(text)}"
+    suffix = f"-{_short_hash(text)}"
     return text if len(text) <= length else _cut(text, length - len(suffix)) + suffix
 
 
@@ -264,7 +264,7 @@ def _cut(text: str, length: int) -> str:
     return text[:length].rstrip("-.")
 
 
-def _short(text: str) -> str:
+def _short_hash(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:8]
 
 
@@ -272,7 +272,8 @@ def _tolerated(taints: Iterable[Taint]) -> list[Taint]:
     return [
         taint
         for taint in taints
-        if not taint.key.startswith(_PASSING_PREFIXES) and not taint.key.endswith(_NOT_READY_SUFFIX)
+        if not taint.key.startswith(_TRANSIENT_TAINT_PREFIXES)
+        and not taint.key.endswith(_NOT_READY_SUFFIX)
     ]
 
 

@@ -21,7 +21,7 @@ from gpustack_delivery.vocabulary.stores import (
     StoreStatus,
 )
 
-_NAMED: Final = 3
+_MAX_NAMES_SHOWN: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +47,12 @@ def describe(
     matched = {
         name: node for name, node in nodes.items() if store.spec.node_selector.matches(node.labels)
     }
-    rivals: set[str] = set()
+    overlapping: set[str] = set()
     lost: set[str] = set()
     pending: list[str] = []
     for name, node in sorted(matched.items()):
         sharing = [other for other in others if other.spec.node_selector.matches(node.labels)]
-        rivals |= {other.metadata.name for other in sharing}
+        overlapping |= {other.metadata.name for other in sharing}
         first = winner([store, *sharing], node.labels)
         if first is not None and first.metadata.name != store.metadata.name:
             lost.add(first.metadata.name)
@@ -61,7 +61,7 @@ def describe(
     reported = [node.store.status.capacity for node in matched.values() if node.store]
     reported = [capacity for capacity in reported if capacity.total_bytes]
     conditions = store.status.conditions
-    for condition in (_ready(store, len(matched), lost, pending), _overlap(rivals)):
+    for condition in (_ready(store, len(matched), lost, pending), _overlap(overlapping)):
         conditions = assign(conditions, condition, now=now)
     return StoreStatus(
         nodes=len(matched),
@@ -72,7 +72,7 @@ def describe(
 
 
 def _applied(store: ModelStore, node: PoolNode) -> bool:
-    """Return whether a node that the store wins has its overrides; one without a cache needs none."""
+    """Return whether a node has the store's overrides; one without the plugin needs none."""
     if node.store is None:
         return not node.has_plugin
     return has_overrides(node.store.spec, store)
@@ -114,14 +114,16 @@ def _ready(store: ModelStore, matched: int, lost: set[str], pending: Sequence[st
     return Condition(READY, TRUE, "Applied", message)
 
 
-def _overlap(rivals: set[str]) -> Condition:
-    if not rivals:
+def _overlap(overlapping: set[str]) -> Condition:
+    if not overlapping:
         return Condition(SELECTOR_OVERLAP, FALSE, "Exclusive", "no other store selects its nodes")
-    message = f"also selected by {_listed(rivals)}; the first name in the alphabet wins the nodes"
+    message = (
+        f"also selected by {_listed(overlapping)}; the first name in the alphabet wins the nodes"
+    )
     return Condition(SELECTOR_OVERLAP, TRUE, "SharedNodes", message)
 
 
 def _listed(names: Iterable[str]) -> str:
     ordered = sorted(names)
-    more = f" and {len(ordered) - _NAMED} more" if len(ordered) > _NAMED else ""
-    return ", ".join(ordered[:_NAMED]) + more
+    more = f" and {len(ordered) - _MAX_NAMES_SHOWN} more" if len(ordered) > _MAX_NAMES_SHOWN else ""
+    return ", ".join(ordered[:_MAX_NAMES_SHOWN]) + more

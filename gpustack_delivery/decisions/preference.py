@@ -26,21 +26,21 @@ WEIGHT: Final = 50
 
 
 def holders(
-    digest: str, stores: Mapping[str, NodeModelStore], driven: Collection[str]
+    digest: str, stores: Mapping[str, NodeModelStore], with_driver: Collection[str]
 ) -> tuple[str, ...]:
     """Return the nodes worth preferring: those mounting the digest, then the last to use it.
 
     Args:
         digest: what the Pod mounts.
         stores: every node's object, by the node's name.
-        driven: the nodes whose CSINode lists the driver now.
+        with_driver: the nodes whose CSINode lists the driver now.
     """
     ranked = [
         (not entry.referenced, -(entry.last_used_time or 0.0), node)
         for node, store in stores.items()
-        if node in driven and holds(store.status.conditions, READY)
+        if node in with_driver and holds(store.status.conditions, READY)
         for entry in store.status.models
-        if _whole(entry, digest)
+        if _is_ready(entry, digest)
     ]
     return tuple(node for *_, node in sorted(ranked)[:MAX_NODES])
 
@@ -51,5 +51,5 @@ def term(hostnames: Sequence[str]) -> Json:
     return {"weight": WEIGHT, "preference": {"matchExpressions": [expression]}}
 
 
-def _whole(entry: ModelEntry, digest: str) -> bool:
+def _is_ready(entry: ModelEntry, digest: str) -> bool:
     return entry.digest == digest and entry.state is ModelState.READY

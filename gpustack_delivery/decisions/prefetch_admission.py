@@ -29,10 +29,10 @@ PIN_GRANT: Final = "pinning is an admin-granted capability"
 OUTSIDE: Final = "the target set leaves the grant"
 TOO_MANY: Final = "asks for more ready nodes than"
 OVER_BUDGET: Final = "the namespace's warm footprint would reach"
-_NAMED: Final = 3
+_MAX_NAMES_SHOWN: Final = 3
 
 
-def judge_binding(spec: Json) -> tuple[Denial, ...]:
+def validate_binding(spec: Json) -> tuple[Denial, ...]:
     """Validate that a binding names stores and has a positive quota."""
     denials = [
         Denial(f"spec.storeRefs[{index}].name", "must name a ModelStore")
@@ -49,7 +49,7 @@ def judge_binding(spec: Json) -> tuple[Denial, ...]:
     return tuple(denials)
 
 
-def judge_stores(names: Sequence[str], existing: Collection[str]) -> tuple[Denial, ...]:
+def validate_stores(names: Sequence[str], existing: Collection[str]) -> tuple[Denial, ...]:
     """Validate that the stores of a new binding exist."""
     return tuple(
         Denial(f"spec.storeRefs[{index}].name", f"no ModelStore named {name} exists; create it")
@@ -58,9 +58,9 @@ def judge_stores(names: Sequence[str], existing: Collection[str]) -> tuple[Denia
     )
 
 
-def judge_binding_update(old: Json, new: Json) -> tuple[Denial, ...]:
+def validate_binding_update(old: Json, new: Json) -> tuple[Denial, ...]:
     """Validate an update of a binding, which may only grow."""
-    if denials := judge_binding(new):
+    if denials := validate_binding(new):
         return denials
     found = []
     if _store_names(old) != _store_names(new):
@@ -87,7 +87,7 @@ def read_prefetch(spec: Json) -> PrefetchSpec | tuple[Denial, ...]:
     return read
 
 
-def judge_references(
+def validate_references(
     spec: PrefetchSpec, *, artifact_exists: bool, binding: BindingSpec | None
 ) -> tuple[Denial, ...]:
     """Validate a prefetch's references, and that its binding allows pinning if it pins."""
@@ -106,7 +106,7 @@ def judge_references(
     return ()
 
 
-def judge_targets(
+def validate_targets(
     spec: PrefetchSpec, targets: Sequence[str], nodes: Nodes, stores: Iterable[StoreSpec]
 ) -> tuple[Denial, ...]:
     """Validate that the targets are in the binding's stores and can satisfy `minReady`.
@@ -122,8 +122,13 @@ def judge_targets(
         name for name in targets if not any(selector.matches(nodes[name]) for selector in selectors)
     ]
     if outside:
-        more = f" and {len(outside) - _NAMED} more" if len(outside) > _NAMED else ""
-        message = f"{OUTSIDE}: no granted ModelStore selects {', '.join(outside[:_NAMED])}{more}"
+        more = (
+            f" and {len(outside) - _MAX_NAMES_SHOWN} more"
+            if len(outside) > _MAX_NAMES_SHOWN
+            else ""
+        )
+        named = ", ".join(outside[:_MAX_NAMES_SHOWN])
+        message = f"{OUTSIDE}: no granted ModelStore selects {named}{more}"
         return (Denial("spec.placement", message),)
     if spec.min_ready > len(targets):
         message = f"{TOO_MANY} there are targets: {spec.min_ready} of {len(targets)}"
@@ -131,7 +136,7 @@ def judge_targets(
     return ()
 
 
-def judge_budget(
+def validate_budget(
     mine: PrefetchDemand, others: Iterable[PrefetchDemand], binding_name: str, binding: BindingSpec
 ) -> tuple[Denial, ...]:
     """Validate that the namespace's projected usage with this prefetch fits the quota."""

@@ -25,21 +25,21 @@ from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchStatus
 
-PODS_PER_PASS: Final = 8
+PODS_PER_RECONCILE: Final = 8
 NEXT_BATCH_SECONDS: Final = 5.0
-FIRST_PAUSE_SECONDS: Final = 10.0
-LONGEST_PAUSE_SECONDS: Final = 1800.0
+INITIAL_BACKOFF_SECONDS: Final = 10.0
+MAX_BACKOFF_SECONDS: Final = 1800.0
 STALL_SECONDS: Final = 7200.0
 USE_GRAIN_SECONDS: Final = 3600.0
 
-Evidence: TypeAlias = tuple[str, str, int, str]
+ProgressSnapshot: TypeAlias = tuple[str, str, int, str]
 
 
 @dataclass(frozen=True, slots=True)
 class PodProgress:
     """The last observed state of a Pod and its node's entry, and when it last changed."""
 
-    evidence: Evidence
+    snapshot: ProgressSnapshot
     since: float
 
 
@@ -93,7 +93,7 @@ class PrefetchPlan:
     remove: tuple[WarmUpPod, ...] = ()
     pinned: frozenset[str] = frozenset()
     pod_progress: Mapping[str, PodProgress] = field(default_factory=dict)
-    again_seconds: float | None = None
+    requeue_seconds: float | None = None
 
 
 def plan(facts: PrefetchFacts, now: float) -> PrefetchPlan:
@@ -193,7 +193,7 @@ class _Pods:
                 self._settled(state, pods)
             else:
                 self._waiting(node, pods)
-        self.make = self._wanted[:PODS_PER_PASS]
+        self.make = self._wanted[:PODS_PER_RECONCILE]
         if len(self._wanted) > len(self.make):
             self.waits.append(NEXT_BATCH_SECONDS)
 
@@ -217,7 +217,7 @@ class _Pods:
                 self._replace(live[:1], WarmUpAttempt(node, number))
             return
         ended = [pod for pod in pods if not pod.metadata.terminating]
-        wait = max(self._pause_left(ended), self._retry_left(node))
+        wait = max(self._backoff_left(ended), self._retry_left(node))
         if not fingerprint:
             return
         if wait > 0:
@@ -227,11 +227,11 @@ class _Pods:
 
     def _replace(self, old: Sequence[WarmUpPod], attempt: WarmUpAttempt) -> None:
         """Plan a new Pod; delete the old ones only if the new one is in this batch."""
-        if len(self._wanted) < PODS_PER_PASS:
+        if len(self._wanted) < PODS_PER_RECONCILE:
             self.remove += old
         self._wanted.append(attempt)
 
-    def _pause_left(self, ended: Sequence[WarmUpPod]) -> float:
+    def _backoff_left(self, ended: Sequence[WarmUpPod]) -> float:
         if not ended:
             return 0.0
         last = ended[-1]
@@ -249,7 +249,7 @@ class _Pods:
     def _stalled(self, pod: WarmUpPod) -> bool:
         """Record a Pod's progress and return whether it has stalled."""
         entry = self._facts.entries.get(pod.node)
-        evidence: Evidence = (
+        snapshot: ProgressSnapshot = (
             pod.phase,
             entry.state if entry else "",
             entry.downloaded_bytes if entry else 0,
@@ -257,8 +257,8 @@ class _Pods:
         )
         uid = pod.metadata.uid
         mark = self._facts.pod_progress.get(uid)
-        if mark is None or mark.evidence != evidence:
-            mark = PodProgress(evidence, self._now)
+        if mark is None or mark.snapshot != snapshot:
+            mark = PodProgress(snapshot, self._now)
         self.pod_progress[uid] = mark
         left = mark.since + STALL_SECONDS - self._now
         if left > 0:
@@ -268,4 +268,4 @@ class _Pods:
 
 def pause(attempt: int) -> float:
     """Return the backoff after an attempt, in seconds."""
-    return min(FIRST_PAUSE_SECONDS * 2.0 ** min(attempt - 1, 16), LONGEST_PAUSE_SECONDS)
+    return min(INITIAL_BACKOFF_SECONDS * 2.0 ** min(attempt - 1, 16), MAX_BACKOFF_SECONDS)

@@ -23,9 +23,9 @@ from gpustack_delivery.decisions.artifact_conditions import (
     REACHED,
     held_seconds,
     resolved_message,
-    say_degraded,
-    say_not_asked,
-    say_resolved,
+    with_degraded,
+    with_local_failure,
+    with_resolved,
 )
 from gpustack_delivery.decisions.outcomes import (
     Outcome,
@@ -94,7 +94,7 @@ class Conclusion:
     """The status to write and the requeue delay; None waits for a change."""
 
     status: ArtifactStatus
-    again_seconds: float | None
+    requeue_seconds: float | None
 
 
 def plan(
@@ -143,7 +143,7 @@ def _plan_hub(
     longest = max(REFUSED_SECONDS, interval_seconds if artifact.status.is_resolved else 0.0)
     if due is None or 0 < due - now <= longest:
         return Step(ResolutionAction.REST, wait_seconds=None if due is None else due - now)
-    return _ask(artifact.spec, artifact.status)
+    return _hub_step(artifact.spec, artifact.status)
 
 
 def _due(
@@ -164,7 +164,7 @@ def _due(
     return schedule.due if schedule is not None else 0.0
 
 
-def _ask(spec: ArtifactSpec, status: ArtifactStatus) -> Step:
+def _hub_step(spec: ArtifactSpec, status: ArtifactStatus) -> Step:
     resolved = status.resolved
     if resolved is None:
         return Step(ResolutionAction.RESOLVE)
@@ -206,18 +206,18 @@ def conclude(
     if resolved.digest_source is DigestSource.HUB:
         resolved = replace(resolved, last_validated_time=float(int(now)))
     again = interval_seconds if isinstance(spec.source, HubSource) else None
-    said = (
+    message = (
         outcome.unused_patterns
         if isinstance(outcome, ResolvedRevision)
         else resolved_message(status)
     )
-    return Conclusion(_healthy(status, resolved, now, said), again)
+    return Conclusion(_healthy(status, resolved, now, message), again)
 
 
 def announce(artifact: ModelArtifact, now: float) -> ArtifactStatus:
     """Return the initial status, Resolved=Unknown."""
     status = replace(artifact.status, observed_generation=artifact.metadata.generation)
-    return say_resolved(status, UNKNOWN, "Resolving", "the source has not been asked yet", now)
+    return with_resolved(status, UNKNOWN, "Resolving", "the source has not been asked yet", now)
 
 
 def _first_facts(outcome: ResolvedRevision | StepSuccess, now: float) -> Resolved:
@@ -271,12 +271,12 @@ def _unavailable(
 ) -> Conclusion:
     """Conclude that a new artifact waits, or resolves to its expected digest."""
     if not refusal.from_hub:
-        return Conclusion(say_not_asked(status, refusal, now), UNAVAILABLE_SECONDS)
+        return Conclusion(with_local_failure(status, refusal, now), UNAVAILABLE_SECONDS)
     since = held_seconds(status, (DEGRADED, RESOLVED), refusal.reason, now)
     if refusal.answered and spec.expected_digest:
         refusal = replace(refusal, message=refusal.message + REACHED)
     if refusal.answered or not spec.expected_digest or since is None:
-        return Conclusion(_revoke(status, refusal, now), _pause(refusal))
+        return Conclusion(_revoke(status, refusal, now), _retry_delay(refusal))
     if since < CONFIRM_SECONDS:
         return Conclusion(_revoke(status, refusal, now), CONFIRM_SECONDS - since)
     expected = Resolved(
@@ -292,14 +292,14 @@ def _refused_outside(
 ) -> Conclusion:
     """Conclude a failure without a hub: a missing Secret or claim, or an unknown source."""
     if refusal.reason is ResolutionReason.SOURCE_UNAVAILABLE:
-        return Conclusion(say_not_asked(status, refusal, now), UNAVAILABLE_SECONDS)
+        return Conclusion(with_local_failure(status, refusal, now), UNAVAILABLE_SECONDS)
     again = REFUSED_SECONDS if isinstance(spec.source, HubSource) else None
     return Conclusion(_revoke(status, refusal, now), again)
 
 
 def _revalidation_refused(status: ArtifactStatus, refusal: StepFailure, now: float) -> Conclusion:
     if refusal.reason not in _REVOKING:
-        return Conclusion(_degrade(status, refusal, now), _pause(refusal))
+        return Conclusion(_degrade(status, refusal, now), _retry_delay(refusal))
     since = held_seconds(status, (DEGRADED,), refusal.reason, now)
     if since is not None and since >= CONFIRM_SECONDS:
         return Conclusion(_revoke(status, refusal, now), REFUSED_SECONDS)
@@ -316,11 +316,11 @@ def _keep(status: ArtifactStatus, refusal: StepFailure, now: float) -> Conclusio
         return Conclusion(_degrade(status, refusal, now), CONFIRM_SECONDS - (since or 0.0))
     message = f"{refusal.message}; nodes keep and share what they hold, as the Settings say"
     # Also restores an artifact that was revoked before the Setting became `Keep`.
-    resolved = say_resolved(status, TRUE, "Resolved", resolved_message(status), now)
-    return Conclusion(say_degraded(resolved, TRUE, SOURCE_REFUSED, message, now), REFUSED_SECONDS)
+    resolved = with_resolved(status, TRUE, "Resolved", resolved_message(status), now)
+    return Conclusion(with_degraded(resolved, TRUE, SOURCE_REFUSED, message, now), REFUSED_SECONDS)
 
 
-def _pause(refusal: StepFailure) -> float:
+def _retry_delay(refusal: StepFailure) -> float:
     return min(max(UNAVAILABLE_SECONDS, refusal.pause_seconds), REFUSED_SECONDS)
 
 
@@ -329,14 +329,14 @@ def _healthy(
 ) -> ArtifactStatus:
     if resolved.digest_source is DigestSource.EXPECTED:
         message = "the hub could not be reached; the expected digest stands in for it"
-    settled = say_resolved(replace(status, resolved=resolved), TRUE, "Resolved", message, now)
-    return say_degraded(settled, FALSE, "Healthy", "", now)
+    settled = with_resolved(replace(status, resolved=resolved), TRUE, "Resolved", message, now)
+    return with_degraded(settled, FALSE, "Healthy", "", now)
 
 
 def _revoke(status: ArtifactStatus, refusal: StepFailure, now: float) -> ArtifactStatus:
     degraded = _degrade(status, refusal, now)
-    return say_resolved(degraded, FALSE, refusal.reason, refusal.message, now)
+    return with_resolved(degraded, FALSE, refusal.reason, refusal.message, now)
 
 
 def _degrade(status: ArtifactStatus, refusal: StepFailure, now: float) -> ArtifactStatus:
-    return say_degraded(status, TRUE, refusal.reason, refusal.message, now)
+    return with_degraded(status, TRUE, refusal.reason, refusal.message, now)

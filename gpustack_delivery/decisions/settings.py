@@ -1,8 +1,8 @@
 """Parses and validates the Settings.
 
 A value comes from the Settings' Secret, or from its seed in the worker's environment, or is the
-built-in default. An edit through the public API is validated before it is stored; a value that reached
-the Secret directly is validated where it is used, and a bad one changes nothing. A bad seed stops the
+built-in default. An edit via the public API is checked before it is stored; a value that reached
+the Secret directly is checked when used, and a bad one changes nothing. A bad seed stops the
 worker at its start.
 
 Each `parse_…` returns the value or raises a ValueError that describes the check without quoting the
@@ -63,22 +63,22 @@ def parse_refused_source(text: str) -> bool:
 
 def parse_endpoint(text: str) -> str:
     """Return a hub's endpoint."""
-    return _faultless(text, endpoint_fault)
+    return _checked(text, endpoint_fault)
 
 
 def parse_proxy(text: str) -> str:
     """Return the proxy's URL, or ""."""
-    return _faultless(text, proxy_fault) if text else ""
+    return _checked(text, proxy_fault) if text else ""
 
 
 def parse_no_proxy(text: str) -> str:
     """Return the hosts that need no proxy, separated by commas, as every program reads them."""
-    return ",".join(filter(None, read_hosts(_faultless(" ".join(text.split()), plain_text_fault))))
+    return ",".join(filter(None, read_hosts(_checked(" ".join(text.split()), plain_text_fault))))
 
 
 def parse_config_map(text: str) -> str:
     """Return a ConfigMap's name, or ""."""
-    return _faultless(text, object_name_fault) if text else ""
+    return _checked(text, object_name_fault) if text else ""
 
 
 def parse_interval(text: str) -> float:
@@ -94,17 +94,17 @@ def parse_interval(text: str) -> float:
 
 def parse_high_percent(text: str) -> int:
     """Return the high watermark."""
-    return _whole(text, 2, MAX_HIGH_PERCENT)
+    return _parse_integer(text, 2, MAX_HIGH_PERCENT)
 
 
 def parse_low_percent(text: str) -> int:
     """Return the low watermark."""
-    return _whole(text, 1, MAX_HIGH_PERCENT - 1)
+    return _parse_integer(text, 1, MAX_HIGH_PERCENT - 1)
 
 
 def parse_concurrency(text: str) -> int:
     """Return the number of requests at once."""
-    return _whole(text, 1, MAX_CONCURRENCY)
+    return _parse_integer(text, 1, MAX_CONCURRENCY)
 
 
 def parse_bandwidth(text: str) -> int:
@@ -131,7 +131,7 @@ def parse_image(text: str) -> str:
     """Return an image reference."""
     if not text or " " in text:
         raise ValueError("must be an image reference")
-    return _faultless(text, plain_text_fault)
+    return _checked(text, plain_text_fault)
 
 
 _PARSERS: Final[Mapping[settings.Setting, Callable[[str], object]]] = {
@@ -152,14 +152,14 @@ _PARSERS: Final[Mapping[settings.Setting, Callable[[str], object]]] = {
 }
 
 
-def _doubt_bandwidth(text: str) -> str:
+def _check_bandwidth(text: str) -> str:
     speed = parse_bandwidth(text)
     if not 0 < speed < LEAST_BANDWIDTH:
         return ""
     return f"would be {speed} bytes per second: write 100Mi for 100 MiB per second, 0 for no limit"
 
 
-def _doubt_url(text: str) -> str:
+def _check_url(text: str) -> str:
     parts = urlsplit(text)
     # Two addresses in a row, or a scheme that was written twice.
     if parts.path.startswith("//") or not _HOST.fullmatch(parts.hostname or ""):
@@ -167,23 +167,23 @@ def _doubt_url(text: str) -> str:
     return ""
 
 
-def _doubt_proxy(text: str) -> str:
-    fault = _doubt_url(text) if text else ""
+def _check_proxy(text: str) -> str:
+    fault = _check_url(text) if text else ""
     if not fault and (urlsplit(text).path.strip("/") or re.search("[?#]", text)):
         return "must be the proxy alone, as in http://proxy.example:3128, not a page or PAC file"
     return fault
 
 
-def _doubt_hugging_face(text: str) -> str:
-    return _doubt_endpoint(text, "huggingface")
+def _check_hugging_face(text: str) -> str:
+    return _check_endpoint(text, "huggingface")
 
 
-def _doubt_model_scope(text: str) -> str:
-    return _doubt_endpoint(text, "modelscope")
+def _check_model_scope(text: str) -> str:
+    return _check_endpoint(text, "modelscope")
 
 
-def _doubt_endpoint(text: str, hub: str) -> str:
-    if fault := _doubt_url(text):
+def _check_endpoint(text: str, hub: str) -> str:
+    if fault := _check_url(text):
         return fault
     parts = urlsplit(text)
     public = PUBLIC_HUBS.get(parts.hostname or "", "")
@@ -197,7 +197,7 @@ def _doubt_endpoint(text: str, hub: str) -> str:
     return "" if alone == text else f"must be the hub alone, as in {alone}"
 
 
-def _doubt_no_proxy(text: str) -> str:
+def _check_no_proxy(text: str) -> str:
     hosts = read_hosts(text)
     if "" not in hosts:
         return ""
@@ -207,17 +207,17 @@ def _doubt_no_proxy(text: str) -> str:
     )
 
 
-def _doubt_image(text: str) -> str:
+def _check_image(text: str) -> str:
     return "" if is_image(text) else "must be an image such as registry.example/python:3.12-alpine"
 
 
-_DOUBTS: Final[Mapping[settings.Setting, Callable[[str], str]]] = {
-    settings.HUGGING_FACE_ENDPOINT: _doubt_hugging_face,
-    settings.MODEL_SCOPE_ENDPOINT: _doubt_model_scope,
-    settings.HTTPS_PROXY: _doubt_proxy,
-    settings.DOWNLOAD_BANDWIDTH: _doubt_bandwidth,
-    settings.NO_PROXY: _doubt_no_proxy,
-    settings.WARMUP_IMAGE: _doubt_image,
+_PLAUSIBILITY_CHECKS: Final[Mapping[settings.Setting, Callable[[str], str]]] = {
+    settings.HUGGING_FACE_ENDPOINT: _check_hugging_face,
+    settings.MODEL_SCOPE_ENDPOINT: _check_model_scope,
+    settings.HTTPS_PROXY: _check_proxy,
+    settings.DOWNLOAD_BANDWIDTH: _check_bandwidth,
+    settings.NO_PROXY: _check_no_proxy,
+    settings.WARMUP_IMAGE: _check_image,
 }
 
 
@@ -248,12 +248,12 @@ def check(values: Mapping[str, str]) -> dict[str, str]:
     return faults
 
 
-def doubts(values: Mapping[str, str]) -> dict[str, str]:
+def implausible_values(values: Mapping[str, str]) -> dict[str, str]:
     """Return a message for each valid but implausible value, by name."""
     faults = check(values)
     found = {
-        setting.name: doubt(values[setting.name])
-        for setting, doubt in _DOUBTS.items()
+        setting.name: check_one(values[setting.name])
+        for setting, check_one in _PLAUSIBILITY_CHECKS.items()
         if setting.name not in faults
     }
     return {name: text for name, text in found.items() if text}
@@ -278,8 +278,8 @@ def edit_fault(
     after = check(values)
     if name in after:
         return f"{name} {after[name]}"
-    if value is not None and name in (doubtful := doubts(values)):
-        return f"{name} {doubtful[name]}"
+    if value is not None and name in (implausible := implausible_values(values)):
+        return f"{name} {implausible[name]}"
     return next((f"{key} {text}" for key, text in after.items() if before.get(key) != text), "")
 
 
@@ -320,14 +320,14 @@ def revalidate_seconds(values: Mapping[str, str]) -> float:
         return parse_interval(settings.REVALIDATE_INTERVAL.default)
 
 
-def _faultless(text: str, fault_of: Callable[[str], str]) -> str:
+def _checked(text: str, fault_of: Callable[[str], str]) -> str:
     fault = fault_of(text)
     if fault:
         raise ValueError(fault)
     return text
 
 
-def _whole(text: str, low: int, high: int) -> int:
+def _parse_integer(text: str, low: int, high: int) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 3 and low <= int(text) <= high):
         raise ValueError(f"must be a whole number from {low} to {high}")
     return int(text)

@@ -49,15 +49,15 @@ class ConnectionPoller:
                     self._hung_up(descriptor)
             try:
                 waiting = waiting or self._listener.accept()[0]
-                room = admit(waiting)
-                waiting = None if room else waiting
+                accepting = admit(waiting)
+                waiting = None if accepting else waiting
             except (BlockingIOError, ConnectionAbortedError):
-                room = True
+                accepting = True
             except OSError:  # out of descriptors
-                room = False
-            if paused == room:
-                paused = not room
-                self._epoll.modify(self._listener.fileno(), select.EPOLLIN if room else 0)
+                accepting = False
+            if paused == accepting:
+                paused = not accepting
+                self._epoll.modify(self._listener.fileno(), select.EPOLLIN if accepting else 0)
         if waiting:
             waiting.close()
         self._listener.close()

@@ -22,7 +22,7 @@ RETRY_SECONDS: Final = 1
 class BodyOwner(Protocol):
     """A connection whose request has a body."""
 
-    def give_way(self) -> bool:
+    def evict(self) -> bool:
         """Close the connection if it is waiting for its client; return whether it was closed."""
 
 
@@ -47,34 +47,36 @@ class BodyBudget:
         if size <= limits.head_bytes:
             yield
             return
-        self._take(holder, size)
+        self._acquire(holder, size)
         try:
             yield
         finally:
             with self._freed:
-                self._give_back(holder)
+                self._release(holder)
 
-    def _take(self, holder: BodyOwner, size: int) -> None:
+    def _acquire(self, holder: BodyOwner, size: int) -> None:
         began = time.monotonic()
         with self._freed:
-            if not self._freed.wait_for(lambda: self._free >= size, self._limits.room_seconds):
-                self._part_with_slow(size, began)
+            if not self._freed.wait_for(
+                lambda: self._free >= size, self._limits.budget_wait_seconds
+            ):
+                self._evict_slow(size, began)
             if self._free < size:
                 message = "too many large requests are being read or answered; try again"
                 raise HttpError(503, message, retry_seconds=RETRY_SECONDS)
             self._free -= size
             self._held[holder] = (time.monotonic(), size)
 
-    def _give_back(self, holder: BodyOwner) -> None:
+    def _release(self, holder: BodyOwner) -> None:
         _, size = self._held.pop(holder, (0.0, 0))  # an evicted one is released already
         self._free += size
         self._freed.notify_all()
 
-    def _part_with_slow(self, size: int, began: float) -> None:
+    def _evict_slow(self, size: int, began: float) -> None:
         """Evict uploads that started before `began`, oldest first, until `size` bytes are free.
 
         Newer ones are spared, or a burst of fast clients would evict each other.
         """
         for holder, (since, _) in list(self._held.items()):
-            if self._free < size and since < began and holder.give_way():
-                self._give_back(holder)
+            if self._free < size and since < began and holder.evict():
+                self._release(holder)

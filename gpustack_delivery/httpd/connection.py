@@ -53,7 +53,7 @@ class Connection:
         sock: the accepted socket, now owned here.
         client: the peer's address and port.
         tls: performs the handshake, on this connection's own thread; None for plain HTTP.
-        room: what the bodies of all connections may hold.
+        body_budget: what the bodies of all connections may hold.
     """
 
     def __init__(
@@ -63,19 +63,19 @@ class Connection:
         *,
         tls: ssl.SSLContext | None,
         limits: ServerLimits,
-        room: BodyBudget,
+        body_budget: BodyBudget,
     ) -> None:
         self._sock = sock
         self._client = client
         self._tls = tls
         self._limits = limits
-        self._room = room
-        self._patience = limits.header_seconds
+        self._body_budget = body_budget
+        self._idle_timeout = limits.header_seconds
         self._certificate: Mapping[str, Any] | None = None
         self._lock = threading.Lock()  # `drain` and `cut` reach the socket from other threads
         self._idle = True  # until the first request is here
         self._draining = False
-        self._over = False
+        self._aborted = False
         self._waiting_since: float | None = time.monotonic()
 
     @property
@@ -83,28 +83,31 @@ class Connection:
         """When it began to wait for its client (monotonic); None while a request is handled."""
         return self._waiting_since
 
-    def run(self, handler: Handler, hangups: DisconnectWatcher) -> None:
+    def run(self, handler: Handler, disconnects: DisconnectWatcher) -> None:
         """Serve until the connection ends. Never raises."""
-        orderly = True
+        graceful = True
         try:
             self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._tls is not None:
-                self._shake_hands(self._tls)
+                self._handshake(self._tls)
             reader = RequestReader(self._sock, self._limits)
-            while self._serve_one(reader, handler, hangups):
+            while self._serve_one(reader, handler, disconnects):
                 pass
-        except writing.IncompleteBody as cut:
-            orderly = False
+        except writing.IncompleteBody as error:
+            graceful = False
             _log.warning(
-                "an answer to %s was cut short: %s", self._client[0], cut, exc_info=cut.__cause__
+                "an answer to %s was cut short: %s",
+                self._client[0],
+                error,
+                exc_info=error.__cause__,
             )
         except OSError:
             pass  # disconnect, protocol error or write timeout
         except Exception:  # noqa: BLE001 - a bug ends only this connection
-            orderly = False
+            graceful = False
             _log.exception("the connection of %s failed", self._client[0])
         finally:
-            self._close(orderly=orderly)
+            self._close(graceful=graceful)
 
     def drain(self) -> None:
         """Close an idle connection now and a busy one after its response. For other threads."""
@@ -113,24 +116,24 @@ class Connection:
             if self._idle:
                 self._shutdown(socket.SHUT_RD)
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """End the connection now, whatever it is doing. For other threads."""
         with self._lock:
-            self._end()
+            self._abort_locked()
 
-    def give_way(self) -> bool:
+    def evict(self) -> bool:
         """End the connection now if it only waits for its client. For other threads."""
         with self._lock:
             if self._waiting_since is None:
                 return False
-            self._end()
+            self._abort_locked()
             return True
 
-    def _end(self) -> None:
-        self._draining = self._over = True
+    def _abort_locked(self) -> None:
+        self._draining = self._aborted = True
         self._shutdown(socket.SHUT_RDWR)
 
-    def _shake_hands(self, tls: ssl.SSLContext) -> None:
+    def _handshake(self, tls: ssl.SSLContext) -> None:
         self._sock.settimeout(self._limits.handshake_seconds)
         with self._lock:
             secure = tls.wrap_socket(self._sock, server_side=True, do_handshake_on_connect=False)
@@ -139,8 +142,8 @@ class Connection:
             secure.do_handshake()
         except ssl.SSLError as error:
             if error.reason == "HTTP_REQUEST":
-                answer = _plain(400, "this port speaks HTTPS")
-                framed = writing.frame(answer, to_head=False, http_1_0=True, keep_alive=False)
+                response = _plain(400, "this port speaks HTTPS")
+                framed = writing.frame(response, to_head=False, http_1_0=True, keep_alive=False)
                 # Bypasses TLS, since the client sent plain HTTP.
                 socket.socket.sendall(secure, framed.head + b"this port speaks HTTPS\n")
                 self._linger()
@@ -148,27 +151,27 @@ class Connection:
         self._certificate = secure.getpeercert() or None
 
     def _serve_one(
-        self, reader: RequestReader, handler: Handler, hangups: DisconnectWatcher
+        self, reader: RequestReader, handler: Handler, disconnects: DisconnectWatcher
     ) -> bool:
         """Serve one request; return whether to keep the connection alive."""
         try:
             head = self._next_head(reader)
             if head is None:
                 return False
-            with self._room.hold(self, head.length):
-                response = self._answer(head, reader, handler)
-        except HttpError as refusal:
-            self._send(_refused(refusal), None, hangups)
+            with self._body_budget.hold(self, head.length):
+                response = self._handle(head, reader, handler)
+        except HttpError as error:
+            self._send(_error_response(error), None, disconnects)
             self._linger()
             return False
         if response is None:
             return False
-        keep_alive = self._send(response, head, hangups)
+        keep_alive = self._send(response, head, disconnects)
         if not keep_alive and reader.pending:
             self._linger()
         return keep_alive
 
-    def _answer(
+    def _handle(
         self, head: RequestHead, reader: RequestReader, handler: Handler
     ) -> Response | None:
         """Read the body and call the handler; None if the connection was closed meanwhile.
@@ -179,7 +182,7 @@ class Connection:
         if head.expects_continue and head.length != 0 and not reader.pending:
             self._sock.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
         body = reader.body(head)
-        if not self._turn_to_answer():
+        if not self._begin_handling():
             return None
         request = Request(
             head.method,
@@ -191,7 +194,7 @@ class Connection:
             self._client,
             self._certificate,
         )
-        return _ask(handler, request)
+        return _call_handler(handler, request)
 
     def _next_head(self, reader: RequestReader) -> RequestHead | None:
         with self._lock:
@@ -201,39 +204,39 @@ class Connection:
             if self._waiting_since is None:  # otherwise set when the last response was sent
                 self._waiting_since = time.monotonic()
         try:
-            return reader.head(self._patience)
+            return reader.head(self._idle_timeout)
         finally:
             with self._lock:
                 self._idle = False
-            self._patience = self._limits.idle_seconds
+            self._idle_timeout = self._limits.idle_seconds
 
-    def _turn_to_answer(self) -> bool:
+    def _begin_handling(self) -> bool:
         """Protect the connection from eviction; False if it was closed already."""
         with self._lock:
             self._waiting_since = None
-            return not self._over
+            return not self._aborted
 
     def _send(
-        self, response: Response, head: RequestHead | None, hangups: DisconnectWatcher
+        self, response: Response, head: RequestHead | None, disconnects: DisconnectWatcher
     ) -> bool:
         """Send a response, close its body and return whether to keep the connection alive."""
         body, done = response.body, response.done
         try:
-            framed = self._frame(response, head, hangups)
+            framed = self._frame(response, head, disconnects)
         except Exception:  # noqa: BLE001 - an invalid response becomes a 500
             _close_body(body)
             _log.exception("a handler's answer cannot be sent")
-            response = _failed()
-            framed = self._frame(response, head, hangups)
+            response = _internal_error()
+            framed = self._frame(response, head, disconnects)
         self._sock.settimeout(self._limits.write_seconds)
         watched = response.live and not framed.silent
         try:
             if watched:
-                hangups.watch(self._sock, lambda: _close_body(body))
+                disconnects.watch(self._sock, lambda: _close_body(body))
             writing.transmit(self._sock, response, framed, self._wait_for_client)
         finally:
             if watched:
-                hangups.forget(self._sock)
+                disconnects.forget(self._sock)
             _close_body(response.body)
             if done is not None:
                 done()
@@ -244,18 +247,18 @@ class Connection:
         self._waiting_since = time.monotonic()
 
     def _frame(
-        self, response: Response, head: RequestHead | None, hangups: DisconnectWatcher
+        self, response: Response, head: RequestHead | None, disconnects: DisconnectWatcher
     ) -> writing.ResponseFraming:
         return writing.frame(
             response,
             to_head=head is not None and head.method == "HEAD",
             http_1_0=head is not None and head.http_1_0,
-            keep_alive=head is not None and head.keep_alive and not hangups.stopping,
+            keep_alive=head is not None and head.keep_alive and not disconnects.stopping,
         )
 
     def _linger(self) -> None:
         """Half-close and discard input: closing with unread bytes would reset the response."""
-        self._sign_off()
+        self._send_close_notify()
         with suppress(OSError):
             self._shutdown(socket.SHUT_WR)
             deadline = time.monotonic() + _LINGER_SECONDS
@@ -265,7 +268,7 @@ class Connection:
                 if not socket.socket.recv(self._sock, 65536):
                     break
 
-    def _sign_off(self) -> None:
+    def _send_close_notify(self) -> None:
         """Send TLS close_notify without waiting for the client's."""
         if isinstance(self._sock, ssl.SSLSocket):
             with suppress(OSError, ValueError):
@@ -277,11 +280,11 @@ class Connection:
         with suppress(OSError):
             socket.socket.shutdown(self._sock, how)
 
-    def _close(self, *, orderly: bool) -> None:
-        if orderly:
-            self._sign_off()
+    def _close(self, *, graceful: bool) -> None:
+        if graceful:
+            self._send_close_notify()
         with self._lock:
-            if not orderly:  # reset, so that a truncated body does not look complete
+            if not graceful:  # reset, so that a truncated body does not look complete
                 with suppress(OSError):
                     self._sock.setsockopt(
                         socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
@@ -289,22 +292,22 @@ class Connection:
             self._sock.close()
 
 
-def _ask(handler: Handler, request: Request) -> Response:
+def _call_handler(handler: Handler, request: Request) -> Response:
     try:
         return handler(request)
     except Exception:  # noqa: BLE001 - a handler's exception becomes a 500
         _log.exception("%s %s failed", request.method, request.path)
-        return _failed()
+        return _internal_error()
 
 
-def _failed() -> Response:
+def _internal_error() -> Response:
     return _plain(500, "this request failed; the server's log says why")
 
 
-def _refused(refusal: HttpError) -> Response:
-    response = _plain(refusal.status, str(refusal))
-    if refusal.retry_seconds:
-        response.headers.append(("Retry-After", str(refusal.retry_seconds)))
+def _error_response(error: HttpError) -> Response:
+    response = _plain(error.status, str(error))
+    if error.retry_seconds:
+        response.headers.append(("Retry-After", str(error.retry_seconds)))
     return response
 
 

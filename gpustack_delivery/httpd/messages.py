@@ -128,7 +128,7 @@ class ServerLimits:
     handshake_seconds: float = 10.0
     header_seconds: float = 10.0
     body_seconds: float = 60.0
-    room_seconds: float = 2.0
+    budget_wait_seconds: float = 2.0
     idle_seconds: float = 120.0
     write_seconds: float = 60.0
     connections: int = 4096

@@ -33,8 +33,8 @@ def read_certificates(source: str | bytes) -> tuple[str, ...]:
     data = source.encode("utf-8", "replace") if isinstance(source, str) else source
     found = _of_der(data) or _of_text(data)
     if not found:  # bare base64, as in a Secret's data or in `binaryData`
-        with_marks = _decoded(_text(data))
-        found = _of_der(with_marks) or _of_text(with_marks)
+        unwrapped = _decoded(_text(data))
+        found = _of_der(unwrapped) or _of_text(unwrapped)
     if not found:
         others = sorted(set(_LABEL.findall(_text(data))) - {"CERTIFICATE"})
         held = f"{', '.join(others)} but no certificate" if others else "no certificate"

@@ -76,17 +76,17 @@ class RequestReader:
         """Whether bytes beyond the last request are here already."""
         return bool(self._buffer)
 
-    def head(self, patience_seconds: float) -> RequestHead | None:
+    def head(self, timeout_seconds: float) -> RequestHead | None:
         """Return the next request's head; None on disconnect or idle timeout.
 
         Args:
-            patience_seconds: how long to wait for the first byte.
+            timeout_seconds: how long to wait for the first byte.
 
         Raises:
             HttpError: the head is malformed, too large or too slow.
         """
         buffer = self._buffer
-        if not buffer and not self._first_bytes(patience_seconds):
+        if not buffer and not self._first_bytes(timeout_seconds):
             return None
         deadline = 0.0
         while True:
@@ -100,7 +100,7 @@ class RequestReader:
             if _BARE_LINE_FEED.search(buffer):
                 raise HttpError(400, "lines of a request end in CRLF")
             deadline = deadline or time.monotonic() + self._limits.header_seconds
-            self._more(deadline, "the request's head")
+            self._receive(deadline, "the request's head")
         raw = bytes(buffer[:end])
         del buffer[: end + 4]
         return _parse_head(raw, self._limits)
@@ -116,10 +116,10 @@ class RequestReader:
         deadline = time.monotonic() + self._limits.body_seconds
         if head.length is None:
             return self._chunked(deadline)
-        return self._exactly(head.length, deadline)
+        return self._read_exactly(head.length, deadline)
 
-    def _first_bytes(self, patience_seconds: float) -> bool:
-        self._sock.settimeout(patience_seconds)
+    def _first_bytes(self, timeout_seconds: float) -> bool:
+        self._sock.settimeout(timeout_seconds)
         try:
             data = self._sock.recv(_RECEIVE_BYTES)
         except TimeoutError:
@@ -127,7 +127,7 @@ class RequestReader:
         self._buffer += data
         return bool(data)
 
-    def _more(self, deadline: float, what: str) -> None:
+    def _receive(self, deadline: float, what: str) -> None:
         remaining = deadline - time.monotonic()
         if remaining <= 0:
             raise HttpError(408, f"{what} took too long")
@@ -140,10 +140,10 @@ class RequestReader:
             raise ConnectionAbortedError(f"the client left within {what}")
         self._buffer += data
 
-    def _exactly(self, length: int, deadline: float) -> bytes:
+    def _read_exactly(self, length: int, deadline: float) -> bytes:
         buffer = self._buffer
         while len(buffer) < length:
-            self._more(deadline, "the request's body")
+            self._receive(deadline, "the request's body")
         body = bytes(buffer[:length])
         del buffer[:length]
         return body
@@ -159,8 +159,8 @@ class RequestReader:
                 break
             if len(body) + size > self._limits.body_bytes:
                 raise HttpError(413, "the request's body is too large")
-            body += self._exactly(size, deadline)
-            if self._exactly(2, deadline) != b"\r\n":
+            body += self._read_exactly(size, deadline)
+            if self._read_exactly(2, deadline) != b"\r\n":
                 raise HttpError(400, "a chunk is longer than its size")
         trailer_bytes = 0
         while line := self._line(deadline):
@@ -174,7 +174,7 @@ class RequestReader:
         while (end := buffer.find(b"\n", 0, _CHUNK_LINE_BYTES)) < 0:
             if len(buffer) >= _CHUNK_LINE_BYTES:
                 raise HttpError(400, "a line within the request's body is too long")
-            self._more(deadline, "the request's body")
+            self._receive(deadline, "the request's body")
         line = bytes(buffer[: end + 1])
         del buffer[: end + 1]
         if not line.endswith(b"\r\n") or b"\r" in line[:-2]:

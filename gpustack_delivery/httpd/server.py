@@ -25,7 +25,7 @@ from gpustack_delivery.httpd.body_budget import BodyBudget
 from gpustack_delivery.httpd.connection import Connection
 from gpustack_delivery.httpd.messages import Handler, ServerLimits
 
-_CUT_SECONDS = 2.0
+_ABORT_SECONDS = 2.0
 _log = logging.getLogger(__name__)
 
 
@@ -63,10 +63,10 @@ class Server:
         self._port = port
         self._tls = tls
         self._limits = limits
-        self._room = BodyBudget(limits)
+        self._body_budget = BodyBudget(limits)
         self._lock = threading.Lock()
         self._connections: dict[Connection, threading.Thread] = {}
-        self._leaving: set[Connection] = set()
+        self._evicted: set[Connection] = set()
         self._poller: ConnectionPoller | None = None
         self._acceptor: threading.Thread | None = None
 
@@ -125,8 +125,8 @@ class Server:
         _join(connections.values(), drain_seconds)
         for connection, thread in connections.items():
             if thread.is_alive():
-                connection.cut()
-        _join(connections.values(), _CUT_SECONDS)
+                connection.abort()
+        _join(connections.values(), _ABORT_SECONDS)
         others = set(connections.values()) - {threading.current_thread()}
         stuck = [thread.name for thread in others if thread.is_alive()]
         if stuck:
@@ -136,8 +136,8 @@ class Server:
     def _admit(self, sock: socket.socket, poller: ConnectionPoller) -> bool:
         """Start a thread for a new socket; False if no slot or thread is available."""
         with self._lock:
-            taken = len(self._connections) - len(self._leaving)
-        if taken >= self._limits.connections and not self._make_room():
+            taken = len(self._connections) - len(self._evicted)
+        if taken >= self._limits.connections and not self._evict_one():
             return False
         try:
             client = sock.getpeername()[:2]
@@ -145,7 +145,9 @@ class Server:
             sock.close()
             return True
         tls = self._tls() if callable(self._tls) else self._tls
-        connection = Connection(sock, client, tls=tls, limits=self._limits, room=self._room)
+        connection = Connection(
+            sock, client, tls=tls, limits=self._limits, body_budget=self._body_budget
+        )
         thread = threading.Thread(
             target=self._serve,
             args=(connection, poller),
@@ -168,21 +170,23 @@ class Server:
         finally:
             with self._lock:
                 del self._connections[connection]
-                self._leaving.discard(connection)
+                self._evicted.discard(connection)
 
-    def _make_room(self) -> bool:
+    def _evict_one(self) -> bool:
         """Evict the connection that has waited longest for its client; False if all are busy.
 
         Slow or idle clients must not lock out health probes.
         """
         with self._lock:
-            staying = self._connections.keys() - self._leaving
-        waiting = [(since, each) for each in staying if (since := each.waiting_since) is not None]
+            candidates = self._connections.keys() - self._evicted
+        waiting = [
+            (since, each) for each in candidates if (since := each.waiting_since) is not None
+        ]
         for _, connection in sorted(waiting, key=lambda found: found[0]):
-            if connection.give_way():
+            if connection.evict():
                 with self._lock:
                     if connection in self._connections:
-                        self._leaving.add(connection)
+                        self._evicted.add(connection)
                 return True
         return False
 

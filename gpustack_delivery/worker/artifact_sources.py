@@ -80,7 +80,7 @@ class ArtifactSources:
         if seen is not None and seen.has_token:
             return SecretLookup(seen.version)
         # The Secret may be newer than the cache, or of a type that is not watched.
-        credential, _ = self._read(name, namespace)
+        credential, _ = self._read_secret(name, namespace)
         return credential
 
     def run(self, artifact: ModelArtifact, action: ResolutionAction, *, renewed: bool) -> Outcome:
@@ -99,11 +99,11 @@ class ArtifactSources:
             return self._find_claim(artifact)
         token: Token | None = None
         if source.secret_name:
-            credential, token = self._read(source.secret_name, artifact.metadata.namespace)
+            credential, token = self._read_secret(source.secret_name, artifact.metadata.namespace)
             if credential.refusal is not None:
                 return credential.refusal
         with self._timeouts.hub_call() as open_request:
-            outcome = self._visit(artifact, source, action, token, renewed=renewed)
+            outcome = self._open_and_query(artifact, source, action, token, renewed=renewed)
         unavailable = (
             isinstance(outcome, StepFailure)
             and outcome.reason is ResolutionReason.SOURCE_UNAVAILABLE
@@ -118,7 +118,7 @@ class ArtifactSources:
         """Cancel all hub requests in flight."""
         self._timeouts.end()
 
-    def _visit(
+    def _open_and_query(
         self,
         artifact: ModelArtifact,
         source: HubSource,
@@ -129,12 +129,12 @@ class ArtifactSources:
     ) -> Outcome:
         try:
             with self._hubs.open(source.hub) as hub:
-                outcome = self._ask(hub, artifact, source, action, token)
+                outcome = self._query(hub, artifact, source, action, token)
                 if token is not None and (renewed or action is ResolutionAction.RESOLVE):
                     self._check_token(hub, artifact.metadata, token)
                 return outcome
         except HubFault as fault:
-            return _refusal(fault)
+            return _failure(fault)
         except (ConfigurationFault, ApiFault) as fault:
             # The client could not be configured, so no request was sent.
             return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, str(fault), from_hub=False)
@@ -144,7 +144,7 @@ class ArtifactSources:
             message = f"the hub cannot be asked, the worker's log says why: {type(error).__name__}"
             return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, message, from_hub=False)
 
-    def _ask(
+    def _query(
         self,
         hub: Hub,
         artifact: ModelArtifact,
@@ -157,7 +157,7 @@ class ArtifactSources:
         except HubFault as fault:
             name = "/".join(artifact.metadata.key)
             _log.info("artifact %s: %s: %s %s", name, fault.reason, fault, fault.detail)
-            return _refusal(fault)
+            return _failure(fault)
 
     def _check_token(self, hub: Hub, about: Metadata, token: Token) -> None:
         try:
@@ -169,7 +169,7 @@ class ArtifactSources:
                 "the hub does not accept the token in the artifact's Secret; replace it, or remove "
                 "secretRef if the repository is public"
             )
-            self.events.tell(MODEL_ARTIFACTS, about, WARNING, "InvalidToken", message)
+            self.events.record(MODEL_ARTIFACTS, about, WARNING, "InvalidToken", message)
 
     def _find_claim(self, artifact: ModelArtifact) -> Outcome:
         name = self.claim_of(artifact)
@@ -178,7 +178,7 @@ class ArtifactSources:
         message = f"the claim {name} does not exist in this namespace"
         return StepFailure(ResolutionReason.CLAIM_NOT_FOUND, message, from_hub=False)
 
-    def _read(self, name: str, namespace: str) -> tuple[SecretLookup, Token | None]:
+    def _read_secret(self, name: str, namespace: str) -> tuple[SecretLookup, Token | None]:
         """Read a Secret from the API server."""
         try:
             secret = self._kube.get(SECRETS, name, namespace)
@@ -195,7 +195,7 @@ class ArtifactSources:
         return SecretLookup(Metadata.from_wire(secret).resource_version), token
 
 
-def _refusal(fault: HubFault) -> StepFailure:
+def _failure(fault: HubFault) -> StepFailure:
     return StepFailure(
         fault.reason, str(fault), answered=fault.answered, pause_seconds=fault.pause_seconds
     )

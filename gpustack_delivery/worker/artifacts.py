@@ -48,7 +48,7 @@ from gpustack_delivery.worker.settings import Settings
 COUNTS_SECONDS: Final = 30.0
 REFERRER_SECONDS: Final = 10.0
 _THREADS: Final = 4
-_ASKING: Final = frozenset(
+_HUB_ACTIONS: Final = frozenset(
     {ResolutionAction.RESOLVE, ResolutionAction.PROBE, ResolutionAction.RELIST}
 )
 
@@ -68,14 +68,14 @@ class ReconcileResult:
     """The status to write, when to requeue, and the schedule to save."""
 
     status: ArtifactStatus
-    again_seconds: float | None
+    requeue_seconds: float | None
     schedule: Schedule | None
 
 
 class HubObserver(Observer, Protocol):
     """An observer that also counts hub queries."""
 
-    def asked_hub(self, result: str) -> None:
+    def hub_queried(self, result: str) -> None:
         """Count a hub query: `Answered`, or the reason why it failed."""
 
 
@@ -102,7 +102,7 @@ class Artifacts:
         self._events = sources.events
         self._digest_index = digest_index
         self._by_digest = KeyIndex(_digests)
-        self._notes: dict[str, ArtifactRecord] = {}
+        self._records: dict[str, ArtifactRecord] = {}
         self._controller = Controller(
             "artifacts", self._reconcile, clock, observer, threads=_THREADS
         )
@@ -136,7 +136,7 @@ class Artifacts:
     ) -> None:
         self._by_digest.changed(key, old, new)
         if old is not None and new is None:
-            self._notes.pop(old.metadata.uid, None)
+            self._records.pop(old.metadata.uid, None)
         self._controller.enqueue(key)
 
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:
@@ -148,9 +148,9 @@ class Artifacts:
         access = self._hub_access()
         if access != self._access:
             self._access = access
-            for uid, note in list(self._notes.items()):
-                if note.schedule is not None:
-                    self._notes[uid] = replace(note, schedule=replace(note.schedule, due=0.0))
+            for uid, record in list(self._records.items()):
+                if record.schedule is not None:
+                    self._records[uid] = replace(record, schedule=replace(record.schedule, due=0.0))
         self._enqueue(self._informers.artifacts.items())
 
     def _hub_access(self) -> tuple[HubAccess | None, bool]:
@@ -183,39 +183,39 @@ class Artifacts:
 
     def _reconcile(self, key: Key) -> float | None:
         namespace, name = key
-        seen = self._informers.artifacts.get(name, namespace)
-        if seen is None:
+        cached = self._informers.artifacts.get(name, namespace)
+        if cached is None:
             return None
-        if seen.metadata.terminating:
-            return self._release(seen)
-        if self._protect(seen):
+        if cached.metadata.terminating:
+            return self._release(cached)
+        if self._sync_finalizer(cached):
             return None
-        credential = self._sources.credential(seen)
-        step = self._plan(seen, credential)
-        if step.action not in _ASKING:
-            progress = self._advance(seen, step, credential)
-            if progress.status == seen.status:
-                self._note(seen, progress)
-                return progress.again_seconds
-        return self._advance_stored(seen, credential)
+        credential = self._sources.credential(cached)
+        step = self._plan(cached, credential)
+        if step.action not in _HUB_ACTIONS:
+            progress = self._advance(cached, step, credential)
+            if progress.status == cached.status:
+                self._remember(cached, progress)
+                return progress.requeue_seconds
+        return self._advance_stored(cached, credential)
 
-    def _advance_stored(self, seen: ModelArtifact, credential: SecretLookup) -> float | None:
+    def _advance_stored(self, cached: ModelArtifact, credential: SecretLookup) -> float | None:
         """Reconcile the artifact as read from the API server, and write its status."""
-        body = self._kube.get(MODEL_ARTIFACTS, seen.metadata.name, seen.metadata.namespace)
+        body = self._kube.get(MODEL_ARTIFACTS, cached.metadata.name, cached.metadata.namespace)
         artifact = ModelArtifact.from_wire(body)
-        if artifact.metadata.uid != seen.metadata.uid or artifact.metadata.terminating:
+        if artifact.metadata.uid != cached.metadata.uid or artifact.metadata.terminating:
             return None  # the informer will requeue it
         progress = self._advance(artifact, self._plan(artifact, credential), credential)
         if progress.status != artifact.status:
             stored = body.get("status") or {}
             written = body | {"status": progress.status.to_wire(stored)}
             self._kube.update(MODEL_ARTIFACTS, written, subresource="status")
-            self._announce_changes(artifact, progress.status)
-        self._note(artifact, progress)
-        return progress.again_seconds
+            self._record_events(artifact, progress.status)
+        self._remember(artifact, progress)
+        return progress.requeue_seconds
 
     def _plan(self, artifact: ModelArtifact, credential: SecretLookup) -> Step:
-        schedule = self._notes.get(artifact.metadata.uid, ArtifactRecord()).schedule
+        schedule = self._records.get(artifact.metadata.uid, ArtifactRecord()).schedule
         return resolution.plan(
             artifact, credential, schedule, self._clock.now(), self._interval(artifact)
         )
@@ -235,31 +235,31 @@ class Artifacts:
         self, artifact: ModelArtifact, step: Step, credential: SecretLookup
     ) -> ReconcileResult:
         """Perform a step, including its hub request."""
-        note = self._notes.get(artifact.metadata.uid, ArtifactRecord())
+        record = self._records.get(artifact.metadata.uid, ArtifactRecord())
         if step.action is ResolutionAction.REST:
-            return self._counted(
-                artifact, ReconcileResult(artifact.status, step.wait_seconds, note.schedule)
+            return self._with_counts(
+                artifact, ReconcileResult(artifact.status, step.wait_seconds, record.schedule)
             )
         if step.action is ResolutionAction.ANNOUNCE:
             status = resolution.announce(artifact, self._clock.now())
-            return ReconcileResult(status, 0.0, note.schedule)
+            return ReconcileResult(status, 0.0, record.schedule)
         access = self._access
         outcome: Outcome = step.outcome or self._sources.run(
-            artifact, step.action, renewed=_renewed(note.schedule, credential)
+            artifact, step.action, renewed=_renewed(record.schedule, credential)
         )
         if step.outcome is None and isinstance(artifact.spec.source, HubSource):
             result = outcome.reason if isinstance(outcome, StepFailure) else "Answered"
-            self._observer.asked_hub(result)
+            self._observer.hub_queried(result)
         now, interval = self._clock.now(), revalidate_seconds(self._settings.values())
         keeps = keeps_refused(self._settings.values())
         conclusion = resolution.conclude(artifact, outcome, now, interval, keeps_refused=keeps)
-        again = conclusion.again_seconds
-        if again is not None and access != self._access:
-            again = 0.0  # the Settings changed during the request
-        schedule = Schedule(None if again is None else now + again, credential.version)
-        return self._counted(artifact, ReconcileResult(conclusion.status, again, schedule))
+        requeue = conclusion.requeue_seconds
+        if requeue is not None and access != self._access:
+            requeue = 0.0  # the Settings changed during the request
+        schedule = Schedule(None if requeue is None else now + requeue, credential.version)
+        return self._with_counts(artifact, ReconcileResult(conclusion.status, requeue, schedule))
 
-    def _counted(self, artifact: ModelArtifact, progress: ReconcileResult) -> ReconcileResult:
+    def _with_counts(self, artifact: ModelArtifact, progress: ReconcileResult) -> ReconcileResult:
         """Add the nodes' counts; alone they are written at most every thirty seconds."""
         resolved = progress.status.resolved
         digest = resolved.manifest_digest if resolved else ""
@@ -267,31 +267,33 @@ class Artifacts:
         counted = replace(progress.status, nodes=counts)
         if progress.status != artifact.status or counted == artifact.status:
             return replace(progress, status=counted)
-        last = self._notes.get(artifact.metadata.uid, ArtifactRecord()).counted_at
+        last = self._records.get(artifact.metadata.uid, ArtifactRecord()).counted_at
         wait = 0.0 if last is None else last + COUNTS_SECONDS - self._clock.monotonic()
         if wait <= 0:
             return replace(progress, status=counted)
-        again = progress.again_seconds
-        return replace(progress, again_seconds=wait if again is None else min(again, wait))
+        requeue = progress.requeue_seconds
+        return replace(progress, requeue_seconds=wait if requeue is None else min(requeue, wait))
 
-    def _note(self, artifact: ModelArtifact, progress: ReconcileResult) -> None:
+    def _remember(self, artifact: ModelArtifact, progress: ReconcileResult) -> None:
         uid = artifact.metadata.uid
-        counted_at = self._notes.get(uid, ArtifactRecord()).counted_at
+        counted_at = self._records.get(uid, ArtifactRecord()).counted_at
         if progress.status.nodes != artifact.status.nodes:
             counted_at = self._clock.monotonic()
-        self._notes[uid] = ArtifactRecord(progress.schedule, counted_at)
+        self._records[uid] = ArtifactRecord(progress.schedule, counted_at)
 
-    def _announce_changes(self, artifact: ModelArtifact, status: ArtifactStatus) -> None:
+    def _record_events(self, artifact: ModelArtifact, status: ArtifactStatus) -> None:
         """Record an Event when Resolved or Degraded becomes True or changes its reason."""
-        for kind, good in ((RESOLVED, NORMAL), (DEGRADED, WARNING)):
+        for kind, event_type in ((RESOLVED, NORMAL), (DEGRADED, WARNING)):
             before, after = find(artifact.status.conditions, kind), find(status.conditions, kind)
             if after is None or after.status != TRUE:
                 continue
             if before is None or (before.status, before.reason) != (after.status, after.reason):
                 message = after.message or "the source is resolved"
-                self._events.tell(MODEL_ARTIFACTS, artifact.metadata, good, after.reason, message)
+                self._events.record(
+                    MODEL_ARTIFACTS, artifact.metadata, event_type, after.reason, message
+                )
 
-    def _protect(self, artifact: ModelArtifact) -> bool:
+    def _sync_finalizer(self, artifact: ModelArtifact) -> bool:
         """Add the finalizer to an artifact that a consumer references, else remove it.
 
         Unreferenced artifacts have none, so that their namespace can be deleted while no worker
@@ -302,9 +304,9 @@ class Artifacts:
         if named and FINALIZER not in finalizers:
             self._write_finalizers(artifact, (*finalizers, FINALIZER))
             return True
-        return not named and self._unprotect(artifact)
+        return not named and self._remove_finalizer(artifact)
 
-    def _unprotect(self, artifact: ModelArtifact) -> bool:
+    def _remove_finalizer(self, artifact: ModelArtifact) -> bool:
         """Remove the finalizer, unless an uncached list shows a consumer of the artifact."""
         finalizers = artifact.metadata.finalizers
         if FINALIZER not in finalizers or any(holders(self._kube, *artifact.metadata.key)):
@@ -314,8 +316,8 @@ class Artifacts:
 
     def _release(self, artifact: ModelArtifact) -> float | None:
         """Remove a deleted artifact's finalizer once no consumer references it."""
-        self._notes.pop(artifact.metadata.uid, None)
-        if FINALIZER not in artifact.metadata.finalizers or self._unprotect(artifact):
+        self._records.pop(artifact.metadata.uid, None)
+        if FINALIZER not in artifact.metadata.finalizers or self._remove_finalizer(artifact):
             return None
         return REFERRER_SECONDS
 

@@ -86,9 +86,9 @@ class Bindings:
     def _store_changed(self, key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
         if old is not None and new is not None:
             return
-        for place, binding in self._informers.bindings.items().items():
+        for dependent, binding in self._informers.bindings.items().items():
             if key[1] in binding.spec.store_names:
-                self._controller.enqueue(place)
+                self._controller.enqueue(dependent)
 
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:
         """Requeue the bindings whose usage changes with a node's entry."""

@@ -17,10 +17,10 @@ from gpustack_delivery.errors import Conflict, NotFound
 from gpustack_delivery.informer import Key
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.resources import Json, Resource
-from gpustack_delivery.worker.certificates import trusting
+from gpustack_delivery.worker.certificates import bundle_with
 from gpustack_delivery.worker.controller import Controller, Observer
 
-LOOK_SECONDS: Final = 60.0
+RESYNC_SECONDS: Final = 60.0
 _ATTEMPTS: Final = 5
 _CONFIGURATIONS: Final = {
     resource.plural: resource
@@ -45,7 +45,7 @@ _CONFIGURATIONS: Final = {
 _log = logging.getLogger(__name__)
 
 
-def establish_all(kube: Kube, name: str, ca_pem: str) -> None:
+def inject_ca_into_webhooks(kube: Kube, name: str, ca_pem: str) -> None:
     """Add a CA to the mutating and the validating configuration of this name.
 
     Raises:
@@ -54,33 +54,33 @@ def establish_all(kube: Kube, name: str, ca_pem: str) -> None:
     for resource in _CONFIGURATIONS.values():
         for left in reversed(range(_ATTEMPTS)):
             try:
-                establish(kube, resource, name, ca_pem)
+                inject_ca(kube, resource, name, ca_pem)
                 break
             except Conflict:  # another replica was faster, perhaps with another certificate
                 if not left:
                     raise
 
 
-def establish(kube: Kube, resource: Resource, name: str, ca_pem: str) -> None:
+def inject_ca(kube: Kube, resource: Resource, name: str, ca_pem: str) -> None:
     """Add a CA to a configuration, if it exists and lacks the CA."""
     try:
         configuration = kube.get(resource, name)
     except NotFound:
         return
     webhooks = configuration.get("webhooks") or []
-    believing = [
-        webhook | {"clientConfig": _believing(webhook["clientConfig"], ca_pem)}
+    updated = [
+        webhook | {"clientConfig": _with_ca(webhook["clientConfig"], ca_pem)}
         for webhook in webhooks
     ]
-    if believing != webhooks:
+    if updated != webhooks:
         version = configuration["metadata"]["resourceVersion"]
-        patch = {"metadata": {"resourceVersion": version}, "webhooks": believing}
+        patch = {"metadata": {"resourceVersion": version}, "webhooks": updated}
         kube.merge_patch(resource, name, patch)
         _log.info("%s %s trusts the worker's certificate", resource.plural, name)
 
 
-def _believing(client: Json, ca_pem: str) -> Json:
-    return client | {"caBundle": trusting(client.get("caBundle") or "", ca_pem)}
+def _with_ca(client: Json, ca_pem: str) -> Json:
+    return client | {"caBundle": bundle_with(client.get("caBundle") or "", ca_pem)}
 
 
 class CaBundleWriter:
@@ -105,5 +105,5 @@ class CaBundleWriter:
         self._controller.stop()
 
     def _reconcile(self, key: Key) -> float | None:
-        establish(self._kube, _CONFIGURATIONS[key[1]], self._name, self._ca_pem())
-        return LOOK_SECONDS
+        inject_ca(self._kube, _CONFIGURATIONS[key[1]], self._name, self._ca_pem())
+        return RESYNC_SECONDS

@@ -49,7 +49,7 @@ _AUTHORITY: Final = "gpustack-delivery webhooks"
 _END: Final = "-----END CERTIFICATE-----\n"
 _PEM: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 # Old CAs stay in a bundle for replicas that are a few rotations behind.
-_KEPT: Final = 3
+_OLD_CAS_KEPT: Final = 3
 _ATTEMPTS: Final = 5
 
 _log = logging.getLogger(__name__)
@@ -117,24 +117,24 @@ class SharedSecret:
             except NotFound:
                 secret = None
             try:
-                return self._made() if secret is None else self._covering(secret)
+                return self._create() if secret is None else self._ensure_hosts(secret)
             except (AlreadyExists, Conflict):
                 continue  # another replica wrote first: read its certificate
         message = f"the Secret {self._name} changes faster than it can be read"
         raise ConfigurationFault(message)
 
-    def _made(self) -> ServingIdentity:
-        made = made_in_memory(self._hosts)
-        self._kube.create(SECRETS, self._encode(made), self._namespace)
-        return made
+    def _create(self) -> ServingIdentity:
+        issued = generate_identity(self._hosts)
+        self._kube.create(SECRETS, self._encode(issued), self._namespace)
+        return issued
 
-    def _covering(self, secret: Mapping[str, Any]) -> ServingIdentity:
+    def _ensure_hosts(self, secret: Mapping[str, Any]) -> ServingIdentity:
         """Return the Secret's certificate, reissued if it is ours and lacks a host name."""
-        held = self._decode(secret)
-        names, issuer = self._described(held)
+        current = self._decode(secret)
+        names, issuer = self._hosts_and_issuer(current)
         missing = [host for host in self._hosts if host not in names]
         if not missing:
-            return held
+            return current
         if issuer != _AUTHORITY:
             _log.warning(
                 "the certificate in the Secret %s is not the worker's own and lacks %s: "
@@ -142,13 +142,13 @@ class SharedSecret:
                 self._name,
                 ", ".join(missing),
             )
-            return held
-        made = made_in_memory([*self._hosts, *sorted(names.difference(self._hosts))])
-        before = held.ca_pem.partition(_END)[0] + _END
-        made = ServingIdentity(made.pair, made.ca_pem + before)
+            return current
+        issued = generate_identity([*self._hosts, *sorted(names.difference(self._hosts))])
+        before = current.ca_pem.partition(_END)[0] + _END
+        issued = ServingIdentity(issued.pair, issued.ca_pem + before)
         try:
             # Keeps type and labels; the resourceVersion detects a concurrent replica.
-            self._kube.update(SECRETS, {**secret, "data": self._encode(made)["data"]})
+            self._kube.update(SECRETS, {**secret, "data": self._encode(issued)["data"]})
         except (Forbidden, Invalid):  # rights of an older chart, or a Secret that is immutable
             _log.warning(
                 "the Secret %s cannot be updated, and its certificate lacks %s: upgrade the chart "
@@ -156,14 +156,14 @@ class SharedSecret:
                 self._name,
                 ", ".join(missing),
             )
-            return held
+            return current
         _log.info("made the certificate in the Secret %s anew for %s", self._name, missing)
-        return made
+        return issued
 
-    def _described(self, held: ServingIdentity) -> tuple[frozenset[str], str]:
+    def _hosts_and_issuer(self, current: ServingIdentity) -> tuple[frozenset[str], str]:
         """Return a certificate's hosts and its issuer."""
         try:
-            pem = held.pair.certificate_pem
+            pem = current.pair.certificate_pem
             return hosts_of(pem), issuer_of(pem)
         except ValueError:
             raise self._unusable() from None
@@ -200,14 +200,14 @@ class InMemory:
     """A certificate that exists only in this process."""
 
     def __init__(self, hosts: Sequence[str]) -> None:
-        self._identity = made_in_memory(hosts)
+        self._identity = generate_identity(hosts)
 
     def read(self) -> ServingIdentity:
         """Return the certificate."""
         return self._identity
 
 
-def made_in_memory(hosts: Sequence[str]) -> ServingIdentity:
+def generate_identity(hosts: Sequence[str]) -> ServingIdentity:
     """Generate a CA and a certificate for these hosts."""
     authority = Authority(_AUTHORITY)
     return ServingIdentity(authority.issue(hosts[0][:64], hosts), authority.certificate_pem)
@@ -225,16 +225,16 @@ def _read_identity(certificate: bytes, key: bytes, ca: bytes) -> ServingIdentity
     )
 
 
-def trusting(bundle: str, ca_pem: str) -> str:
+def bundle_with(bundle: str, ca_pem: str) -> str:
     """Return a `caBundle` with these CA certificates (PEM) added, unchanged if it has them.
 
     Recent CAs are kept, because other replicas may still serve their old certificates.
     """
-    held = _certificates(base64.b64decode(bundle).decode("ascii", "replace"))
+    current = _certificates(base64.b64decode(bundle).decode("ascii", "replace"))
     ours = _certificates(ca_pem)
-    if ours and set(ours) <= set(held):
+    if ours and set(ours) <= set(current):
         return bundle
-    before = [each for each in held if each not in ours][:_KEPT]
+    before = [each for each in current if each not in ours][:_OLD_CAS_KEPT]
     return base64.b64encode("".join([ca_pem, *before]).encode()).decode()
 
 

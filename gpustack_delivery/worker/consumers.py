@@ -40,7 +40,7 @@ from gpustack_delivery.worker.settings import Settings
 
 _THREADS: Final = 2
 _VOLUME: Final = "model"
-_LOOK_AGAIN_SECONDS: Final = 5.0
+_RETRY_SECONDS: Final = 5.0
 
 Consumer: TypeAlias = ModelDeployment | Instance
 
@@ -102,12 +102,12 @@ class Consumers:
         if new is None or (old is not None and _resolution(old) == _resolution(new)):
             return
         namespace, name = key
-        for place, deployment in self._informers.deployments.items().items():
-            if place[0] == namespace and name in deployment.artifact_names:
-                self._deployments.enqueue(place)
-        for place, instance in self._informers.instances.items().items():
-            if place[0] == namespace and name in instance.artifact_names:
-                self._instances.enqueue(place)
+        for dependent, deployment in self._informers.deployments.items().items():
+            if dependent[0] == namespace and name in deployment.artifact_names:
+                self._deployments.enqueue(dependent)
+        for dependent, instance in self._informers.instances.items().items():
+            if dependent[0] == namespace and name in instance.artifact_names:
+                self._instances.enqueue(dependent)
 
     def _reconcile_deployment(self, key: Key) -> float | None:
         found = self._informers.deployments.get(key[1], key[0])
@@ -119,7 +119,7 @@ class Consumers:
         templates = {
             f"{found.metadata.name}-{role.name}-{number}": role.template
             for role in found.roles
-            if _runs(role.template)
+            if _has_containers(role.template)
             for number in range(role.replicas)
         }
         model = ModelVolume(_VOLUME, found.mount_path, found.artifact_name)
@@ -133,17 +133,17 @@ class Consumers:
         owner = PodOwner(INSTANCES, found.metadata)
         if self._is_malformed(owner, [found.template]):
             return None
-        templates = {found.metadata.name: found.template} if _runs(found.template) else {}
+        templates = {found.metadata.name: found.template} if _has_containers(found.template) else {}
         return self._run(_Plan(owner, templates, found.volumes, replaces=False))
 
     def _is_malformed(self, owner: PodOwner, templates: Iterable[Json]) -> bool:
         """Record an Event if a template is invalid; existing Pods are then left alone."""
         given = list(templates)
         fault = next(filter(None, map(template_fault, given)), "")
-        if not fault and any(one.get("spec") and not _runs(one) for one in given):
+        if not fault and any(one.get("spec") and not _has_containers(one) for one in given):
             fault = "spec.containers of the template is missing or empty, so it makes no Pod"
         if fault:
-            self._events.tell(owner.resource, owner.metadata, WARNING, "InvalidTemplate", fault)
+            self._events.record(owner.resource, owner.metadata, WARNING, "InvalidTemplate", fault)
         return bool(fault)
 
     def _run(self, plan: _Plan) -> float | None:
@@ -158,19 +158,19 @@ class Consumers:
         if uses is None:
             return None  # requeued when the artifact changes
         hostnames = self._hostnames(uses) if missing else {}
-        again = None
+        requeue = None
         for name in sorted(missing):
             body = render(plan.owner, name, plan.templates[name], uses, hostnames)
             try:
                 self._kube.create(PODS, body, plan.owner.metadata.namespace)
             except AlreadyExists:
-                again = _LOOK_AGAIN_SECONDS  # not in the cache yet, or not ours
+                requeue = _RETRY_SECONDS  # not in the cache yet, or not ours
             except (Invalid, Forbidden) as fault:
-                said = f"the Pod {name} is refused: {fault.detail or fault}"
+                message = f"the Pod {name} is refused: {fault.detail or fault}"
                 about = plan.owner.resource, plan.owner.metadata
-                self._events.tell(*about, WARNING, "FailedCreate", said)
+                self._events.record(*about, WARNING, "FailedCreate", message)
                 raise
-        return again
+        return requeue
 
     def _pods_of(self, owner: Metadata) -> Iterator[ConsumerPod]:
         for pod in self._informers.consumer_pods.items().values():
@@ -189,13 +189,13 @@ class Consumers:
             artifact = self._informers.artifacts.get(name, namespace)
             if artifact is None:
                 message = f"there is no ModelArtifact {name} in {namespace} yet"
-                self._events.tell(*about, WARNING, "ArtifactMissing", message)
+                self._events.record(*about, WARNING, "ArtifactMissing", message)
                 return None
             if not artifact.status.is_resolved:
                 resolved = find(artifact.status.conditions, RESOLVED)
                 if resolved and resolved.status == FALSE:
                     message = f"Pods wait for the ModelArtifact {name}: {resolved.message}"
-                    self._events.tell(*about, WARNING, "ArtifactNotResolved", message)
+                    self._events.record(*about, WARNING, "ArtifactNotResolved", message)
                 return None
             by_engine = plan.replaces and not by_node
             if not (by_engine and isinstance(artifact.spec.source, HubSource)):
@@ -206,12 +206,12 @@ class Consumers:
         """Return the hosts to prefer for every digest."""
         informers = self._informers
         stores = {key[1]: store for key, store in informers.node_stores.items().items()}
-        driven = {key[1] for key, lists in informers.csi_nodes.items().items() if lists}
+        with_driver = {key[1] for key, lists in informers.csi_nodes.items().items() if lists}
         labels = {key[1]: node.labels for key, node in informers.nodes.items().items()}
         return {
             use.digest: [
                 labels[node][HOSTNAME]
-                for node in holders(use.digest, stores, driven)
+                for node in holders(use.digest, stores, with_driver)
                 if HOSTNAME in labels.get(node, {})
             ]
             for use in uses
@@ -231,5 +231,5 @@ def _resolution(artifact: ModelArtifact) -> tuple[bool, str]:
     return artifact.status.is_resolved, resolved.message if resolved else ""
 
 
-def _runs(template: Mapping[str, Any]) -> bool:
+def _has_containers(template: Mapping[str, Any]) -> bool:
     return bool((template.get("spec") or {}).get("containers"))

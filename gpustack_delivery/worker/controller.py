@@ -21,8 +21,8 @@ from gpustack_delivery.errors import ApiFault, Conflict, DeliveryError, NotFound
 from gpustack_delivery.informer import Key
 from gpustack_delivery.ports import Clock
 
-FIRST_PAUSE_SECONDS: Final = 1.0
-LONGEST_PAUSE_SECONDS: Final = 300.0
+INITIAL_BACKOFF_SECONDS: Final = 1.0
+MAX_BACKOFF_SECONDS: Final = 300.0
 
 Reconcile: TypeAlias = Callable[[Key], float | None]
 """Reconciles one object; returns the seconds until it is requeued, or None."""
@@ -87,12 +87,12 @@ class Controller:
     def _work(self) -> None:
         while (key := self._take()) is not None:
             began = self._clock.monotonic()
-            again, failed = self._pass(key)
+            requeue, failed = self._pass(key)
             self._observer.reconciled(self._name, self._clock.monotonic() - began, failed=failed)
             with self._changed:
                 self._running.discard(key)
-                if again is not None:
-                    self._schedule(key, self._clock.monotonic() + again)
+                if requeue is not None:
+                    self._schedule(key, self._clock.monotonic() + requeue)
                 if key in self._due:
                     # `_take` drops the heap entries of running keys, so push it again.
                     heapq.heappush(self._heap, (self._due[key], key))
@@ -120,20 +120,20 @@ class Controller:
     def _pass(self, key: Key) -> tuple[float | None, bool]:
         """Reconcile one key; return the requeue delay and whether it failed."""
         try:
-            again = self._reconcile(key)
+            requeue = self._reconcile(key)
         except DeliveryError as error:
-            behind = isinstance(error, NotFound | Conflict) and key not in self._failures
-            level, name = logging.DEBUG if behind else logging.WARNING, "/".join(key)
+            stale = isinstance(error, NotFound | Conflict) and key not in self._failures
+            level, name = logging.DEBUG if stale else logging.WARNING, "/".join(key)
             _log.log(level, "%s %s failed: %s %s", self._name, name, error, error.detail)
-            wish = error.retry_after_seconds if isinstance(error, ApiFault) else 0.0
-            return max(self._pause(key), wish), not behind
+            retry_after = error.retry_after_seconds if isinstance(error, ApiFault) else 0.0
+            return max(self._next_backoff(key), retry_after), not stale
         except Exception:  # noqa: BLE001 - one defect must not end a thread that serves others
             _log.exception("%s %s failed", self._name, "/".join(key))
-            return self._pause(key), True
+            return self._next_backoff(key), True
         self._failures.pop(key, None)
-        return again, False
+        return requeue, False
 
-    def _pause(self, key: Key) -> float:
+    def _next_backoff(self, key: Key) -> float:
         failures = self._failures[key] = self._failures.get(key, 0) + 1
-        longest = min(FIRST_PAUSE_SECONDS * 2.0 ** min(failures - 1, 16), LONGEST_PAUSE_SECONDS)
+        longest = min(INITIAL_BACKOFF_SECONDS * 2.0 ** min(failures - 1, 16), MAX_BACKOFF_SECONDS)
         return longest * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography

@@ -22,10 +22,10 @@ from gpustack_delivery.vocabulary.consumers import (
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME, PODS, Resource
-from gpustack_delivery.worker.informers import every
-from gpustack_delivery.worker.lookups import Answer, LookupGroup
+from gpustack_delivery.worker.informers import list_all
+from gpustack_delivery.worker.lookups import LookupGroup, PendingResult
 
-_NAMED: Final = 5
+_MAX_NAMES_SHOWN: Final = 5
 _CONSUMERS: Final[Mapping[Resource, type[ModelDeployment | Instance]]] = {
     MODEL_DEPLOYMENTS: ModelDeployment,
     INSTANCES: Instance,
@@ -36,26 +36,26 @@ def deletion_warnings(artifact: Metadata, lookups: LookupGroup) -> list[str]:
     """Return the warnings for deleting an artifact."""
     namespace, name = artifact.key
 
-    def look_for_holders(kube: Kube) -> list[str]:
+    def list_holders(kube: Kube) -> list[str]:
         return sorted(holders(kube, namespace, name))
 
-    def look_for_pods(kube: Kube) -> list[str]:
-        pods = every(kube, PODS, namespace)
+    def list_pods(kube: Kube) -> list[str]:
+        pods = list_all(kube, PODS, namespace)
         return sorted(pod["metadata"]["name"] for pod in pods if _has_mounted(pod, name))
 
     try:
-        answers = [lookups.ask(look_for_holders), lookups.ask(look_for_pods)]
+        results = [lookups.submit(list_holders), lookups.submit(list_pods)]
     except ApiFault:
         return []
-    holding, mounting = map(_found, answers)
+    holding, mounting = map(_result_or_empty, results)
     held = bool(holding) and FINALIZER in artifact.finalizers
     warnings = []
     if held:
-        until = f"until it is no longer named by {_few(holding)}"
+        until = f"until it is no longer named by {_abbreviate(holding)}"
         warnings.append(f"{name} stays, and new Pods can mount it, {until}")
     if mounting:
         others = "" if held else f", but new Pods cannot mount {name}"
-        warnings.append(f"still mounted by {_few(mounting)}: these run on{others}")
+        warnings.append(f"still mounted by {_abbreviate(mounting)}: these run on{others}")
     return warnings
 
 
@@ -67,7 +67,7 @@ def holders(kube: Kube, namespace: str, artifact: str) -> Iterator[str]:
     """
     for resource, kind in _CONSUMERS.items():
         try:
-            for body in every(kube, resource, namespace):
+            for body in list_all(kube, resource, namespace):
                 consumer = kind.from_wire(body)
                 if artifact in consumer.artifact_names:
                     yield f"{resource.kind} {consumer.metadata.name}"
@@ -75,16 +75,16 @@ def holders(kube: Kube, namespace: str, artifact: str) -> Iterator[str]:
             continue  # the CRD is not installed
 
 
-def _found(answer: Answer[list[str]]) -> list[str]:
+def _result_or_empty(result: PendingResult[list[str]]) -> list[str]:
     try:
-        return answer()
+        return result()
     except ApiFault:
         return []
 
 
-def _few(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
-    return ", ".join(names[:_NAMED]) + more
+def _abbreviate(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _MAX_NAMES_SHOWN} more" if len(names) > _MAX_NAMES_SHOWN else ""
+    return ", ".join(names[:_MAX_NAMES_SHOWN]) + more
 
 
 def _has_mounted(pod: Mapping[str, Any], artifact: str) -> bool:

@@ -38,19 +38,19 @@ class DigestIndex:
     def _changed(self, key: Key, old: NodeModelStore | None, new: NodeModelStore | None) -> None:
         _, node = key
         before, after = _by_digest(old), _by_digest(new)
-        moved = [
+        changed = [
             (digest, before.get(digest), after.get(digest))
             for digest in before.keys() | after.keys()
             if before.get(digest) != after.get(digest)
         ]
         with self._lock:
-            for digest, _, entry in moved:
-                self._place(digest, node, entry)
-        for digest, was, entry in moved:
+            for digest, _, entry in changed:
+                self._set_entry(digest, node, entry)
+        for digest, was, entry in changed:
             for listener in self._listeners:
                 listener(digest, was, entry)
 
-    def _place(self, digest: str, node: str, entry: ModelEntry | None) -> None:
+    def _set_entry(self, digest: str, node: str, entry: ModelEntry | None) -> None:
         if entry is not None:
             self._entries.setdefault(digest, {})[node] = entry
             return

@@ -22,7 +22,7 @@ from gpustack_delivery.vocabulary.wire import format_time
 NORMAL: Final = "Normal"
 WARNING: Final = "Warning"
 COMPONENT: Final = "gpustack-delivery-worker"
-_REMEMBERED: Final = 512
+_CACHE_SIZE: Final = 512
 _MAX_MESSAGE: Final = 1024
 # Events about cluster-scoped objects live here, by Kubernetes' own convention.
 _CLUSTER_NAMESPACE: Final = "default"
@@ -45,9 +45,9 @@ class EventRecorder:
         self._kube = kube
         self._clock = clock
         self._lock = threading.Lock()
-        self._told: OrderedDict[tuple[str, ...], _RecordedEvent] = OrderedDict()
+        self._recorded: OrderedDict[tuple[str, ...], _RecordedEvent] = OrderedDict()
 
-    def tell(
+    def record(
         self, resource: Resource, about: Metadata, kind: str, reason: str, message: str
     ) -> None:
         """Write an Event of a kind (`NORMAL`, `WARNING`) about an object."""
@@ -55,25 +55,25 @@ class EventRecorder:
         key = (resource.plural, about.uid, *about.key, reason, message)
         namespace = about.namespace or _CLUSTER_NAMESPACE
         with self._lock:
-            told = self._told.pop(key, None)
+            event = self._recorded.pop(key, None)
             try:
-                if told is None or not self._repeat(told, namespace):
-                    told = self._write(resource, about, kind, reason, message)
+                if event is None or not self._repeat(event, namespace):
+                    event = self._write(resource, about, kind, reason, message)
             except ApiFault as fault:
                 _log.info("an Event %s cannot be written: %s %s", reason, fault, fault.detail)
                 return
-            self._told[key] = told
-            while len(self._told) > _REMEMBERED:
-                self._told.popitem(last=False)
+            self._recorded[key] = event
+            while len(self._recorded) > _CACHE_SIZE:
+                self._recorded.popitem(last=False)
 
-    def _repeat(self, told: _RecordedEvent, namespace: str) -> bool:
+    def _repeat(self, event: _RecordedEvent, namespace: str) -> bool:
         """Increment an Event's count; False if it has expired."""
-        patch = {"count": told.count + 1, "lastTimestamp": format_time(self._clock.now())}
+        patch = {"count": event.count + 1, "lastTimestamp": format_time(self._clock.now())}
         try:
-            self._kube.merge_patch(EVENTS, told.name, patch, namespace)
+            self._kube.merge_patch(EVENTS, event.name, patch, namespace)
         except NotFound:
             return False
-        told.count += 1
+        event.count += 1
         return True
 
     def _write(

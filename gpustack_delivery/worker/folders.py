@@ -92,7 +92,7 @@ def read_folder(
     patterns: Patterns,
     hub: HubKind = HubKind.HUGGING_FACE,
     *,
-    told: Callable[[int, int], None] = lambda _done_bytes, _total_bytes: None,
+    on_progress: Callable[[int, int], None] = lambda _done_bytes, _total_bytes: None,
 ) -> Iterator[ManifestEntry]:
     """Yield the files below a folder that the patterns keep, hashed; links to files are followed.
 
@@ -100,7 +100,7 @@ def read_folder(
 
     Args:
         hub: by whose rules the files are hashed.
-        told: called with the bytes read so far and the total.
+        on_progress: called with the bytes read so far and the total.
 
     Raises:
         ConfigurationFault: the path is not a folder, or contains a special file.
@@ -120,7 +120,7 @@ def read_folder(
     def read(count: int) -> None:
         nonlocal done_bytes
         done_bytes += count
-        told(done_bytes, total_bytes)
+        on_progress(done_bytes, total_bytes)
 
     for path in paths:
         yield _entry(folder / path, path, large, hashing, read)

@@ -17,7 +17,7 @@ from gpustack_delivery.terminal import say
 from gpustack_delivery.vocabulary.artifact import FINALIZER
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
-from gpustack_delivery.worker.informers import every
+from gpustack_delivery.worker.informers import list_all
 
 EXAMPLES: Final = """\
   gpustack-delivery free-artifacts              # everywhere, after an uninstall
@@ -48,7 +48,9 @@ def free(kube: Kube, namespace: str = "") -> int:
         ApiFault: the API server does not answer, or does not allow it.
     """
     try:
-        artifacts = [Metadata.from_wire(body) for body in every(kube, MODEL_ARTIFACTS, namespace)]
+        artifacts = [
+            Metadata.from_wire(body) for body in list_all(kube, MODEL_ARTIFACTS, namespace)
+        ]
     except NotFound:
         return 0  # the CRD is not installed
     return sum(_free(kube, artifact) for artifact in artifacts)

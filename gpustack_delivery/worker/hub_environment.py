@@ -48,9 +48,9 @@ def read_token(kind: HubKind, environment: Mapping[str, str]) -> Token | None:
     return None
 
 
-def _token(text: str, where: str, cure: str) -> Token:
+def _token(text: str, where: str, hint: str) -> Token:
     if not (text.isascii() and text.isprintable()):
-        raise ConfigurationFault(f"{where} holds what no token does: {cure}")
+        raise ConfigurationFault(f"{where} holds what no token does: {hint}")
     return Token(text)
 
 

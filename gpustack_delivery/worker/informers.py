@@ -142,7 +142,7 @@ def mounts_model(pod: Mapping[str, Any]) -> bool:
     return any((volume.get("csi") or {}).get("driver") == DRIVER_NAME for volume in volumes)
 
 
-def every(
+def list_all(
     kube: Kube, resource: Resource, namespace: str = "", *, field_selector: str = ""
 ) -> Iterator[Json]:
     """Yield every object of a collection, page by page, straight from the API server."""

@@ -92,13 +92,13 @@ class Kubelets:
             self._readings.pop(node, None)
             return None
         last = self._readings.get(node)
-        reading, again = self._ask(node, last)
+        reading, requeue = self._fetch(node, last)
         if reading != last:
             self._readings[node] = reading
             self._changed(node)
-        return again
+        return requeue
 
-    def _ask(self, node: str, last: ThresholdReading | None) -> tuple[ThresholdReading, float]:
+    def _fetch(self, node: str, last: ThresholdReading | None) -> tuple[ThresholdReading, float]:
         try:
             answer = json.loads(self._configz(node))
             return ThresholdReading(read_thresholds(answer)), READ_SECONDS

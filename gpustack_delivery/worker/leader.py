@@ -66,20 +66,20 @@ class Elector:
         kube: Kube,
         clock: Clock,
         lease_options: LeaseOptions,
-        won: Callable[[], None],
-        lost: Callable[[], None],
+        on_started_leading: Callable[[], None],
+        on_stopped_leading: Callable[[], None],
     ) -> None:
         self._kube = kube
         self._clock = clock
         self._candidacy = lease_options
-        self._won = won
-        self._lost = lost
+        self._on_started_leading = on_started_leading
+        self._on_stopped_leading = on_stopped_leading
         self._changed = threading.Condition()
         self._stopping = False
         self._renewed_at: float | None = None  # None: not leading
         self._seen: tuple[object, float] | None = None  # the last renewal seen, and when
-        self._renewer = threading.Thread(target=self._renew, name="leader:renew", daemon=True)
-        self._thread = threading.Thread(target=self._follow, name="leader", daemon=True)
+        self._renewer = threading.Thread(target=self._renew_loop, name="leader:renew", daemon=True)
+        self._thread = threading.Thread(target=self._run_callbacks, name="leader", daemon=True)
 
     def start(self) -> None:
         """Join the election."""
@@ -113,12 +113,12 @@ class Elector:
             return 0.0
         return renewed_at + self._candidacy.deadline_seconds - self._clock.monotonic()
 
-    def _renew(self) -> None:
+    def _renew_loop(self) -> None:
         """Acquire or renew the Lease periodically until `stop`."""
         while True:
             began = self._clock.monotonic()
             try:
-                held = self._ask()
+                held = self._acquire_or_renew()
             except ApiFault as fault:
                 _log.warning("the Lease cannot be asked for: %s %s", fault, fault.detail)
                 held = None
@@ -139,18 +139,18 @@ class Elector:
                 if self._stopping:
                     return
 
-    def _follow(self) -> None:
+    def _run_callbacks(self) -> None:
         """Run the callbacks as leadership is won and lost."""
         while self._await(leading=True):
             _log.info("leading as %s", self._candidacy.identity)
-            self._won()
+            self._on_started_leading()
             self._await(leading=False)
-            self._lost()
+            self._on_stopped_leading()
             _log.info("no longer leading")
         self._renewer.join()
         if self._renewed_at is not None:
             self._renewed_at = None
-            self._give_back()
+            self._release()
 
     def _await(self, *, leading: bool) -> bool:
         """Wait until `self.leading` has this value; False if `stop` came first."""
@@ -161,7 +161,7 @@ class Elector:
                 self._clock.wait(self._changed, left)
             return not self._stopping
 
-    def _ask(self) -> bool:
+    def _acquire_or_renew(self) -> bool:
         """Acquire or renew the Lease; return whether we hold it."""
         who = self._candidacy
         try:
@@ -209,7 +209,7 @@ class Elector:
             },
         }
 
-    def _give_back(self) -> None:
+    def _release(self) -> None:
         who = self._candidacy
         try:
             lease = self._kube.get(LEASES, who.lease, who.namespace)

@@ -56,7 +56,7 @@ class LeaderOptions:
         open_hub: how hubs are reached.
         webhook_configuration: the configurations to keep trusting, "" for none.
         ca_pem: returns the CA certificates to be trusted.
-        prefetch_moved: told whenever a ModelPrefetch was stored, changed or removed.
+        on_prefetch_change: told whenever a ModelPrefetch was stored, changed or removed.
         runs_consumers: whether ModelDeployments and Instances are ours to run.
         startup_taint: the key of the taint that nodes lose when they can mount, "" for none.
         warm_ups: what the cluster's policies ask of warm-up Pods.
@@ -67,7 +67,7 @@ class LeaderOptions:
     open_hub: OpenHub
     webhook_configuration: str
     ca_pem: Callable[[], str]
-    prefetch_moved: Callable[[], None]
+    on_prefetch_change: Callable[[], None]
     runs_consumers: bool = False
     startup_taint: str = ""
     warm_ups: PodAdditions = NO_ADDITIONS
@@ -87,7 +87,7 @@ class LeaderTerm:
         hubs = Hubs(kube, leader_options.namespace, self._settings.values, leader_options.open_hub)
         sources = ArtifactSources(kube, self._informers, hubs, events, HubTimeouts(clock))
         digest_index = DigestIndex(self._informers)
-        self._parts: list[LeaderComponent] = [
+        self._controllers: list[LeaderComponent] = [
             NodeStores(kube, clock, observer, self._informers, self._settings),
             Artifacts(
                 kube=kube,
@@ -113,11 +113,13 @@ class LeaderTerm:
             PodsWithoutPlugin(kube, clock, observer, self._informers, events),
         ]
         if taint := leader_options.startup_taint:
-            self._parts.append(StartupTaint(kube, clock, observer, self._informers, taint))
+            self._controllers.append(StartupTaint(kube, clock, observer, self._informers, taint))
         if leader_options.runs_consumers:
-            self._parts.append(Consumers(kube, clock, observer, self._informers, self._settings))
+            self._controllers.append(
+                Consumers(kube, clock, observer, self._informers, self._settings)
+            )
         if leader_options.webhook_configuration:
-            self._parts.append(
+            self._controllers.append(
                 CaBundleWriter(
                     kube,
                     clock,
@@ -127,7 +129,7 @@ class LeaderTerm:
                 )
             )
         self._informers.prefetches.subscribe(
-            lambda _key, _old, _new: leader_options.prefetch_moved()
+            lambda _key, _old, _new: leader_options.on_prefetch_change()
         )
         self._started: list[LeaderComponent] = []
         self._stopping = self._complete = False
@@ -146,8 +148,8 @@ class LeaderTerm:
         self._informers.stop()
         if self._thread.ident is not None:
             self._thread.join()
-        for part in reversed(self._started):
-            part.stop()
+        for controller in reversed(self._started):
+            controller.stop()
 
     @property
     def broken(self) -> bool:
@@ -163,9 +165,9 @@ class LeaderTerm:
             if self._stopping:
                 return
             _log.warning("still reading the cluster's objects; nothing is changed before")
-        for part in self._parts:
+        for controller in self._controllers:
             if self._stopping:
                 return
-            self._started.append(part)
-            part.start()
+            self._started.append(controller)
+            controller.start()
         self._complete = True

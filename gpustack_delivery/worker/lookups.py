@@ -15,11 +15,11 @@ from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.ports import Clock, Kube
 
 AT_ONCE: Final = 32
-_TOO_MUCH: Final = "too much is asked of the Kubernetes API at once"
-_LATE: Final = "the Kubernetes API did not answer in time"
+_OVERLOADED: Final = "too much is asked of the Kubernetes API at once"
+_TIMED_OUT: Final = "the Kubernetes API did not answer in time"
 
 Found = TypeVar("Found")
-Answer: TypeAlias = Callable[[], Found]
+PendingResult: TypeAlias = Callable[[], Found]
 """Waits for a lookup and returns its result or raises its exception.
 
 Raises Unreachable at the group's deadline.
@@ -39,64 +39,64 @@ class Lookups:
         self._clock = clock
         self._changed = threading.Condition()
         self._free = at_once
-        self._news = 0
+        self._change_count = 0
 
     def open(self, seconds: float) -> LookupGroup:
         """Return a group of lookups with this timeout."""
         return LookupGroup(self, self._clock.monotonic() + seconds)
 
-    def until(self, ready: Callable[[], bool], deadline: float, why: str) -> None:
+    def wait_for(self, ready: Callable[[], bool], deadline: float, message: str) -> None:
         """Wait for a predicate, which is checked whenever a lookup ends.
 
         Raises:
             Unreachable: the deadline passed.
         """
         with self._changed:
-            self._until(ready, deadline, why)
+            self._until(ready, deadline, message)
 
-    def begin(self, look: Callable[[Kube], None], deadline: float) -> None:
+    def spawn(self, lookup: Callable[[Kube], None], deadline: float) -> None:
         """Run a function, which must not raise, on a new thread once a slot is free.
 
         Raises:
             Unreachable: no thread was available before the deadline.
         """
         with self._changed:
-            self._until(lambda: self._free > 0, deadline, _TOO_MUCH)
+            self._until(lambda: self._free > 0, deadline, _OVERLOADED)
             self._free -= 1
 
         def run() -> None:
-            look(self._kube)
+            lookup(self._kube)
             self._release()
 
         try:
             threading.Thread(target=run, name="look-up", daemon=True).start()
         except RuntimeError:  # the system has no thread left
             self._release()
-            raise Unreachable(_TOO_MUCH) from None
+            raise Unreachable(_OVERLOADED) from None
 
     @property
-    def news(self) -> int:
+    def change_count(self) -> int:
         """How often `notify_change` was called."""
-        return self._news
+        return self._change_count
 
-    def stir(self) -> None:
+    def notify_change(self) -> None:
         """Wake the reviews that are in `wait_for_change`."""
         with self._changed:
-            self._news += 1
+            self._change_count += 1
             self._changed.notify_all()
 
-    def pause(self, seconds: float, known: int, deadline: float, why: str) -> None:
+    def wait_for_change(self, seconds: float, known: int, deadline: float, message: str) -> None:
         """Wait until `change_count` differs from `known`, for at most `seconds`.
 
         Raises:
             Unreachable: the deadline came first.
         """
-        over = self._clock.monotonic() + seconds
+        wake_at = self._clock.monotonic() + seconds
         with self._changed:
             self._until(
-                lambda: self._news != known or self._clock.monotonic() >= over,
-                min(over, deadline),
-                why,
+                lambda: self._change_count != known or self._clock.monotonic() >= wake_at,
+                min(wake_at, deadline),
+                message,
             )
 
     def _release(self) -> None:
@@ -104,11 +104,11 @@ class Lookups:
             self._free += 1
             self._changed.notify_all()
 
-    def _until(self, ready: Callable[[], bool], deadline: float, why: str) -> None:
+    def _until(self, ready: Callable[[], bool], deadline: float, message: str) -> None:
         while not ready():
             left = deadline - self._clock.monotonic()
             if left <= 0:
-                raise Unreachable(why)
+                raise Unreachable(message)
             self._clock.wait(self._changed, left)
 
 
@@ -119,43 +119,43 @@ class LookupGroup:
         self._lookups = lookups
         self._deadline = deadline
 
-    def ask(self, look: Callable[[Kube], Found]) -> Answer[Found]:
+    def submit(self, lookup: Callable[[Kube], Found]) -> PendingResult[Found]:
         """Start a lookup; call the returned function for its result."""
-        found: list[Answer[Found]] = []
+        found: list[PendingResult[Found]] = []
 
         def run(kube: Kube) -> None:
             try:
-                result = look(kube)
+                result = lookup(kube)
             except Exception as error:  # noqa: BLE001 - raised again in the waiting thread
                 found.append(_raising(error))
             else:
                 found.append(lambda: result)
 
-        self._lookups.begin(run, self._deadline)
+        self._lookups.spawn(run, self._deadline)
 
-        def answer() -> Found:
-            self._lookups.until(lambda: bool(found), self._deadline, _LATE)
+        def wait() -> Found:
+            self._lookups.wait_for(lambda: bool(found), self._deadline, _TIMED_OUT)
             return found[0]()
 
-        return answer
+        return wait
 
     @property
-    def news(self) -> int:
+    def change_count(self) -> int:
         """The value to pass to `wait_for_change` as `known`."""
-        return self._lookups.news
+        return self._lookups.change_count
 
-    def pause(self, seconds: float, known: int, why: str) -> None:
+    def wait_for_change(self, seconds: float, known: int, message: str) -> None:
         """Wait for a change before retrying a lookup.
 
         Args:
             seconds: the longest wait.
             known: `change_count` before the last lookup.
-            why: the error message if the deadline passes.
+            message: the error message if the deadline passes.
 
         Raises:
             Unreachable: the deadline passed.
         """
-        self._lookups.pause(seconds, known, self._deadline, why)
+        self._lookups.wait_for_change(seconds, known, self._deadline, message)
 
 
 def _raising(error: Exception) -> Callable[[], NoReturn]:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.decisions.addresses import endpoint_fault, is_repository, meant_repository
-from gpustack_delivery.decisions.admission import judge_artifact
+from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.unused_patterns import describe_unused
 from gpustack_delivery.errors import ConfigurationFault, HubFault
 from gpustack_delivery.httpd.pem import read_certificates
@@ -85,9 +85,11 @@ def run(args: argparse.Namespace) -> int:
     hub_flag = next((flag for flag in _HUB_FLAGS if vars(args)[_attribute(flag)]), "")
     kind = _HUBS[args.hub] if args.hub else HubKind.HUGGING_FACE
     if _is_folder(args, hub_flag):
-        _judge("any/name", "main", args)
+        _validate("any/name", "main", args)
         with Progress("hashing") as progress:
-            entries = tuple(read_folder(Path(args.source), patterns, kind, told=progress.show))
+            entries = tuple(
+                read_folder(Path(args.source), patterns, kind, on_progress=progress.show)
+            )
         paths = list_folder(Path(args.source), kind)
     else:
         listed = _list_repository(args, kind, hub_flag)
@@ -125,10 +127,10 @@ def _is_folder(args: argparse.Namespace, hub_flag: str) -> bool:
     """Return whether the source is a folder; with --hub, a valid repository name is not."""
     if args.endpoint or args.ca_file or (hub_flag and is_repository(args.source.partition("@")[0])):
         return False
-    return _is_there(args.source)
+    return _exists(args.source)
 
 
-def _is_there(source: str) -> bool:
+def _exists(source: str) -> bool:
     try:
         return Path(source).exists()
     except OSError as error:
@@ -140,7 +142,7 @@ def _list_repository(
 ) -> tuple[ManifestEntry, ...]:
     repository, at, revision = args.source.partition("@")
     if not is_repository(repository):
-        if hub_flag and _is_there(args.source):
+        if hub_flag and _exists(args.source):
             raise ConfigurationFault(
                 f"{hub_flag} asks a hub, and {args.source!r} is a folder here: leave {hub_flag} "
                 "away to read the folder, or name a repository such as OWNER/NAME"
@@ -160,7 +162,7 @@ def _list_repository(
         )
     if at and not revision:
         raise ConfigurationFault(f"{args.source!r} names no revision after its @")
-    _judge(repository, revision or kind.default_revision, args)
+    _validate(repository, revision or kind.default_revision, args)
     token = read_token(kind, os.environ)
     access = _access(kind, args.endpoint)
     try:
@@ -175,12 +177,12 @@ def _list_repository(
         raise HubFault(fault.reason, f"{asked}: {fault}{why}{taken}") from None
 
 
-def _judge(repository: str, revision: str, args: argparse.Namespace) -> None:
+def _validate(repository: str, revision: str, args: argparse.Namespace) -> None:
     """Validate the revision and patterns as the webhook would."""
     source = {"huggingFace": {"repository": repository, "revision": revision}}
     spec = {"source": source, "allowPatterns": args.allow, "ignorePatterns": args.ignore}
-    for denial in judge_artifact(spec, image_volumes=False):
-        flag = next(said for field, said in _FIELDS.items() if field in denial.field)
+    for denial in validate_artifact(spec, image_volumes=False):
+        flag = next(name for field, name in _FIELDS.items() if field in denial.field)
         flag = flag or f"the revision of {args.source!r}"
         raise ConfigurationFault(f"{flag} {denial.message}")
 

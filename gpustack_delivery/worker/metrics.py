@@ -20,7 +20,7 @@ class Metrics:
         self._leader = Gauge(
             "gpustack_worker_leader", "1 while this replica leads.", registry=self._registry
         )
-        self._passes = Counter(
+        self._reconciles = Counter(
             "gpustack_worker_reconciles",
             "Passes over one object, by controller and result.",
             ["controller", "result"],
@@ -39,29 +39,29 @@ class Metrics:
             registry=self._registry,
         )
 
-        self._questions = Counter(
+        self._hub_queries = Counter(
             "gpustack_worker_hub_questions",
             "Questions to hubs about artifacts, by result.",
             ["result"],
             registry=self._registry,
         )
         for result in ("Answered", *ResolutionReason):
-            self._questions.labels(result)
+            self._hub_queries.labels(result)
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
         """Record one reconcile."""
-        self._passes.labels(controller, "failed" if failed else "done").inc()
+        self._reconciles.labels(controller, "failed" if failed else "done").inc()
         self._seconds.labels(controller).observe(seconds)
 
-    def asked_hub(self, result: str) -> None:
+    def hub_queried(self, result: str) -> None:
         """Count a hub query: `Answered`, or the reason why it failed."""
-        self._questions.labels(result).inc()
+        self._hub_queries.labels(result).inc()
 
     def reviewed(self, resource: str, result: str) -> None:
         """Record one admission review; the result is allowed, denied or failed."""
         self._reviews.labels(resource, result).inc()
 
-    def led(self, *, leading: bool) -> None:
+    def set_leader(self, *, leading: bool) -> None:
         """Record whether this replica leads."""
         self._leader.set(1 if leading else 0)
 

@@ -84,7 +84,7 @@ class NodeStores:
         if (
             old is None
             or new is None
-            or _ours(old.spec) != _ours(new.spec)
+            or _without_pins(old.spec) != _without_pins(new.spec)
             or old.metadata.owners != new.metadata.owners
         ):
             self._controller.enqueue(key)
@@ -128,9 +128,9 @@ class NodeStores:
             return None
         if stored is None and not informers.csi_nodes.get(name):
             return None
-        return self._settle(name, node, stored)
+        return self._sync_spec(name, node, stored)
 
-    def _settle(self, name: str, node: NodeFacts, stored: NodeModelStore | None) -> float | None:
+    def _sync_spec(self, name: str, node: NodeFacts, stored: NodeModelStore | None) -> float | None:
         """Write a node's NodeModelStore if it differs from the merged configuration."""
         reading = self._kubelets.reading(name)
         if reading is None:
@@ -164,7 +164,11 @@ class NodeStores:
         self, name: str, node: NodeFacts, stored: NodeModelStore | None, spec: NodeStoreSpec
     ) -> None:
         owner = OwnerReference(NODES.api_version, NODES.kind, name, node.uid, controller=True)
-        if stored is not None and owner in stored.metadata.owners and _ours(stored.spec) == spec:
+        if (
+            stored is not None
+            and owner in stored.metadata.owners
+            and _without_pins(stored.spec) == spec
+        ):
             return
         body: Json = {
             "metadata": {"name": name, "ownerReferences": [owner.to_wire()]},
@@ -182,6 +186,6 @@ class NodeStores:
                 _log.warning("node %s: %s", name, fault)
 
 
-def _ours(spec: NodeStoreSpec) -> NodeStoreSpec:
+def _without_pins(spec: NodeStoreSpec) -> NodeStoreSpec:
     """Return what this controller writes of a spec: everything but the pins."""
     return replace(spec, pinned=())

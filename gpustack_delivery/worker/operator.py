@@ -23,7 +23,7 @@ from gpustack_delivery.decisions.settings import unknown_seeds
 from gpustack_delivery.errors import ConfigurationFault, Conflict, Unreachable
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.ports import Clock, Kube
-from gpustack_delivery.worker.ca_bundles import establish_all
+from gpustack_delivery.worker.ca_bundles import inject_ca_into_webhooks
 from gpustack_delivery.worker.certificates import (
     CertificateDirectory,
     CertificateSource,
@@ -41,13 +41,13 @@ from gpustack_delivery.worker.metrics import Metrics
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.public_api.service import PublicApi, PublicApiPorts
-from gpustack_delivery.worker.webhooks import LOOK_SECONDS, Principals, Webhooks
+from gpustack_delivery.worker.webhooks import LOOKUP_TIMEOUT_SECONDS, Principals, Webhooks
 
 CERTIFICATE_SECONDS: Final = 60.0
 _START_ATTEMPTS: Final = 30
 _START_PAUSE_SECONDS: Final = 2.0
 
-Made = TypeVar("Made")
+T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 
@@ -79,12 +79,14 @@ class Worker:
         self._webhooks: Webhooks | None = None
         self._public = public
         self._public_api: PublicApi | None = None
-        hasty = kube.within(LOOK_SECONDS)
-        self._lookups = Lookups(hasty, clock)
-        self._prefetch_admission = PrefetchAdmission(hasty, clock)
+        lookup_client = kube.within(LOOKUP_TIMEOUT_SECONDS)
+        self._lookups = Lookups(lookup_client, clock)
+        self._prefetch_admission = PrefetchAdmission(lookup_client, clock)
         self._changed = threading.Condition()
         self._stopping = False
-        self._keeper = threading.Thread(target=self._keep, name="certificate", daemon=True)
+        self._refresher = threading.Thread(
+            target=self._refresh_loop, name="certificate", daemon=True
+        )
 
     def start(self) -> None:
         """Find our username, serve the webhooks and join the leader election.
@@ -96,8 +98,8 @@ class Worker:
         options = self._options
         for unknown in unknown_seeds(options.environment):
             _log.warning("%s", unknown)
-        username = self._patiently(lambda: learn_identity(self._kube, options.own_token))
-        certificate = self._patiently(lambda: ServingCertificate(self._source, self._trust))
+        username = self._with_retries(lambda: learn_identity(self._kube, options.own_token))
+        certificate = self._with_retries(lambda: ServingCertificate(self._source, self._trust))
         self._certificate = certificate
         principals = Principals(username, options.plugin_username, options.namespace)
         self._prefetch_admission.start()
@@ -111,15 +113,17 @@ class Worker:
         # Before the server that has /readyz, so that a ready replica serves both ports.
         self._start_public_api()
         self._server = self._listen(certificate)
-        self._keeper.start()
+        self._refresher.start()
         lease_options = LeaseOptions(
             options.namespace, options.webhook_service, options.replica, options.lease_seconds
         )
-        self._elector = Elector(self._kube, self._clock, lease_options, self._lead, self._follow)
+        self._elector = Elector(
+            self._kube, self._clock, lease_options, self._start_term, self._end_term
+        )
         self._elector.start()
         _log.info("serving as %s on port %d", username, self._server.port)
 
-    def retire(self) -> None:
+    def begin_shutdown(self) -> None:
         """Fail the readiness probe and interrupt a `start` that is retrying."""
         with self._changed:
             self._stopping = True
@@ -127,13 +131,13 @@ class Worker:
 
     def stop(self) -> None:
         """Release the Lease and stop serving; idempotent, and safe after a failed start."""
-        self.retire()
+        self.begin_shutdown()
         if self._elector is not None:
             self._elector.stop()
             self._elector = None
-            self._follow()  # in case the term failed to start
-        if self._keeper.ident is not None:
-            self._keeper.join()
+            self._end_term()  # in case the term failed to start
+        if self._refresher.ident is not None:
+            self._refresher.join()
         if self._server is not None:
             self._server.stop()
             self._server = None
@@ -172,7 +176,7 @@ class Worker:
         """Whether this replica may hold the Lease without controllers, and needs a restart."""
         return any(part is not None and part.broken for part in (self._elector, self._term))
 
-    def _lead(self) -> None:
+    def _start_term(self) -> None:
         """Begin a term; called when the Lease is won."""
         options = self._options
         leader_options = LeaderOptions(
@@ -181,7 +185,7 @@ class Worker:
             open_hub=self._open_hub,
             webhook_configuration=options.webhook_configuration,
             ca_pem=lambda: self.ca_pem,
-            prefetch_moved=self._lookups.stir,
+            on_prefetch_change=self._lookups.notify_change,
             runs_consumers=options.runs_consumers,
             startup_taint=options.startup_taint,
             warm_ups=options.warm_ups,
@@ -189,11 +193,11 @@ class Worker:
         fenced = FencedKube(self._kube, lambda: self.leading)
         self._term = LeaderTerm(fenced, self._clock, leader_options, self._metrics)
         self._term.start()
-        self._metrics.led(leading=True)
+        self._metrics.set_leader(leading=True)
 
-    def _follow(self) -> None:
+    def _end_term(self) -> None:
         """End the term; called when the Lease is lost or given back."""
-        self._metrics.led(leading=False)
+        self._metrics.set_leader(leading=False)
         term, self._term = self._term, None
         if term is not None:
             term.stop()
@@ -215,19 +219,19 @@ class Worker:
                 return Response(200, text, b"ok\n")
         return Response(404, text, b"not found\n")
 
-    def _keep(self) -> None:
+    def _refresh_loop(self) -> None:
         """Refresh the certificates periodically until shutdown."""
         while self._pause(CERTIFICATE_SECONDS):
             if self._certificate is not None:
                 self._certificate.refresh()
             if self._public_api is not None:
-                self._public_api.look()
+                self._public_api.refresh()
 
     def _trust(self, ca_pem: str) -> None:
         if self._options.webhook_configuration:
-            establish_all(self._kube, self._options.webhook_configuration, ca_pem)
+            inject_ca_into_webhooks(self._kube, self._options.webhook_configuration, ca_pem)
 
-    def _patiently(self, attempt: Callable[[], Made]) -> Made:
+    def _with_retries(self, attempt: Callable[[], T]) -> T:
         """Call a function, with a bounded number of retries on Unreachable and Conflict."""
         for _ in range(_START_ATTEMPTS):
             try:

@@ -13,7 +13,7 @@ from typing import Final
 from gpustack_delivery.errors import Gone, NotFound
 from gpustack_delivery.ports import Clock, Kube, ListPage, ListSelection, Watch, WatchEvent
 
-LOOK_AGAIN_SECONDS: Final = 30.0
+RELIST_SECONDS: Final = 30.0
 _NEVER: Final = "0"
 
 
@@ -50,7 +50,7 @@ class _EmptyWatch:
         self._closed = False
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        deadline = self._clock.monotonic() + LOOK_AGAIN_SECONDS
+        deadline = self._clock.monotonic() + RELIST_SECONDS
         with self._changed:
             while not self._closed and (left := deadline - self._clock.monotonic()) > 0:
                 self._clock.wait(self._changed, left)

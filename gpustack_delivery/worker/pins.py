@@ -53,7 +53,7 @@ class Pins:
             if before == wanted:
                 return
             for node in before[1]:
-                self._take_back(node, prefetch)
+                self._unpin(node, prefetch)
             for node in nodes:
                 self._by_node.setdefault(node, {})[prefetch] = digest
             if nodes:
@@ -68,7 +68,7 @@ class Pins:
         """Forget a prefetch."""
         self.wish(prefetch, "", frozenset())
 
-    def _take_back(self, node: str, prefetch: Key) -> None:
+    def _unpin(self, node: str, prefetch: Key) -> None:
         wishes = self._by_node[node]
         del wishes[prefetch]
         if not wishes:

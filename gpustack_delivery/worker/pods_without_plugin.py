@@ -15,7 +15,7 @@ from gpustack_delivery.vocabulary.resources import PODS
 from gpustack_delivery.vocabulary.wire import optional_time
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.events import WARNING, EventRecorder
-from gpustack_delivery.worker.informers import Informers, every, mounts_model
+from gpustack_delivery.worker.informers import Informers, list_all, mounts_model
 
 ABSENT_SECONDS: Final = 60.0
 AGAIN_SECONDS: Final = 300.0
@@ -63,7 +63,7 @@ class PodsWithoutPlugin:
             return None
         mounting = [
             pod
-            for pod in every(self._kube, PODS, field_selector=f"spec.nodeName={node}")
+            for pod in list_all(self._kube, PODS, field_selector=f"spec.nodeName={node}")
             if mounts_model(pod)
         ]
         for pod in mounting:
@@ -75,5 +75,5 @@ class PodsWithoutPlugin:
                     "there again; only if the node is gone, delete the Pod with --force"
                 )
                 about = Metadata.from_wire(pod)
-                self._events.tell(PODS, about, WARNING, "PluginMissing", message)
+                self._events.record(PODS, about, WARNING, "PluginMissing", message)
         return AGAIN_SECONDS if mounting else None

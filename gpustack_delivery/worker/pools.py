@@ -40,12 +40,12 @@ class Pools:
             return self._stores.get(node, frozenset())
 
     def _node_changed(self, key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:
-        if old is not None and new is not None and not moved(old, new):
+        if old is not None and new is not None and not affects_pools(old, new):
             return
         # The informers are read under the lock: whichever of two changes comes second sees the
         # first.
         with self._lock:
-            self._place(key[1])
+            self._match_node(key[1])
 
     def _store_changed(self, key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
         if old is not None and new is not None and old.spec == new.spec:
@@ -63,7 +63,7 @@ class Pools:
             if found:
                 self._nodes[name] = found
 
-    def _place(self, node: str) -> None:
+    def _match_node(self, node: str) -> None:
         """Match a node with every store."""
         facts = self._informers.nodes.get(node)
         stores = self._informers.stores.items().items() if facts is not None else ()
@@ -82,6 +82,6 @@ def _selects(store: ModelStore | None, node: NodeFacts | None) -> bool:
     return store.spec.node_selector.matches(node.labels)
 
 
-def moved(old: NodeFacts, new: NodeFacts) -> bool:
+def affects_pools(old: NodeFacts, new: NodeFacts) -> bool:
     """Return whether a change of a node may move it between pools."""
     return (old.labels, old.terminating) != (new.labels, new.terminating)

@@ -17,13 +17,13 @@ from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.budget import PrefetchDemand
 from gpustack_delivery.decisions.placement import Nodes, derive, expand, matcher
 from gpustack_delivery.decisions.prefetch_admission import (
-    judge_binding,
-    judge_binding_update,
-    judge_budget,
-    judge_references,
-    judge_stores,
-    judge_targets,
     read_prefetch,
+    validate_binding,
+    validate_binding_update,
+    validate_budget,
+    validate_references,
+    validate_stores,
+    validate_targets,
 )
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.informer import Informer
@@ -46,19 +46,19 @@ from gpustack_delivery.vocabulary.resources import (
     Resource,
 )
 from gpustack_delivery.vocabulary.stores import BindingSpec, ModelStoreBinding, StoreSpec
-from gpustack_delivery.worker.informers import NodeFacts, every
+from gpustack_delivery.worker.informers import NodeFacts, list_all
 from gpustack_delivery.worker.lookups import LookupGroup
 from gpustack_delivery.worker.recent_admissions import (
-    JudgedPrefetch,
+    CandidatePrefetch,
     PrefetchListing,
     RecentAdmissions,
 )
 from gpustack_delivery.worker.reviews import Review
-from gpustack_delivery.worker.targets import standing_nodes
+from gpustack_delivery.worker.targets import active_nodes
 
 # The retry interval of a review that waits for another admitted prefetch to be stored. On the
 # leader, the informer wakes it sooner.
-AGAIN_SECONDS: Final = 0.5
+RETRY_SECONDS: Final = 0.5
 
 Bodies: TypeAlias = Mapping[str, Json]
 """Raw objects of one kind and namespace, by name."""
@@ -98,14 +98,14 @@ class AdmissionInputs:
         found = (self.stores.get(name) for name in binding.store_names)
         return [StoreSpec.from_wire(body.get("spec") or {}) for body in found if body is not None]
 
-    def asks(self) -> list[PrefetchDemand]:
+    def demands(self) -> list[PrefetchDemand]:
         """Return what the namespace's other prefetches ask for."""
         return [
-            _ask(self.artifact(other.spec.artifact_name), self._width(other))
+            _demand(self.artifact(other.spec.artifact_name), self._node_count(other))
             for other in self.others.prefetches
         ]
 
-    def _width(self, prefetch: ModelPrefetch) -> int:
+    def _node_count(self, prefetch: ModelPrefetch) -> int:
         """Return a prefetch's number of target nodes."""
         counted = prefetch.status.desired_nodes
         if _is_counted(prefetch):
@@ -128,19 +128,19 @@ class PrefetchAdmission:
         """Stop the node informer."""
         self._nodes.stop()
 
-    def judge_new_binding(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
+    def validate_new_binding(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
         """Validate a binding that is to be created."""
         spec = review.new_spec
-        if denials := judge_binding(spec):
+        if denials := validate_binding(spec):
             return denials
         names = [ref["name"] for ref in spec["storeRefs"]]
-        return judge_stores(names, lookups.ask(_all(MODEL_STORES))().keys())
+        return validate_stores(names, lookups.submit(_all(MODEL_STORES))().keys())
 
-    def judge_binding_update(self, old: Json, new: Json) -> tuple[Denial, ...]:
+    def validate_binding_update(self, old: Json, new: Json) -> tuple[Denial, ...]:
         """Validate a change of a binding."""
-        return () if old == new else judge_binding_update(old, new)
+        return () if old == new else validate_binding_update(old, new)
 
-    def judge_prefetch(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
+    def validate_prefetch(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
         """Validate a prefetch that is to be created, or changed."""
         if review.old_spec == review.new_spec:
             return ()
@@ -148,53 +148,55 @@ class PrefetchAdmission:
         if not isinstance(spec, PrefetchSpec):
             return spec
         while True:
-            known = lookups.news
-            verdict = self._judge(review, spec, lookups)
+            known = lookups.change_count
+            verdict = self._validate(review, spec, lookups)
             if verdict is not None:
                 return verdict
-            lookups.pause(
-                AGAIN_SECONDS, known, "other prefetches of this namespace are being stored"
+            lookups.wait_for_change(
+                RETRY_SECONDS, known, "other prefetches of this namespace are being stored"
             )
 
-    def _judge(
+    def _validate(
         self, review: Review, spec: PrefetchSpec, lookups: LookupGroup
     ) -> tuple[Denial, ...] | None:
         """Validate against the current objects; None means wait and retry."""
-        sight = self._look(review, spec, lookups)
-        self._admitted.notice(sight.others)
-        artifact, binding = sight.artifact(spec.artifact_name), sight.binding
-        denials = judge_references(spec, artifact_exists=artifact is not None, binding=binding)
+        inputs = self._gather(review, spec, lookups)
+        self._admitted.mark_stored(inputs.others)
+        artifact, binding = inputs.artifact(spec.artifact_name), inputs.binding
+        denials = validate_references(spec, artifact_exists=artifact is not None, binding=binding)
         if denials or artifact is None or binding is None:
             return denials
-        targets = sight.placement.expand(spec)
-        mine, asked = _ask(artifact, len(targets)), sight.asks()
-        denials = judge_targets(spec, targets, sight.placement.nodes, sight.granted(binding))
-        denials = denials or judge_budget(mine, asked, spec.binding_name, binding)
+        targets = inputs.placement.expand(spec)
+        mine, demands = _demand(artifact, len(targets)), inputs.demands()
+        denials = validate_targets(spec, targets, inputs.placement.nodes, inputs.granted(binding))
+        denials = denials or validate_budget(mine, demands, spec.binding_name, binding)
         if denials:
             return denials
-        wish = JudgedPrefetch((review.namespace, review.name), spec, mine)
+        candidate = CandidatePrefetch((review.namespace, review.name), spec, mine)
 
         def fits(others: Sequence[PrefetchDemand]) -> bool:
-            return not judge_budget(mine, [*asked, *others], spec.binding_name, binding)
+            return not validate_budget(mine, [*demands, *others], spec.binding_name, binding)
 
-        entered = self._admitted.enter(wish, sight.others.began, fits, remember=not review.dry_run)
+        entered = self._admitted.try_admit(
+            candidate, inputs.others.began, fits, remember=not review.dry_run
+        )
         return () if entered else None
 
-    def _look(self, review: Review, spec: PrefetchSpec, lookups: LookupGroup) -> AdmissionInputs:
+    def _gather(self, review: Review, spec: PrefetchSpec, lookups: LookupGroup) -> AdmissionInputs:
         """Read the objects that a prefetch is validated against."""
-        namespace, began = review.namespace, self._admitted.moment()
-        artifacts = lookups.ask(_all(MODEL_ARTIFACTS, namespace))
-        binding = lookups.ask(_binding(spec.binding_name, namespace))
-        stores = lookups.ask(_all(MODEL_STORES))
-        prefetches = lookups.ask(_all(MODEL_PREFETCHES, namespace))
+        namespace, began = review.namespace, self._admitted.now()
+        artifacts = lookups.submit(_all(MODEL_ARTIFACTS, namespace))
+        binding = lookups.submit(_binding(spec.binding_name, namespace))
+        stores = lookups.submit(_all(MODEL_STORES))
+        prefetches = lookups.submit(_all(MODEL_PREFETCHES, namespace))
         nodes = self._known_nodes(lookups)
         others = _others(prefetches().values(), review.name)
         # Only the results so far show whether these are needed.
         to_expand = [spec, *(other.spec for other in others if not _is_counted(other))]
         by_type = [spec for spec in to_expand if spec.placement.node_selector is None]
         derived = [spec for spec in by_type if not spec.placement.instance_types]
-        kinds = lookups.ask(_all(INSTANCE_TYPES)) if by_type else dict
-        deployments = lookups.ask(_all(MODEL_DEPLOYMENTS, namespace)) if derived else dict
+        kinds = lookups.submit(_all(INSTANCE_TYPES)) if by_type else dict
+        deployments = lookups.submit(_all(MODEL_DEPLOYMENTS, namespace)) if derived else dict
         placement = PlacementInputs(
             nodes(),
             {name: InstanceType.from_wire(body) for name, body in kinds().items()},
@@ -206,9 +208,9 @@ class PrefetchAdmission:
 
     def _known_nodes(self, lookups: LookupGroup) -> Callable[[], Nodes]:
         if self._nodes.synced:
-            return lambda: standing_nodes(self._nodes.items())
-        bodies = lookups.ask(_all(NODES))
-        return lambda: standing_nodes(
+            return lambda: active_nodes(self._nodes.items())
+        bodies = lookups.submit(_all(NODES))
+        return lambda: active_nodes(
             {("", name): NodeFacts.from_wire(body) for name, body in bodies().items()}
         )
 
@@ -216,26 +218,26 @@ class PrefetchAdmission:
 def _all(resource: Resource, namespace: str = "") -> Callable[[Kube], Bodies]:
     """Return a lookup that lists a kind; a missing CRD gives no objects."""
 
-    def look(kube: Kube) -> Bodies:
+    def lookup(kube: Kube) -> Bodies:
         try:
-            return {body["metadata"]["name"]: body for body in every(kube, resource, namespace)}
+            return {body["metadata"]["name"]: body for body in list_all(kube, resource, namespace)}
         except NotFound:
             return {}
 
-    return look
+    return lookup
 
 
 def _binding(name: str, namespace: str) -> Callable[[Kube], BindingSpec | None]:
     """Return a lookup that gets a binding's spec."""
 
-    def look(kube: Kube) -> BindingSpec | None:
+    def lookup(kube: Kube) -> BindingSpec | None:
         try:
             body = kube.get(MODEL_STORE_BINDINGS, name, namespace)
         except NotFound:
             return None
         return ModelStoreBinding.from_wire(body).spec
 
-    return look
+    return lookup
 
 
 def _others(bodies: Iterable[Json], name: str) -> list[ModelPrefetch]:
@@ -257,7 +259,7 @@ def _is_counted(prefetch: ModelPrefetch) -> bool:
     return prefetch.status.observed_generation == prefetch.metadata.generation
 
 
-def _ask(artifact: ModelArtifact | None, nodes: int) -> PrefetchDemand:
+def _demand(artifact: ModelArtifact | None, nodes: int) -> PrefetchDemand:
     resolved = artifact.status.resolved if artifact else None
     if resolved is None:
         return PrefetchDemand("", 0, nodes)

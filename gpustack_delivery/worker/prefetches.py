@@ -50,7 +50,7 @@ from gpustack_delivery.worker.targets import Targets
 
 REPORT_SECONDS: Final = 1.0
 _REFUSED_SECONDS: Final = 30.0
-_UNSEEN_SECONDS: Final = 2.0
+_STALE_CACHE_SECONDS: Final = 2.0
 _THREADS: Final = 4
 
 _log = logging.getLogger(__name__)
@@ -119,7 +119,7 @@ class Prefetches:
         self, key: Key, old: ModelPrefetch | None, new: ModelPrefetch | None
     ) -> None:
         """Requeue on a change of spec or a deletion, but not on our own status writes."""
-        if old is None or new is None or _wish(old) != _wish(new):
+        if old is None or new is None or _spec_version(old) != _spec_version(new):
             self._controller.enqueue(key)
 
     def _artifact_changed(
@@ -162,15 +162,15 @@ class Prefetches:
             self._pod_progress.pop(key, None)
             return None
         facts = self._gather(prefetch)
-        made = plan(facts, self._clock.now())
-        self._pod_progress[key] = dict(made.pod_progress)
-        self._pins.wish(key, facts.digest, made.pinned)
-        waits = [made.again_seconds, self._carry_out(facts, made)]
-        if made.status != prefetch.status:
+        planned = plan(facts, self._clock.now())
+        self._pod_progress[key] = dict(planned.pod_progress)
+        self._pins.wish(key, facts.digest, planned.pinned)
+        waits = [planned.requeue_seconds, self._apply_plan(facts, planned)]
+        if planned.status != prefetch.status:
             metadata = prefetch.metadata
             body: Json = {
                 "metadata": {"name": name, "namespace": namespace, "uid": metadata.uid},
-                "status": made.status.to_wire(),
+                "status": planned.status.to_wire(),
             }
             self._kube.apply(
                 MODEL_PREFETCHES, body, field_manager=FIELD_MANAGER, subresource="status"
@@ -198,14 +198,14 @@ class Prefetches:
         entries = self._digest_index.entries(facts.digest) if facts.digest else {}
         # Of thousands of targets nearly all hold the content: only the others may need a Pod.
         lacking = tuple(name for name in targets if not _holds(entries.get(name)))
-        renderings = self._renderings(artifact, lacking)
+        templates = self._templates(artifact, lacking)
         return replace(
             facts,
             entries=entries,
-            fingerprints={node: made.fingerprint for node, made in renderings.items()},
+            fingerprints={node: planned.fingerprint for node, planned in templates.items()},
         )
 
-    def _renderings(
+    def _templates(
         self, artifact: ModelArtifact | None, targets: tuple[str, ...]
     ) -> dict[str, WarmUpTemplate]:
         """Return each target's Pod template; none while the artifact is not mountable."""
@@ -219,38 +219,38 @@ class Prefetches:
             if node is not None
         }
 
-    def _carry_out(self, facts: PrefetchFacts, made: PrefetchPlan) -> float | None:
+    def _apply_plan(self, facts: PrefetchFacts, planned: PrefetchPlan) -> float | None:
         """Delete and create Pods; return the requeue delay in seconds."""
-        for pod in made.remove:
+        for pod in planned.remove:
             with suppress(NotFound):
                 namespace = pod.metadata.namespace
                 self._kube.delete(PODS, pod.metadata.name, namespace, uid=pod.metadata.uid)
-        renderings = self._renderings(facts.artifact, tuple(each.node for each in made.make))
-        waits = [self._make(facts.prefetch, each, renderings) for each in made.make]
+        templates = self._templates(facts.artifact, tuple(each.node for each in planned.make))
+        waits = [self._create_pod(facts.prefetch, each, templates) for each in planned.make]
         return min((wait for wait in waits if wait is not None), default=None)
 
-    def _make(
-        self, prefetch: ModelPrefetch, attempt: WarmUpAttempt, renderings: dict[str, WarmUpTemplate]
+    def _create_pod(
+        self, prefetch: ModelPrefetch, attempt: WarmUpAttempt, templates: dict[str, WarmUpTemplate]
     ) -> float | None:
-        rendering = renderings.get(attempt.node)
-        if rendering is None or not rendering.digest:
-            return _UNSEEN_SECONDS  # it changed since the plan was made
-        body = warm_up(prefetch, attempt.node, attempt.number, rendering)
+        template = templates.get(attempt.node)
+        if template is None or not template.digest:
+            return _STALE_CACHE_SECONDS  # it changed since the plan was made
+        body = warm_up(prefetch, attempt.node, attempt.number, template)
         try:
             self._kube.create(PODS, body, prefetch.metadata.namespace)
         except AlreadyExists:
-            return _UNSEEN_SECONDS  # created earlier, not in the cache yet
+            return _STALE_CACHE_SECONDS  # created earlier, not in the cache yet
         except ApiFault as fault:
             message = f"no warm-up Pod for node {attempt.node}: {fault}"
             _log.warning("%s: %s %s", "/".join(prefetch.metadata.key), message, fault.detail)
-            self._events.tell(
+            self._events.record(
                 MODEL_PREFETCHES, prefetch.metadata, WARNING, "WarmUpRefused", message
             )
             return max(_REFUSED_SECONDS, fault.retry_after_seconds)
         return None
 
 
-def _wish(prefetch: ModelPrefetch) -> tuple[object, ...]:
+def _spec_version(prefetch: ModelPrefetch) -> tuple[object, ...]:
     metadata = prefetch.metadata
     return metadata.uid, metadata.generation, metadata.terminating
 

@@ -32,13 +32,13 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         worker = Worker(options, clock, kube, public=public)
 
         def abandon() -> None:
-            worker.retire()
+            worker.begin_shutdown()
             kube.hang_up()
 
         end.told, end.hurry = abandon, kube.hang_up
         try:
             worker.start()
-            end.told = worker.retire  # from now on there is a Lease to give back
+            end.told = worker.begin_shutdown  # from now on there is a Lease to give back
             end.wait()
         except Unreachable:
             if not end.come:

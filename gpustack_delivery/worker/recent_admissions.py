@@ -25,18 +25,18 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchSpec
 
 # By then it is stored, unless another webhook denied it or the client disconnected.
-FORGOTTEN_SECONDS: Final = 5.0
+EXPIRY_SECONDS: Final = 5.0
 # An expired admission still counts for lists that began earlier; no list takes this long.
 _KEPT_SECONDS: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class JudgedPrefetch:
+class CandidatePrefetch:
     """A prefetch under review and its demand on the budget."""
 
     key: Key
     spec: PrefetchSpec
-    ask: PrefetchDemand
+    demand: PrefetchDemand
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class _Admission:
     Lists that begin after that are authoritative for it.
     """
 
-    wish: JudgedPrefetch
+    candidate: CandidatePrefetch
     until: float
     seen: float = math.inf
 
@@ -74,25 +74,25 @@ class RecentAdmissions:
         self._clock = clock
         self._lock = threading.Lock()
         self._events = itertools.count()
-        self._passed: list[_Admission] = []
+        self._admissions: list[_Admission] = []
 
-    def moment(self) -> EventTime:
+    def now(self) -> EventTime:
         """Return the current time with a new sequence number."""
         with self._lock:
             return EventTime(next(self._events), self._clock.monotonic())
 
-    def notice(self, listing: PrefetchListing) -> None:
+    def mark_stored(self, listing: PrefetchListing) -> None:
         """Mark the admitted prefetches that a list contains as stored."""
         stored = {found.metadata.key: found.spec for found in listing.prefetches}
         with self._lock:
             now = next(self._events)
-            for passed in self._passed:
-                if stored.get(passed.wish.key) == passed.wish.spec:
-                    passed.seen = min(passed.seen, now)
+            for admission in self._admissions:
+                if stored.get(admission.candidate.key) == admission.candidate.spec:
+                    admission.seen = min(admission.seen, now)
 
-    def enter(
+    def try_admit(
         self,
-        wish: JudgedPrefetch,
+        candidate: CandidatePrefetch,
         began: EventTime,
         fits: Callable[[Sequence[PrefetchDemand]], bool],
         *,
@@ -101,24 +101,26 @@ class RecentAdmissions:
         """Return whether a prefetch fits beside admitted ones that the list may have missed.
 
         Args:
-            wish: the prefetch.
+            candidate: the prefetch.
             began: when the list of the namespace's prefetches began.
             fits: checks the budget, given the demands of those admitted prefetches.
             remember: record it as admitted if it fits; False for a dry run.
         """
-        namespace = wish.key[0]
+        namespace = candidate.key[0]
         with self._lock:
             now = self._clock.monotonic()
-            self._passed = [each for each in self._passed if each.until + _KEPT_SECONDS > now]
+            self._admissions = [
+                each for each in self._admissions if each.until + _KEPT_SECONDS > now
+            ]
             others = [
-                each.wish.ask
-                for each in self._passed
-                if each.wish.key[0] == namespace
-                and each.wish.key != wish.key
+                each.candidate.demand
+                for each in self._admissions
+                if each.candidate.key[0] == namespace
+                and each.candidate.key != candidate.key
                 and began.number < each.seen
                 and began.at < each.until
             ]
             fitting = fits(others)
             if fitting and remember:
-                self._passed.append(_Admission(wish, now + FORGOTTEN_SECONDS))
+                self._admissions.append(_Admission(candidate, now + EXPIRY_SECONDS))
             return fitting

@@ -15,7 +15,7 @@ REVIEW_VERSION: Final = "admission.k8s.io/v1"
 # The default webhook timeout, which the chart also sets.
 _TIMEOUT_SECONDS: Final = 10.0
 # The rest of the timeout is left for connecting, the handshake and scheduling delays.
-_OURS: Final = 0.8
+_TIMEOUT_SHARE: Final = 0.8
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,14 +80,14 @@ class Review:
         return f"{self.resource}/{self.subresource}" if self.subresource else self.resource
 
 
-def answer_seconds(query: str) -> float:
+def response_timeout_seconds(query: str) -> float:
     """Return within how many seconds a review is to be answered.
 
     Args:
         query: the request's, in which the API server says how long it waits: `timeout=10s`.
     """
     try:
-        told = parse_duration(parse_qs(query)["timeout"][0])
+        timeout = parse_duration(parse_qs(query)["timeout"][0])
     except (KeyError, ValueError):
-        told = 0.0
-    return _OURS * (told if told > 0 else _TIMEOUT_SECONDS)
+        timeout = 0.0
+    return _TIMEOUT_SHARE * (timeout if timeout > 0 else _TIMEOUT_SECONDS)

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from gpustack_delivery.decisions.settings import check, doubts, effective
+from gpustack_delivery.decisions.settings import check, effective, implausible_values
 from gpustack_delivery.informer import Informer, Key
 from gpustack_delivery.ports import Clock, Kube, ListSelection
 from gpustack_delivery.vocabulary.metadata import Metadata
@@ -57,7 +57,7 @@ class Settings:
         self._valid: dict[str, str] = {}  # touched by the informer's thread alone
         selection = ListSelection(SECRETS, namespace, field_selector=f"metadata.name={SECRET_NAME}")
         self._informer = Informer(kube, clock, selection, _decode)
-        self._informer.subscribe(self._judge)
+        self._informer.subscribe(self._secret_changed)
 
     def start(self) -> None:
         """Begin to follow the Secret."""
@@ -79,25 +79,25 @@ class Settings:
         """Return every Setting's value as text: valid, unless no valid one was seen."""
         return dict(self._values)
 
-    def _judge(self, _key: Key, old: _Stored | None, stored: _Stored | None) -> None:
+    def _secret_changed(self, _key: Key, old: _Stored | None, stored: _Stored | None) -> None:
         if old is None and self._informer.synced:
             self._remember(effective({}, self._environment))  # the Secret was known to be absent
         values = effective(stored.values if stored else {}, self._environment)
         faults = self._remember(values)
         for name, fault in faults.items():
             message = f"the Setting {name} {fault}; its last valid value stays in force"
-            self._tell(stored, message)
-        for name, doubt in doubts(values).items():
-            self._tell(stored, f"the Setting {name} {doubt}; it is in force as it stands")
+            self._warn(stored, message)
+        for name, problem in implausible_values(values).items():
+            self._warn(stored, f"the Setting {name} {problem}; it is in force as it stands")
         for key, name in (stored.misspelled if stored else {}).items():
-            self._tell(stored, f"the key {key} is no Setting and changes nothing; {name} is one")
+            self._warn(stored, f"the key {key} is no Setting and changes nothing; {name} is one")
         # Replaced at once, so that a reader never sees half of a change.
         self._values = values | {name: self._valid.get(name, values[name]) for name in faults}
 
-    def _tell(self, stored: _Stored | None, message: str) -> None:
+    def _warn(self, stored: _Stored | None, message: str) -> None:
         _log.warning("%s", message)
         if stored is not None:
-            self._events.tell(SECRETS, stored.metadata, WARNING, "InvalidSetting", message)
+            self._events.record(SECRETS, stored.metadata, WARNING, "InvalidSetting", message)
 
     def _remember(self, values: dict[str, str]) -> dict[str, str]:
         """Remember the valid ones among values; return what is wrong with the others."""

@@ -19,7 +19,7 @@ from gpustack_delivery.vocabulary.resources import MODEL_STORES, Json
 from gpustack_delivery.vocabulary.stores import ModelStore
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.informers import Informers, NodeFacts
-from gpustack_delivery.worker.pools import Pools, moved
+from gpustack_delivery.worker.pools import Pools, affects_pools
 
 FIELD_MANAGER: Final = "gpustack-delivery-stores"
 # Capacity changes with every node report, so it is batched.
@@ -65,7 +65,7 @@ class Stores:
 
     def _node_changed(self, key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:
         for node in (old, new):
-            if node is not None and (old is None or new is None or moved(old, new)):
+            if node is not None and (old is None or new is None or affects_pools(old, new)):
                 self._enqueue_matching(node)
 
     def _report_changed(
@@ -98,8 +98,8 @@ class Stores:
 
     def _enqueue(self, name: str, delay_seconds: float = 0.0) -> None:
         """Requeue a store after the given delay or its batching delay, whichever is longer."""
-        gathering = min(self._pools.size_of(name) // 10 * TEN_NODES_SECONDS, CAPACITY_SECONDS)
-        self._controller.enqueue(("", name), max(delay_seconds, gathering))
+        batch_seconds = min(self._pools.size_of(name) // 10 * TEN_NODES_SECONDS, CAPACITY_SECONDS)
+        self._controller.enqueue(("", name), max(delay_seconds, batch_seconds))
 
     def _reconcile(self, key: Key) -> None:
         _, name = key
@@ -108,7 +108,7 @@ class Stores:
             return
         members = self._pools.nodes_of(name)
         status = describe(
-            store, self._rivals(name, members), self._nodes(members), self._clock.now()
+            store, self._overlapping(name, members), self._nodes(members), self._clock.now()
         )
         if status != store.status:
             body: Json = {
@@ -117,7 +117,7 @@ class Stores:
             }
             self._kube.apply(MODEL_STORES, body, field_manager=FIELD_MANAGER, subresource="status")
 
-    def _rivals(self, name: str, members: Iterable[str]) -> list[ModelStore]:
+    def _overlapping(self, name: str, members: Iterable[str]) -> list[ModelStore]:
         """Return the other stores that select nodes of a pool."""
         names = frozenset[str]().union(*map(self._pools.stores_of, members)) - {name}
         found = (self._informers.stores.get(other) for other in names)

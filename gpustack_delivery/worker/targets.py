@@ -23,7 +23,7 @@ class _Expansion:
 
     placement: Placement
     artifact_name: str
-    means: Callable[[Labels], bool]
+    matches: Callable[[Labels], bool]
     names: tuple[str, ...] | None = None
 
 
@@ -36,8 +36,8 @@ class Targets:
         self._expansions: dict[Key, _Expansion] = {}
         self._listeners: list[Callable[[Key], None]] = []
         informers.nodes.subscribe(self._node_changed)
-        informers.instance_types.subscribe(lambda _key, _old, _new: self._forget_where())
-        informers.deployments.subscribe(lambda key, _old, _new: self._forget_where(key[0]))
+        informers.instance_types.subscribe(lambda _key, _old, _new: self._invalidate())
+        informers.deployments.subscribe(lambda key, _old, _new: self._invalidate(key[0]))
 
     def subscribe(self, listener: Callable[[Key], None]) -> None:
         """Call a listener for each prefetch whose targets may have changed."""
@@ -58,9 +58,9 @@ class Targets:
                 known = _Expansion(spec.placement, spec.artifact_name, self._matcher(prefetch))
             names = known.names
             if names is None:
-                names = expand(known.means, standing_nodes(self._informers.nodes.items()))
+                names = expand(known.matches, active_nodes(self._informers.nodes.items()))
             self._expansions[key] = _Expansion(
-                known.placement, known.artifact_name, known.means, names
+                known.placement, known.artifact_name, known.matches, names
             )
             return names, ""
 
@@ -81,35 +81,35 @@ class Targets:
         was, now = _labels(old), _labels(new)
         if was == now:
             return
-        moved = []
+        changed = []
         with self._lock:
             for key, known in self._expansions.items():
-                if _meant(known, was) != _meant(known, now):
-                    moved.append(key)
+                if _matches(known, was) != _matches(known, now):
+                    changed.append(key)
                     self._expansions[key] = _Expansion(
-                        known.placement, known.artifact_name, known.means
+                        known.placement, known.artifact_name, known.matches
                     )
-        self._tell(moved)
+        self._notify(changed)
 
-    def _forget_where(self, namespace: str | None = None) -> None:
+    def _invalidate(self, namespace: str | None = None) -> None:
         """Invalidate a namespace's targets that derive from deployments; None invalidates all."""
         with self._lock:
-            moved = [
+            changed = [
                 key
                 for key, known in self._expansions.items()
                 if namespace is None or (key[0] == namespace and known.placement == Placement())
             ]
-            for key in moved:
+            for key in changed:
                 del self._expansions[key]
-        self._tell(moved)
+        self._notify(changed)
 
-    def _tell(self, moved: list[Key]) -> None:
-        for key in moved:
+    def _notify(self, changed: list[Key]) -> None:
+        for key in changed:
             for listener in self._listeners:
                 listener(key)
 
 
-def standing_nodes(nodes: dict[Key, NodeFacts]) -> Nodes:
+def active_nodes(nodes: dict[Key, NodeFacts]) -> Nodes:
     """Return the labels of the nodes that are not terminating, by name."""
     return {name: node.labels for (_, name), node in nodes.items() if not node.terminating}
 
@@ -118,5 +118,5 @@ def _labels(node: NodeFacts | None) -> Labels | None:
     return None if node is None or node.terminating else node.labels
 
 
-def _meant(known: _Expansion, labels: Labels | None) -> bool:
-    return labels is not None and known.means(labels)
+def _matches(known: _Expansion, labels: Labels | None) -> bool:
+    return labels is not None and known.matches(labels)

@@ -73,6 +73,6 @@ def find_mountable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
     if not artifact.status.is_resolved:
         condition = find(artifact.status.conditions, RESOLVED)
         parts = (condition.reason, condition.message) if condition else ("Resolving",)
-        said = ": ".join(filter(None, parts))
-        raise ConfigurationFault(f"the ModelArtifact {name} is not resolved: {said}")
+        detail = ": ".join(filter(None, parts))
+        raise ConfigurationFault(f"the ModelArtifact {name} is not resolved: {detail}")
     return artifact

@@ -26,14 +26,19 @@ from gpustack_delivery.decisions.admission import (
     Denial,
     PodFacts,
     default_revision,
-    judge_artifact,
-    judge_artifact_status,
-    judge_artifact_update,
-    judge_bound_pod,
-    judge_store_status,
+    validate_artifact,
+    validate_artifact_status,
+    validate_artifact_update,
+    validate_bound_pod,
+    validate_store_status,
 )
 from gpustack_delivery.decisions.cluster import mounts_images
-from gpustack_delivery.decisions.completing import IncompleteVolume, complete, gaps, name_fault
+from gpustack_delivery.decisions.completing import (
+    IncompleteVolume,
+    complete,
+    incomplete_volumes,
+    name_fault,
+)
 from gpustack_delivery.errors import ApiFault, NotFound
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.ports import Kube
@@ -41,12 +46,12 @@ from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, PODS, Json
 from gpustack_delivery.worker.deletions import deletion_warnings
-from gpustack_delivery.worker.lookups import Answer, LookupGroup, Lookups
+from gpustack_delivery.worker.lookups import LookupGroup, Lookups, PendingResult
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
-from gpustack_delivery.worker.reviews import REVIEW_VERSION, Review, answer_seconds
+from gpustack_delivery.worker.reviews import REVIEW_VERSION, Review, response_timeout_seconds
 
 # A lookup that times out is tried twice, which fits into the webhook's timeout of 10 s.
-LOOK_SECONDS: Final = 4.0
+LOOKUP_TIMEOUT_SECONDS: Final = 4.0
 
 _log = logging.getLogger(__name__)
 
@@ -96,20 +101,20 @@ class Webhooks:
         self._principals = principals
         self._observer = observer
         self._rules: dict[tuple[str, str], Rule] = {
-            ("modelartifacts", "CREATE"): self._judge_artifact,
-            ("modelartifacts", "UPDATE"): lambda review, _: judge_artifact_update(
+            ("modelartifacts", "CREATE"): self._validate_artifact,
+            ("modelartifacts", "UPDATE"): lambda review, _: validate_artifact_update(
                 review.old_spec, review.new_spec
             ),
-            ("modelartifacts/status", "UPDATE"): lambda review, _: judge_artifact_status(
+            ("modelartifacts/status", "UPDATE"): lambda review, _: validate_artifact_status(
                 review.requester, self._principals.worker
             ),
-            ("nodemodelstores/status", "UPDATE"): self._judge_store_status,
-            ("modelstorebindings", "CREATE"): prefetch_admission.judge_new_binding,
+            ("nodemodelstores/status", "UPDATE"): self._validate_store_status,
+            ("modelstorebindings", "CREATE"): prefetch_admission.validate_new_binding,
             ("modelstorebindings", "UPDATE"): lambda review, _: (
-                prefetch_admission.judge_binding_update(review.old_spec, review.new_spec)
+                prefetch_admission.validate_binding_update(review.old_spec, review.new_spec)
             ),
-            ("modelprefetches", "CREATE"): prefetch_admission.judge_prefetch,
-            ("modelprefetches", "UPDATE"): prefetch_admission.judge_prefetch,
+            ("modelprefetches", "CREATE"): prefetch_admission.validate_prefetch,
+            ("modelprefetches", "UPDATE"): prefetch_admission.validate_prefetch,
         }
 
     def handle(self, request: Request) -> Response:
@@ -121,10 +126,10 @@ class Webhooks:
         except (ValueError, TypeError, AttributeError, RecursionError) as error:
             message = str(error) if type(error) is ValueError else "the body is no AdmissionReview"
             return _plain(400, message)
-        lookups = self._lookups.open(answer_seconds(request.query))
+        lookups = self._lookups.open(response_timeout_seconds(request.query))
         if request.path.startswith("/mutate"):
-            return _answer(review, self._mutate(review, lookups))
-        return _answer(review, self._validate(review, lookups))
+            return _review_response(review, self._mutate(review, lookups))
+        return _review_response(review, self._validate(review, lookups))
 
     def _mutate(self, review: Review, lookups: LookupGroup) -> Json:
         target = review.target or "other"
@@ -138,7 +143,7 @@ class Webhooks:
             self._observer.reviewed(target, "denied")
             return _denied(review, denied.denials)
         except ApiFault as fault:
-            return self._unjudged(target, fault)
+            return self._lookup_failed(target, fault)
         self._observer.reviewed(target, "allowed")
         if not patch:
             return {"allowed": True}
@@ -163,11 +168,11 @@ class Webhooks:
         try:
             denials = rule(review, lookups)
         except ApiFault as fault:
-            return self._unjudged(target, fault)
+            return self._lookup_failed(target, fault)
         self._observer.reviewed(target, "denied" if denials else "allowed")
         return _denied(review, denials) if denials else {"allowed": True}
 
-    def _unjudged(self, target: str, fault: ApiFault) -> Json:
+    def _lookup_failed(self, target: str, fault: ApiFault) -> Json:
         _log.warning("a review of %s failed: %s %s", target, fault, fault.detail)
         self._observer.reviewed(target, "failed")
         return _refused(500, "InternalError", f"the worker cannot judge this now: {fault}")
@@ -179,47 +184,50 @@ class Webhooks:
             _Denied: for all volumes whose artifact cannot be mounted.
             ApiFault: a lookup failed.
         """
-        completing = [_completing(gap, review.namespace, lookups) for gap in gaps(review.new)]
+        completing = [
+            _start_completion(volume, review.namespace, lookups)
+            for volume in incomplete_volumes(review.new)
+        ]
         found = [complete_one() for complete_one in completing]
         if denials := [one for one in found if isinstance(one, Denial)]:
             raise _Denied(*denials)
         return [step for steps in found if isinstance(steps, list) for step in steps]
 
-    def _judge_artifact(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
+    def _validate_artifact(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
         spec = review.new.get("spec") or {}
         of_image = bool((spec.get("source") or {}).get("image"))
-        return judge_artifact(spec, image_volumes=of_image and lookups.ask(_mounts_images)())
+        return validate_artifact(spec, image_volumes=of_image and lookups.submit(_mounts_images)())
 
-    def _judge_store_status(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
-        verdict = judge_store_status(review.requester, review.name, self._principals.plugin)
+    def _validate_store_status(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
+        verdict = validate_store_status(review.requester, review.name, self._principals.plugin)
         if not isinstance(verdict, BoundPod):
             return verdict
         namespace = self._principals.namespace
-        pod = lookups.ask(lambda kube: _find_pod(kube, verdict.name, namespace))()
-        return judge_bound_pod(verdict, pod, review.name)
+        pod = lookups.submit(lambda kube: _find_pod(kube, verdict.name, namespace))()
+        return validate_bound_pod(verdict, pod, review.name)
 
 
-def _completing(
-    gap: IncompleteVolume, namespace: str, lookups: LookupGroup
-) -> Answer[list[Json] | Denial]:
+def _start_completion(
+    volume: IncompleteVolume, namespace: str, lookups: LookupGroup
+) -> PendingResult[list[Json] | Denial]:
     """Start the lookup that completes a volume."""
-    if fault := name_fault(gap):
+    if fault := name_fault(volume):
         return lambda: fault
 
-    def look(kube: Kube) -> list[Json] | Denial:
+    def lookup(kube: Kube) -> list[Json] | Denial:
         try:
-            body = kube.get(MODEL_ARTIFACTS, gap.artifact, namespace)
+            body = kube.get(MODEL_ARTIFACTS, volume.artifact, namespace)
         except NotFound:
-            return complete(gap, None, namespace)
-        return complete(gap, ModelArtifact.from_wire(body), namespace)
+            return complete(volume, None, namespace)
+        return complete(volume, ModelArtifact.from_wire(body), namespace)
 
-    return lookups.ask(look)
+    return lookups.submit(lookup)
 
 
 def _mounts_images(kube: Kube) -> bool:
     """Ask the cluster for its version; one that does not answer counts as too old."""
     try:
-        version = json.loads(kube.get_raw("/version", timeout_seconds=LOOK_SECONDS))
+        version = json.loads(kube.get_raw("/version", timeout_seconds=LOOKUP_TIMEOUT_SECONDS))
     except (ApiFault, ValueError):
         return False
     return mounts_images(version)
@@ -247,9 +255,9 @@ def _denied(review: Review, denials: Sequence[Denial]) -> Json:
         "kind": review.kind,
         "causes": causes,
     }
-    answer = _refused(422, "Invalid", message)
-    answer["status"]["details"] = details
-    return answer
+    response = _refused(422, "Invalid", message)
+    response["status"]["details"] = details
+    return response
 
 
 def _refused(code: int, reason: str, message: str) -> Json:
@@ -257,7 +265,7 @@ def _refused(code: int, reason: str, message: str) -> Json:
     return {"allowed": False, "status": status}
 
 
-def _answer(review: Review, verdict: Json) -> Response:
+def _review_response(review: Review, verdict: Json) -> Response:
     body = {
         "apiVersion": REVIEW_VERSION,
         "kind": "AdmissionReview",

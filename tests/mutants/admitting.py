@@ -6,7 +6,7 @@ from typing import Any
 
 from gpustack_delivery.decisions import admission
 from gpustack_delivery.decisions.addresses import is_repository
-from gpustack_delivery.decisions.admission import Denial, judge_artifact
+from gpustack_delivery.decisions.admission import Denial, validate_artifact
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.vocabulary.resources import SECRETS
 from gpustack_delivery.worker import webhooks
@@ -21,15 +21,17 @@ def takes_the_first_source(patch: Patch) -> None:
     def judged(spec: Any, **facts: Any) -> Any:
         source = spec.get("source") or {}
         first = [name for name in admission._SOURCES if name in source][:1]
-        return judge_artifact({**spec, "source": {name: source[name] for name in first}}, **facts)
+        return validate_artifact(
+            {**spec, "source": {name: source[name] for name in first}}, **facts
+        )
 
-    patch.setattr(webhooks, "judge_artifact", judged)
+    patch.setattr(webhooks, "validate_artifact", judged)
 
 
 @breaks("AR-RES-02")
 def lets_specs_change(patch: Patch) -> None:
     """Judge no update."""
-    patch.setattr(webhooks, "judge_artifact_update", lambda *_: ())
+    patch.setattr(webhooks, "validate_artifact_update", lambda *_: ())
 
 
 @breaks("AR-RES-03")
@@ -54,7 +56,7 @@ def overlooks_a_final_newline(patch: Patch) -> None:
 @breaks("AR-RES-04")
 def looks_for_the_secret(patch: Patch) -> None:
     """Refuse an artifact whose Secret is not there yet."""
-    judge = Webhooks._judge_artifact
+    judge = Webhooks._validate_artifact
 
     def judged(self: Any, review: Any, lookups: Any) -> Any:
         source = review.new["spec"]["source"].get("huggingFace", {})
@@ -65,15 +67,15 @@ def looks_for_the_secret(patch: Patch) -> None:
             return (Denial("spec.source.huggingFace.secretRef.name", "there is no such Secret"),)
         return judge(self, review, lookups)
 
-    patch.setattr(Webhooks, "_judge_artifact", judged)
+    patch.setattr(Webhooks, "_validate_artifact", judged)
 
 
 @breaks("AR-RES-06")
 def expects_digests_of_claims(patch: Patch) -> None:
     """Take an expected digest whatever the source is."""
-    judge = admission._judge_hub_only
+    judge = admission._validate_hub_only
 
     def judged(spec: Any) -> Any:
         return [denial for denial in judge(spec) if denial.field != "spec.expectedDigest"]
 
-    patch.setattr(admission, "_judge_hub_only", judged)
+    patch.setattr(admission, "_validate_hub_only", judged)

@@ -91,13 +91,13 @@ def anchors_around_refusals(patch: Patch) -> None:
 @breaks("AR-ANC-03")
 def probes_what_is_anchored(patch: Patch) -> None:
     """Check access to an anchored artifact, and not what it holds."""
-    ask = resolution._ask
+    ask = resolution._hub_step
 
     def asked(spec: Any, status: Any) -> Step:
         step = ask(spec, status)
         return Step(ResolutionAction.PROBE) if step.action is ResolutionAction.RELIST else step
 
-    patch.setattr(resolution, "_ask", asked)
+    patch.setattr(resolution, "_hub_step", asked)
 
 
 @breaks("AR-ANC-03")

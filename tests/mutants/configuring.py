@@ -57,7 +57,7 @@ def hears_no_setting(patch: Patch) -> None:
 @breaks("NS-OWN-05")
 def falls_back_to_the_default(patch: Patch) -> None:
     """Put the built-in value in the place of a bad one."""
-    judge = Settings._judge
+    judge = Settings._secret_changed
 
     def judged(self: Any, key: Any, old: Any, stored: Any) -> None:
         judge(self, key, old, stored)
@@ -65,7 +65,7 @@ def falls_back_to_the_default(patch: Patch) -> None:
         defaults = effective({}, {})
         self._values |= {name: defaults[name] for name in bad}
 
-    patch.setattr(Settings, "_judge", judged)
+    patch.setattr(Settings, "_secret_changed", judged)
 
 
 @breaks("NS-OWN-06")
@@ -89,13 +89,13 @@ def reads_kubelets_by_the_clock_alone(patch: Patch) -> None:
 @breaks("NS-OWN-07")
 def takes_silence_for_no_thresholds(patch: Patch) -> None:
     """Believe that a kubelet which does not answer is set to nothing."""
-    ask = Kubelets._ask
+    ask = Kubelets._fetch
 
     def asked(self: Any, node: str, _last: Any) -> tuple[ThresholdReading, float]:
         reading, again = ask(self, node, None)
         return ThresholdReading(reading.thresholds or KubeletThresholds()), again
 
-    patch.setattr(Kubelets, "_ask", asked)
+    patch.setattr(Kubelets, "_fetch", asked)
 
 
 @breaks("NS-RES-03")

@@ -7,7 +7,7 @@ from typing import Any
 from gpustack_delivery.decisions import budget
 from gpustack_delivery.decisions import prefetch_admission as verdicts
 from gpustack_delivery.decisions.budget import Footprint, measure
-from gpustack_delivery.decisions.prefetch_admission import judge_binding_update, judge_budget
+from gpustack_delivery.decisions.prefetch_admission import validate_binding_update, validate_budget
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, MODEL_STORE_BINDINGS, Resource
 from gpustack_delivery.vocabulary.stores import ModelStoreBinding
@@ -39,17 +39,17 @@ def lets_grants_gain_stores(patch: Patch) -> None:
         gone = [ref for ref in old["storeRefs"] if ref not in new["storeRefs"]]
         return [
             denial
-            for denial in judge_binding_update(old, new)
+            for denial in validate_binding_update(old, new)
             if gone or denial.field != "spec.storeRefs"
         ]
 
-    patch.setattr(prefetch_admission, "judge_binding_update", judged)
+    patch.setattr(prefetch_admission, "validate_binding_update", judged)
 
 
 @breaks("MP-RES-06")
 def lets_grants_shrink(patch: Patch) -> None:
     """Take every change of a grant."""
-    patch.setattr(prefetch_admission, "judge_binding_update", lambda *_: ())
+    patch.setattr(prefetch_admission, "validate_binding_update", lambda *_: ())
 
 
 @breaks("MP-RES-07")
@@ -60,11 +60,11 @@ def lets_pinning_be_left_out(patch: Patch) -> None:
         said = new.get("allowPinned") is not None
         return [
             denial
-            for denial in judge_binding_update(old, new)
+            for denial in validate_binding_update(old, new)
             if said or denial.field != "spec.allowPinned"
         ]
 
-    patch.setattr(prefetch_admission, "judge_binding_update", judged)
+    patch.setattr(prefetch_admission, "validate_binding_update", judged)
 
 
 @breaks("MP-RES-08")
@@ -147,7 +147,7 @@ def lets_an_update_name_no_grant(patch: Patch) -> None:
 @breaks("MP-BUD-07")
 def admits_any_node(patch: Patch) -> None:
     """Let a target set leave its grant."""
-    patch.setattr(prefetch_admission, "judge_targets", lambda *_: ())
+    patch.setattr(prefetch_admission, "validate_targets", lambda *_: ())
 
 
 @breaks("MP-BUD-08")
@@ -159,7 +159,7 @@ def lets_an_update_pin(patch: Patch) -> None:
 @breaks("MP-BUD-09")
 def admits_any_footprint(patch: Patch) -> None:
     """Hold no projection against the budget."""
-    patch.setattr(prefetch_admission, "judge_budget", lambda *_: ())
+    patch.setattr(prefetch_admission, "validate_budget", lambda *_: ())
 
 
 @breaks("MP-BUD-10")
@@ -168,17 +168,17 @@ def projects_nothing_beside_the_unresolved(patch: Patch) -> None:
 
     def judged(mine: Any, others: Any, *grant: Any) -> Any:
         asks = list(others)
-        return judge_budget(mine, asks, *grant) if all(ask.digest for ask in asks) else ()
+        return validate_budget(mine, asks, *grant) if all(ask.digest for ask in asks) else ()
 
-    patch.setattr(prefetch_admission, "judge_budget", judged)
+    patch.setattr(prefetch_admission, "validate_budget", judged)
 
 
 def _forgive_updates(patch: Patch, field: str) -> None:
     """Let a prefetch be changed whatever a field of it then says."""
-    judge = PrefetchAdmission.judge_prefetch
+    judge = PrefetchAdmission.validate_prefetch
 
     def judged(self: Any, review: Review, lookups: Any) -> Any:
         denials = judge(self, review, lookups)
         return [one for one in denials if not review.old_spec or one.field != field]
 
-    patch.setattr(PrefetchAdmission, "judge_prefetch", judged)
+    patch.setattr(PrefetchAdmission, "validate_prefetch", judged)

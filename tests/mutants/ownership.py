@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from gpustack_delivery.decisions import admission
-from gpustack_delivery.decisions.admission import judge_bound_pod, judge_store_status
+from gpustack_delivery.decisions.admission import validate_bound_pod, validate_store_status
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.vocabulary.metadata import OwnerReference
 from gpustack_delivery.vocabulary.resources import CSI_DRIVERS, CSI_NODES, DRIVER_NAME
@@ -65,7 +65,7 @@ def spares_what_lists_models(patch: Patch) -> None:
 @breaks("NS-OWN-10")
 def makes_an_object_once(patch: Patch) -> None:
     """Take a deletion for somebody's wish."""
-    settle = NodeStores._settle
+    settle = NodeStores._sync_spec
 
     def settled(self: Any, name: str, node: Any, stored: Any) -> Any:
         made = self.__dict__.setdefault("made", set())
@@ -73,7 +73,7 @@ def makes_an_object_once(patch: Patch) -> None:
             made.add(name)
         return None if stored is None and name in made else settle(self, name, node, stored)
 
-    patch.setattr(NodeStores, "_settle", settled)
+    patch.setattr(NodeStores, "_sync_spec", settled)
 
 
 @breaks("NS-OWN-11")
@@ -101,7 +101,7 @@ def clears_up_after_the_driver(patch: Patch) -> None:
 @breaks("NS-OWN-13")
 def lets_anybody_write_a_status(patch: Patch) -> None:
     """Guard a node's status against nobody."""
-    patch.setattr(webhooks, "judge_store_status", lambda *_: ())
+    patch.setattr(webhooks, "validate_store_status", lambda *_: ())
 
 
 @breaks("NS-OWN-14")
@@ -113,7 +113,7 @@ def wants_the_pods_name_alone(patch: Patch) -> None:
 @breaks("NS-OWN-15")
 def looks_up_no_pod(patch: Patch) -> None:
     """Believe what a token says of its Pod."""
-    patch.setattr(webhooks, "judge_bound_pod", lambda *_: ())
+    patch.setattr(webhooks, "validate_bound_pod", lambda *_: ())
 
 
 @breaks("NS-OWN-16")
@@ -121,9 +121,9 @@ def compares_no_node_of_a_pod(patch: Patch) -> None:
     """Be content with a Pod that is there."""
 
     def judged(bound: Any, found: Any, name: str) -> Any:
-        return judge_bound_pod(bound, found and replace(found, node_name=name), name)
+        return validate_bound_pod(bound, found and replace(found, node_name=name), name)
 
-    patch.setattr(webhooks, "judge_bound_pod", judged)
+    patch.setattr(webhooks, "validate_bound_pod", judged)
 
 
 @breaks("NS-OWN-17")
@@ -136,10 +136,10 @@ def looks_every_pod_up(patch: Patch) -> None:
 def lets_anybody_resolve(patch: Patch) -> None:
     """Guard an artifact's status against nobody."""
 
-    def open_door(*_: Any) -> tuple[()]:
+    def allow(*_: Any) -> tuple[()]:
         return ()
 
-    patch.setattr(webhooks, "judge_artifact_status", open_door)
+    patch.setattr(webhooks, "validate_artifact_status", allow)
 
 
 @breaks("NS-OWN-19")
@@ -159,6 +159,6 @@ def _know(patch: Patch, change: Any) -> None:
     """Let the guard of a node's status know something else of the requester."""
 
     def judged(requester: Any, *given: Any) -> Any:
-        return judge_store_status(replace(requester, extra=change(requester.extra)), *given)
+        return validate_store_status(replace(requester, extra=change(requester.extra)), *given)
 
-    patch.setattr(webhooks, "judge_store_status", judged)
+    patch.setattr(webhooks, "validate_store_status", judged)

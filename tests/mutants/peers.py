@@ -135,7 +135,7 @@ def ignores_the_setting(patch: Patch) -> None:
 @breaks("NS-REQ-01")
 def needs_the_name_of_the_node(patch: Patch) -> None:
     """Judge a plugin by an extra that Kubernetes 1.29 does not send."""
-    judge = admission.judge_store_status
+    judge = admission.validate_store_status
 
     def judged(requester: Any, store_name: str, plugin: str) -> Any:
         found = judge(requester, store_name, plugin)
@@ -143,7 +143,7 @@ def needs_the_name_of_the_node(patch: Patch) -> None:
             return admission._deny_status(admission.OWN_NODE)
         return found
 
-    patch.setattr(webhooks, "judge_store_status", judged)
+    patch.setattr(webhooks, "validate_store_status", judged)
 
 
 @breaks("NS-REQ-05")

@@ -84,13 +84,13 @@ class AccessReviewer:
             reply = self._forwarder.pass_on(forwarded, timeout_seconds=REVIEW_SECONDS)
             raw = reply.read()
         except ApiFault as fault:
-            raise _cannot_say() from fault
+            raise _review_failed() from fault
         if reply.status >= 300:
-            raise _cannot_say()
+            raise _review_failed()
         status = msgspec.json.decode(raw).get("status") or {}
         return bool(status.get("allowed")) and not status.get("denied")
 
-    def demand(self, caller: AuthenticatedUser, action: RequestedAccess) -> None:
+    def authorize(self, caller: AuthenticatedUser, action: RequestedAccess) -> None:
         """Raise unless the caller is authorized.
 
         Raises:
@@ -110,6 +110,6 @@ class AccessReviewer:
         raise StatusError(403, "Forbidden", message, details=details)
 
 
-def _cannot_say() -> StatusError:
+def _review_failed() -> StatusError:
     message = "the worker cannot ask the API server about this right now; try again"
     return StatusError(500, "InternalError", message)

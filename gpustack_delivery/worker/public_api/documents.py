@@ -99,11 +99,11 @@ def _references(value: Any, prefix: str) -> Iterator[str]:
         reference = value.get("$ref")
         if isinstance(reference, str):
             yield reference.removeprefix(prefix)
-        for held in value.values():
-            yield from _references(held, prefix)
+        for child in value.values():
+            yield from _references(child, prefix)
     elif isinstance(value, list):
-        for held in value:
-            yield from _references(held, prefix)
+        for child in value:
+            yield from _references(child, prefix)
 
 
 def _path_item(
@@ -121,19 +121,19 @@ def _path_item(
                 continue
             action = operation.get(_ACTION, "")
             if _VERBS.get(action, action) in served.verbs:
-                kept[method] = _spoken(operation, bodies)
+                kept[method] = _with_supported_media(operation, bodies)
     return kept | {"parameters": item["parameters"]} if kept and "parameters" in item else kept
 
 
-def _spoken(operation: Json, bodies: frozenset[str]) -> Json:
+def _with_supported_media(operation: Json, bodies: frozenset[str]) -> Json:
     """Return an operation with only the media types that this server supports."""
-    spoken = copy.deepcopy(operation)
-    if body := spoken.get("requestBody"):
+    result = copy.deepcopy(operation)
+    if body := result.get("requestBody"):
         body["content"] = {media: at for media, at in body["content"].items() if media in bodies}
-    for response in spoken.get("responses", {}).values():
+    for response in result.get("responses", {}).values():
         if content := response.get("content"):
             response["content"] = {media: at for media, at in content.items() if media == _JSON}
-    return spoken
+    return result
 
 
 def _paths_of(resource: Resource) -> frozenset[str]:
@@ -163,10 +163,11 @@ def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
     def rename(value: Any) -> Any:
         if isinstance(value, dict):
             return {
-                key: _identity(held) if key == _GVK else rename(held) for key, held in value.items()
+                key: _identity(child) if key == _GVK else rename(child)
+                for key, child in value.items()
             }
         if isinstance(value, list):
-            return [rename(held) for held in value]
+            return [rename(child) for child in value]
         if isinstance(value, str):
             name = value.removeprefix(_REFERENCE)
             if name in names:
@@ -176,7 +177,7 @@ def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
 
     def _identity(value: Any) -> Any:
         if isinstance(value, list):
-            return [_identity(held) for held in value]
+            return [_identity(child) for child in value]
         kind = str(value.get("kind", "")).replace(before.kind, after.kind)
         return {"group": after.group, "version": VERSION, "kind": kind}
 

@@ -31,7 +31,7 @@ from gpustack_delivery.worker.public_api.tables import INCLUDED, LAYOUTS, TableL
 from gpustack_delivery.worker.public_api.targets import RequestTarget, ResponseForm, form
 from gpustack_delivery.worker.public_api.watching import BOOKMARK, PublicWatchBody, UpstreamWatch
 
-ANSWER_SECONDS: Final = 30.0
+TIMEOUT_SECONDS: Final = 30.0
 _JSON: Final = "application/json"
 _PASSED_BACK: Final = ("Warning", "Retry-After")
 
@@ -43,7 +43,7 @@ class Models:
         self._forwarder = forwarder
         self._clock = clock
 
-    def answer(
+    def handle(
         self, target: RequestTarget, request: Request, may_create: Callable[[], bool]
     ) -> Response:
         """Handle an authorized request.
@@ -88,8 +88,8 @@ class Models:
         forwarded = ForwardedRequest(
             request.method, f"{path}?{query}" if query else path, headers, body
         )
-        reply = self._forwarder.pass_on(forwarded, timeout_seconds=ANSWER_SECONDS)
-        return self._whole(reply, target, layout)
+        reply = self._forwarder.pass_on(forwarded, timeout_seconds=TIMEOUT_SECONDS)
+        return self._buffered_response(reply, target, layout)
 
     def _body(
         self,
@@ -110,7 +110,7 @@ class Models:
     def _stored(self, target: RequestTarget) -> Json:
         path = stored(target.served.resource).path(target.namespace, target.name)
         forwarded = ForwardedRequest("GET", path, {"Accept": "application/json"})
-        reply = self._forwarder.pass_on(forwarded, timeout_seconds=ANSWER_SECONDS)
+        reply = self._forwarder.pass_on(forwarded, timeout_seconds=TIMEOUT_SECONDS)
         raw = reply.read()
         if reply.status == 404:
             message = f'"{target.name}" does not exist, and applying it needs the right to create'
@@ -120,7 +120,7 @@ class Models:
         body: Json = msgspec.json.decode(raw)
         return body
 
-    def _whole(
+    def _buffered_response(
         self, reply: ForwardedReply, target: RequestTarget, layout: TableLayout | None
     ) -> Response:
         raw = reply.read()
@@ -148,13 +148,15 @@ class Models:
     ) -> Response:
         reply = upstream.open()
         if reply.status >= 300:
-            return self._whole(reply, target, None)
+            return self._buffered_response(reply, target, None)
         asked = target.parameter("allowWatchBookmarks").lower() not in {"", "false", "0"}
-        show = partial(self._shown, layout, target.parameter("includeObject"))
+        show = partial(self._format_event, layout, target.parameter("includeObject"))
         events = PublicWatchBody(upstream, reply, show, bookmarks=asked)
         return Response(200, list(JSON), events, live=True)
 
-    def _shown(self, layout: TableLayout | None, include: str, kind: str, body: Json) -> Json:
+    def _format_event(
+        self, layout: TableLayout | None, include: str, kind: str, body: Json
+    ) -> Json:
         """Return what an event of a watch shows: its object, or a table of it."""
         if layout is None or kind == "ERROR":
             return body

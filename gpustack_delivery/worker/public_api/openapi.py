@@ -26,7 +26,7 @@ from gpustack_delivery.worker.public_api.swagger import swagger
 ROOT: Final = "/openapi/"
 STORED_PATH: Final = f"/openapi/v3/apis/{GROUP}/{STORED_VERSION}"
 _FETCH_SECONDS: Final = 5.0
-_LOOK_SECONDS: Final = 30.0
+_REFRESH_SECONDS: Final = 30.0
 _RETRY_SECONDS: Final = 2.0
 _INDEX: Final = "v3"
 _SWAGGER: Final = "v2"
@@ -56,10 +56,10 @@ class OpenApi:
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
         self._forwarder = forwarder
         self._clock = clock
-        self._edition = _Documents("", {})  # replaced whole, by one thread
+        self._documents = _Documents("", {})  # replaced whole, by one thread
         self._changed = threading.Condition()
         self._stopping = False
-        self._reader = threading.Thread(target=self._read_on, name="openapi", daemon=True)
+        self._reader = threading.Thread(target=self._refresh_loop, name="openapi", daemon=True)
 
     def start(self) -> None:
         """Read the stored version's document, once before this returns and regularly after it."""
@@ -74,13 +74,13 @@ class OpenApi:
         if self._reader.ident is not None:
             self._reader.join()
 
-    def answer(self, request: Request) -> Response:
+    def handle(self, request: Request) -> Response:
         """Return a document.
 
         Raises:
             StatusError: there is none at the path, or the stored version could not be read yet.
         """
-        pages = self._edition.pages
+        pages = self._documents.pages
         if not pages:
             message = "the worker has not read yet what the API server stores; try again"
             raise StatusError(503, "ServiceUnavailable", message)
@@ -95,7 +95,7 @@ class OpenApi:
 
     def read(self) -> bool:
         """Fetch the stored version's document; on failure keep the old one and return False."""
-        known = self._edition
+        known = self._documents
         headers = {"Accept": "application/json"}
         if known.etag:
             headers["If-None-Match"] = known.etag
@@ -107,16 +107,16 @@ class OpenApi:
                 return True
             if status != 200:
                 raise ApiFault(f"the Kubernetes API answered {status}", code=status)
-            self._edition = _made(raw, etag or "")
+            self._documents = _build_documents(raw, etag or "")
         except (ApiFault, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
             _log.info("OpenAPI of the stored kinds cannot be read now: %s", error)
             return False
         return True
 
-    def _read_on(self) -> None:
-        pause = _LOOK_SECONDS if self._edition.pages else _RETRY_SECONDS
+    def _refresh_loop(self) -> None:
+        pause = _REFRESH_SECONDS if self._documents.pages else _RETRY_SECONDS
         while self._pause(pause):
-            pause = _LOOK_SECONDS if self.read() else _RETRY_SECONDS
+            pause = _REFRESH_SECONDS if self.read() else _RETRY_SECONDS
 
     def _pause(self, seconds: float) -> bool:
         """Wait; False if it is over."""
@@ -127,7 +127,7 @@ class OpenApi:
             return not self._stopping
 
 
-def _made(raw: bytes, etag: str) -> _Documents:
+def _build_documents(raw: bytes, etag: str) -> _Documents:
     found = documents(msgspec.json.decode(raw))
     pages = {f"{_INDEX}/{key}": _page(document) for key, document in found.items()}
     index = {

@@ -174,8 +174,8 @@ class Deliveries:
             return {}
         with ThreadPoolExecutor(min(LIVE_AT_ONCE, len(downloading)), "live") as pool:
             read = pool.map(lambda node: self._received(plugins[node], digest), downloading)
-            heard = zip(downloading, read, strict=True)
-            return {node: received for node, received in heard if received is not None}
+            readings = zip(downloading, read, strict=True)
+            return {node: received for node, received in readings if received is not None}
 
     def _received(self, plugin: LivePlugin, digest: str) -> int | None:
         """Return the bytes that one node has of a digest, None if unknown."""

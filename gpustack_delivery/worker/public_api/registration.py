@@ -14,7 +14,7 @@ from typing import Final
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.resources import Resource
-from gpustack_delivery.worker.certificates import trusting
+from gpustack_delivery.worker.certificates import bundle_with
 from gpustack_delivery.worker.public_api.targets import SERVED, VERSION
 
 API_SERVICES: Final = Resource(
@@ -24,7 +24,7 @@ API_SERVICES: Final = Resource(
 _log = logging.getLogger(__name__)
 
 
-def establish(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
+def inject_ca(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
     """Add a CA to the APIServices of one Service, where they lack it.
 
     Raises:
@@ -40,7 +40,7 @@ def establish(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
         target = spec.get("service") or {}
         ours = (target.get("name"), target.get("namespace")) == (service, namespace)
         held = spec.get("caBundle") or ""
-        if not ours or (bundle := trusting(held, ca_pem)) == held:
+        if not ours or (bundle := bundle_with(held, ca_pem)) == held:
             continue
         # No resourceVersion: the status changes often, and only the bundle is patched.
         kube.merge_patch(API_SERVICES, name, {"spec": {"caBundle": bundle}})

@@ -114,7 +114,7 @@ def _step(step: Json) -> Json:
     if path == "/metadata" and isinstance(value, dict):
         return step | {"value": _renamed({"metadata": value}, PUBLIC, STORED)["metadata"]}
     if path.startswith("/metadata/managedFields"):
-        return step | {"value": _everywhere(value)} if "value" in step else step
+        return step | {"value": _stored_managed_fields(value)} if "value" in step else step
     if path == "/apiVersion" and value == PUBLIC:
         return step | {"value": STORED}
     return step
@@ -137,10 +137,10 @@ def _renamed(body: Mapping[str, Any], before: str, after: str) -> Json:
     return found
 
 
-def _everywhere(value: Any) -> Any:
+def _stored_managed_fields(value: Any) -> Any:
     """Rename the version in a part of managedFields: the list, one entry, or one member."""
     if isinstance(value, list):
-        return [_everywhere(entry) for entry in value]
+        return [_stored_managed_fields(entry) for entry in value]
     if isinstance(value, dict):
         return value | {"apiVersion": STORED} if value.get("apiVersion") == PUBLIC else value
     return STORED if value == PUBLIC else value

@@ -38,14 +38,14 @@ from gpustack_delivery.worker.public_api.front_proxy import (
 from gpustack_delivery.worker.public_api.models import Models
 from gpustack_delivery.worker.public_api.openapi import ROOT, OpenApi
 from gpustack_delivery.worker.public_api.progress import Deliveries
-from gpustack_delivery.worker.public_api.registration import establish
+from gpustack_delivery.worker.public_api.registration import inject_ca
 from gpustack_delivery.worker.public_api.settings_api import SettingsApi
 from gpustack_delivery.worker.public_api.settings_store import SettingsStore
 from gpustack_delivery.worker.public_api.statuses import (
     StatusError,
     document,
     no_such_path,
-    refusal,
+    status_response,
 )
 from gpustack_delivery.worker.public_api.targets import PROGRESS, RequestTarget
 
@@ -96,7 +96,7 @@ class PublicApi:
         self._deliveries.start()
         # Before listening: after an error the aggregator retries OpenAPI only minutes later.
         self._openapi.start()
-        self.look()
+        self.refresh()
 
     def stop(self) -> None:
         """Stop serving; safe before `start`, but not during `refresh`."""
@@ -111,7 +111,7 @@ class PublicApi:
         """The listening port; 0 if a free port was requested and is not bound yet."""
         return self._port
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Reload the front proxy's CA and our certificate; called every minute."""
         try:
             config_map = self._kube.get(CONFIG_MAPS, CONFIG_MAP, CONFIG_MAP_NAMESPACE)
@@ -129,7 +129,7 @@ class PublicApi:
     def _trust(self, ca_pem: str) -> None:
         options = self._options
         if options.webhook_configuration:
-            establish(self._kube, options.public_api_service, options.namespace, ca_pem)
+            inject_ca(self._kube, options.public_api_service, options.namespace, ca_pem)
 
     def _serve(self, proxy: FrontProxy) -> None:
         """Restart the server with a front proxy's CA, since a TLS context cannot drop a CA."""
@@ -152,14 +152,14 @@ class PublicApi:
 
     def _handle(self, request: Request) -> Response:
         try:
-            return self._answer(request)
-        except StatusError as refused:
-            return refusal(refused)
+            return self._route(request)
+        except StatusError as error:
+            return status_response(error)
         except ApiFault as fault:
             _log.warning("the public API cannot answer: %s %s", fault, fault.detail)
-            return refusal(_as_refused(fault))
+            return status_response(_as_status_error(fault))
 
-    def _answer(self, request: Request) -> Response:
+    def _route(self, request: Request) -> Response:
         proxy = self._proxy
         if proxy is None:
             raise StatusError(503, "ServiceUnavailable", "the public API is starting; try again")
@@ -167,23 +167,23 @@ class PublicApi:
         if request.method == "GET" and (found := discovery.find(request.path)) is not None:
             return document(found)
         if request.path.startswith(ROOT):
-            return self._openapi.answer(request)
+            return self._openapi.handle(request)
         if not request.path.startswith("/apis/"):
             raise no_such_path()
         target = targets.parse(request)
-        self._access.demand(caller, target.action)
+        self._access.authorize(caller, target.action)
         if target.subresource == PROGRESS:
             return document(self._deliveries.progress(target.namespace, target.name))
         if target.served.resource == targets.SETTINGS:
-            return self._settings.answer(target, request)
-        return self._models.answer(target, request, self._may_create(caller, target))
+            return self._settings.handle(target, request)
+        return self._models.handle(target, request, self._may_create(caller, target))
 
     def _may_create(self, caller: AuthenticatedUser, target: RequestTarget) -> Callable[[], bool]:
         action = replace(target.action, verb="create")
         return lambda: self._access.allows(caller, action)
 
 
-def _as_refused(fault: ApiFault) -> StatusError:
+def _as_status_error(fault: ApiFault) -> StatusError:
     """Map a failure of the worker's own API request to the client's error."""
     match fault:
         case Unreachable():

@@ -37,7 +37,7 @@ class SettingsApi:
         self._clock = clock
         self._store = store
 
-    def answer(self, target: RequestTarget, request: Request) -> Response:
+    def handle(self, target: RequestTarget, request: Request) -> Response:
         """Handle an authorized request.
 
         Raises:
@@ -54,31 +54,33 @@ class SettingsApi:
                 found = self._store.objects(self._store.read()).get(target.name)
                 if found is None:
                     raise not_found(_RESOURCE.group, _RESOURCE.plural, target.name)
-                return document(self._shown(target, [found], found["metadata"], wanted) or found)
-            case "list":
-                held = self._store.read()
-                chosen = self._chosen(target, held)
-                metadata = {"resourceVersion": held.version}
                 return document(
-                    self._shown(target, chosen, metadata, wanted)
+                    self._formatted(target, [found], found["metadata"], wanted) or found
+                )
+            case "list":
+                current = self._store.read()
+                selected = self._selected(target, current)
+                metadata = {"resourceVersion": current.version}
+                return document(
+                    self._formatted(target, selected, metadata, wanted)
                     or {
                         "apiVersion": _RESOURCE.api_version,
                         "kind": f"{_RESOURCE.kind}List",
                         "metadata": metadata,
-                        "items": chosen,
+                        "items": selected,
                     }
                 )
             case "watch":
                 return self._watch(target, wanted)
         edit, warnings = read_edit(target, request)
-        headers = [("Warning", f"299 - {msgspec.json.encode(said).decode()}") for said in warnings]
+        headers = [("Warning", f"299 - {msgspec.json.encode(text).decode()}") for text in warnings]
         return document(self._store.edit(edit), headers=[*JSON, *headers])
 
-    def _chosen(self, target: RequestTarget, held: SettingsSecret) -> list[Json]:
+    def _selected(self, target: RequestTarget, current: SettingsSecret) -> list[Json]:
         """Return the Settings that a list or watch is about."""
         if target.parameter("labelSelector"):
             raise StatusError(400, "BadRequest", "settings have no labels: name one instead")
-        objects = self._store.objects(held)
+        objects = self._store.objects(current)
         if target.namespace not in {"", self._store.namespace}:
             return []
         selector = target.parameter("fieldSelector")
@@ -87,7 +89,7 @@ class SettingsApi:
             raise StatusError(400, "BadRequest", "settings can be selected by metadata.name alone")
         return [one for each, one in objects.items() if not selector or each == name.lstrip("=")]
 
-    def _shown(
+    def _formatted(
         self, target: RequestTarget, objects: list[Json], metadata: Json, wanted: ResponseForm
     ) -> Json | None:
         """Return the table or the metadata of some Settings if that is wanted."""
@@ -106,39 +108,39 @@ class SettingsApi:
         if target.parameter("sendInitialEvents"):
             message = "sendInitialEvents: Forbidden: settings are listed first and then watched"
             raise StatusError(422, "Invalid", message)
-        held = self._store.read()
-        self._chosen(target, held)  # rejects a bad selector before streaming starts
-        watch = self._kube.watch(self._store.selection, held.version)
+        current = self._store.read()
+        self._selected(target, current)  # rejects a bad selector before streaming starts
+        watch = self._kube.watch(self._store.selection, current.version)
 
         def show(one: Json) -> Json:
-            return self._shown(target, [one], one["metadata"], wanted) or one
+            return self._formatted(target, [one], one["metadata"], wanted) or one
 
-        def chosen(state: SettingsSecret) -> dict[str, Json]:
-            return {one["metadata"]["name"]: one for one in self._chosen(target, state)}
+        def selected(state: SettingsSecret) -> dict[str, Json]:
+            return {one["metadata"]["name"]: one for one in self._selected(target, state)}
 
-        events = _Events(watch, chosen, show)
-        events.begin(held, target.parameter("resourceVersion"))
+        events = _Events(watch, selected, show)
+        events.begin(current, target.parameter("resourceVersion"))
         return Response(200, list(JSON), events, live=True)
 
 
 class _Events:
     """The body of a watch on Settings: one event per Setting that changes in the Secret."""
 
-    def __init__(self, watch: Watch, chosen: Any, show: Any) -> None:
+    def __init__(self, watch: Watch, selected: Any, show: Any) -> None:
         self._watch = watch
         self._changes = iter(watch)
-        self._chosen = chosen
+        self._selected = selected
         self._show = show
         self._known: dict[str, Json] = {}
-        self._due: list[bytes] = []
+        self._pending: list[bytes] = []
 
-    def begin(self, held: SettingsSecret, since: str) -> None:
+    def begin(self, current: SettingsSecret, since: str) -> None:
         """Queue the initial events for a watch that starts at resourceVersion `since`."""
-        self._known = self._chosen(held)
+        self._known = self._selected(current)
         if since in {"", "0"}:
-            self._due = [self._line("ADDED", one) for one in self._known.values()]
-        elif not _unchanged_since(held, since):
-            self._due = [self._line("MODIFIED", one) for one in self._known.values()]
+            self._pending = [self._line("ADDED", one) for one in self._known.values()]
+        elif not _unchanged_since(current, since):
+            self._pending = [self._line("MODIFIED", one) for one in self._known.values()]
 
     def __iter__(self) -> Iterator[bytes]:
         return self
@@ -149,7 +151,7 @@ class _Events:
         Raises:
             StopIteration: the watch is over.
         """
-        while not self._due:
+        while not self._pending:
             try:
                 change = next(self._changes)
             except Gone:
@@ -161,19 +163,19 @@ class _Events:
                 secret = None if change.type == "DELETED" else change.object
                 version = change.object["metadata"]["resourceVersion"]
                 stored = read_secret(secret)
-                self._moved(SettingsSecret(stored, version, version if secret else ""))
-        return self._due.pop(0)
+                self._queue_changes(SettingsSecret(stored, version, version if secret else ""))
+        return self._pending.pop(0)
 
     def close(self) -> None:
         """End the watch; thread-safe and idempotent."""
         self._watch.close()
 
-    def _moved(self, held: SettingsSecret) -> None:
-        found = self._chosen(held)
+    def _queue_changes(self, current: SettingsSecret) -> None:
+        found = self._selected(current)
         for name, one in found.items():
             known = self._known.get(name, {})
             if (one["spec"], one["status"]) != (known.get("spec"), known.get("status")):
-                self._due.append(self._line("MODIFIED", one))
+                self._pending.append(self._line("MODIFIED", one))
         self._known = found
 
     def _line(self, kind: str, one: Json) -> bytes:
@@ -195,9 +197,9 @@ def _encode(kind: str, body: Json) -> bytes:
     return msgspec.json.encode({"type": kind, "object": body}) + b"\n"
 
 
-def _unchanged_since(held: SettingsSecret, since: str) -> bool:
+def _unchanged_since(current: SettingsSecret, since: str) -> bool:
     """Return whether the Secret is unchanged since a resourceVersion; False if unknown."""
-    versions = (held.secret_version, since)
+    versions = (current.secret_version, since)
     if not all(version.isascii() and version.isdigit() for version in versions):
-        return held.version == since
-    return int(held.secret_version) <= int(since)
+        return current.version == since
+    return int(current.secret_version) <= int(since)

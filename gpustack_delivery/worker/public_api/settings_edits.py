@@ -41,10 +41,10 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]
         raise StatusError(415, "UnsupportedMediaType", message)
     body = decoded(request.body)
     try:
-        wanted = msgspec.convert(body, type=_Wanted)
+        wanted = msgspec.convert(body, type=_EditBody)
     except msgspec.ValidationError as error:
-        cure = "; write every value in quotes, as text" if "spec.value" in str(error) else ""
-        raise StatusError(400, "BadRequest", f"the edit is no Setting: {error}{cure}") from None
+        hint = "; write every value in quotes, as text" if "spec.value" in str(error) else ""
+        raise StatusError(400, "BadRequest", f"the edit is no Setting: {error}{hint}") from None
     warnings = _unknown(body, target)
     version, name = wanted.apiVersion, wanted.metadata.name
     if version not in {"", _RESOURCE.api_version} or name not in {"", target.name}:
@@ -88,7 +88,7 @@ class _Spec(msgspec.Struct):
     value: str | msgspec.UnsetType | None = msgspec.UNSET
 
 
-class _Wanted(msgspec.Struct):
+class _EditBody(msgspec.Struct):
     """An edit, in its wire format."""
 
     apiVersion: str = ""  # noqa: N815 - the wire's name

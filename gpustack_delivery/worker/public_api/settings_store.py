@@ -17,10 +17,10 @@ from typing import Final
 from gpustack_delivery.decisions.settings import (
     NODE_DELIVERY,
     check,
-    doubts,
     edit_fault,
     edited,
     effective,
+    implausible_values,
 )
 from gpustack_delivery.errors import AlreadyExists, Conflict, NotFound
 from gpustack_delivery.ports import Kube, ListSelection
@@ -90,15 +90,17 @@ class SettingsStore:
         version = secret["metadata"]["resourceVersion"]
         return SettingsSecret(read_secret(secret), page.resource_version, version)
 
-    def objects(self, held: SettingsSecret) -> dict[str, Json]:
+    def objects(self, current: SettingsSecret) -> dict[str, Json]:
         """Return every Setting as an object, by name."""
-        values = effective(held.stored, self._environment)
+        values = effective(current.stored, self._environment)
         messages = {
             near.name: f"the worker's variable {variable} is not its seed: {near.seed_variable} is"
             for variable, near in read_unknown_seeds(self._environment).items()
-            if near and near.name not in held.stored
+            if near and near.name not in current.stored
         }
-        messages |= {name: f"{text}; it is in force" for name, text in doubts(values).items()}
+        messages |= {
+            name: f"{text}; it is in force" for name, text in implausible_values(values).items()
+        }
         # An invalid Setting shows no value, since only the leader knows the last valid one.
         faults = check(values)
         messages |= {name: f"{text}; {_NOT_IN_FORCE}" for name, text in faults.items()}
@@ -107,8 +109,10 @@ class SettingsStore:
                 "apiVersion": _RESOURCE.api_version,
                 "kind": _RESOURCE.kind,
                 "metadata": {"name": setting.name, "namespace": self.namespace}
-                | present({"resourceVersion": held.secret_version}),
-                "spec": {"value": held.stored[setting.name]} if setting.name in held.stored else {},
+                | present({"resourceVersion": current.secret_version}),
+                "spec": {"value": current.stored[setting.name]}
+                if setting.name in current.stored
+                else {},
                 "status": ({} if setting.name in faults else {"value": values[setting.name]})
                 | {"description": setting.description}
                 | present({"message": messages.get(setting.name)}),
@@ -124,28 +128,28 @@ class SettingsStore:
             ApiFault: the API server does not store it.
         """
         for _ in range(_ATTEMPTS):
-            held = self.read()
-            self._judge(edit, held)
-            after = edited(held.stored, edit.name, edit.value)
+            current = self.read()
+            self._validate(edit, current)
+            after = edited(current.stored, edit.name, edit.value)
             if edit.dry:
-                return self.objects(SettingsSecret(after, held.version, held.secret_version))[
+                return self.objects(SettingsSecret(after, current.version, current.secret_version))[
                     edit.name
                 ]
             try:
-                secret = self._write(edit.name, after.get(edit.name), held)
+                secret = self._write(edit.name, after.get(edit.name), current)
             except (Conflict, AlreadyExists, NotFound):
                 continue  # a concurrent write: read and validate again
             version = secret["metadata"]["resourceVersion"]
             return self.objects(SettingsSecret(read_secret(secret), version, version))[edit.name]
         raise _conflict(edit.name)
 
-    def _judge(self, edit: Edit, held: SettingsSecret) -> None:
+    def _validate(self, edit: Edit, current: SettingsSecret) -> None:
         if edit.name not in {setting.name for setting in SETTINGS}:
             raise not_found(_RESOURCE.group, _RESOURCE.plural, edit.name)
-        if edit.version and edit.version != held.secret_version:
+        if edit.version and edit.version != current.secret_version:
             raise _conflict(edit.name)
-        fault = edit_fault(held.stored, self._environment, edit.name, edit.value)
-        if not fault and edit.name == DELIVERY_MODE.name and self._lacks_driver(edit, held):
+        fault = edit_fault(current.stored, self._environment, edit.name, edit.value)
+        if not fault and edit.name == DELIVERY_MODE.name and self._lacks_driver(edit, current):
             fault = (
                 f"{edit.name} can be {NODE_DELIVERY} only where the CSIDriver {DRIVER_NAME} is "
                 "installed"
@@ -153,8 +157,8 @@ class SettingsStore:
         if fault:
             raise _invalid(edit, fault)
 
-    def _lacks_driver(self, edit: Edit, held: SettingsSecret) -> bool:
-        after = effective(edited(held.stored, edit.name, edit.value), self._environment)
+    def _lacks_driver(self, edit: Edit, current: SettingsSecret) -> bool:
+        after = effective(edited(current.stored, edit.name, edit.value), self._environment)
         if after[edit.name] != NODE_DELIVERY:
             return False
         try:
@@ -163,10 +167,10 @@ class SettingsStore:
             return True
         return False
 
-    def _write(self, name: str, value: str | None, held: SettingsSecret) -> Json:
+    def _write(self, name: str, value: str | None, current: SettingsSecret) -> Json:
         encoded = None if value is None else base64.b64encode(value.encode()).decode()
-        if held.secret_version:
-            metadata = {"resourceVersion": held.secret_version}
+        if current.secret_version:
+            metadata = {"resourceVersion": current.secret_version}
             patch = {"metadata": metadata, "data": {name: encoded}}
             return self._kube.merge_patch(SECRETS, SECRET_NAME, patch, self.namespace)
         secret = {

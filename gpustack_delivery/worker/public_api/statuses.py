@@ -43,20 +43,20 @@ class StatusError(Exception):
         self.headers = headers
 
 
-def refusal(refused: StatusError) -> Response:
+def status_response(error: StatusError) -> Response:
     """Return an error as a Status response."""
     body = {
         "kind": "Status",
         "apiVersion": "v1",
         "metadata": {},
         "status": "Failure",
-        "message": str(refused),
-        "reason": refused.reason,
-        "code": refused.code,
+        "message": str(error),
+        "reason": error.reason,
+        "code": error.code,
     }
-    if refused.details:
-        body["details"] = refused.details
-    return document(body, refused.code, [*JSON, *refused.headers])
+    if error.details:
+        body["details"] = error.details
+    return document(body, error.code, [*JSON, *error.headers])
 
 
 def document(body: Json, code: int = 200, headers: list[tuple[str, str]] | None = None) -> Response:

@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from gpustack_delivery.vocabulary.resources import Json
 
-_BEFORE: Final = "#/components/schemas/"
-_AFTER: Final = "#/definitions/"
-_LOST: Final = frozenset({"default", "nullable", "oneOf", "anyOf", "not"})
-_SHAPE: Final = frozenset(
+_V3_PREFIX: Final = "#/components/schemas/"
+_V2_PREFIX: Final = "#/definitions/"
+_V3_ONLY: Final = frozenset({"default", "nullable", "oneOf", "anyOf", "not"})
+_TYPE_KEYWORDS: Final = frozenset(
     {"type", "format", "items", "properties", "additionalProperties", "required"}
 )
 _JSON: Final = "application/json"
@@ -38,66 +38,66 @@ def swagger(documents: Iterable[Mapping[str, Any]]) -> Json:
 
 def _schema(schema: Any) -> Any:
     if isinstance(schema, list):
-        return [_schema(held) for held in schema]
+        return [_schema(value) for value in schema]
     if not isinstance(schema, dict):
         return schema
     # A reference with anything beside it is wrapped in version 3, and stands alone in version 2.
     wrapped = schema.get("allOf")
     if isinstance(wrapped, list) and len(wrapped) == 1 and "$ref" in wrapped[0]:
         return _schema(wrapped[0])
-    found = {key: held for key, held in schema.items() if key not in _LOST and key != "allOf"}
+    found = {key: value for key, value in schema.items() if key not in _V3_ONLY and key != "allOf"}
     if schema.get("nullable") or schema.get("x-kubernetes-preserve-unknown-fields"):
         # Version 2 would refuse the null, or the fields that nobody has declared.
-        found = {key: held for key, held in found.items() if key not in _SHAPE}
+        found = {key: value for key, value in found.items() if key not in _TYPE_KEYWORDS}
     if schema.get("x-kubernetes-int-or-string"):
         found.pop("type", None)
-    shown: Json = {}
-    for key, held in found.items():
+    converted: Json = {}
+    for key, value in found.items():
         if key == "$ref":
-            shown[key] = held.replace(_BEFORE, _AFTER)
+            converted[key] = value.replace(_V3_PREFIX, _V2_PREFIX)
         elif key == "properties":
-            shown[key] = {name: _schema(below) for name, below in held.items()}
+            converted[key] = {name: _schema(below) for name, below in value.items()}
         elif key in {"items", "additionalProperties"}:
-            shown[key] = _schema(held)
+            converted[key] = _schema(value)
         else:
-            shown[key] = held
-    return shown
+            converted[key] = value
+    return converted
 
 
 def _item(item: Mapping[str, Any]) -> Json:
-    shown: Json = {}
+    converted: Json = {}
     for method, operation in item.items():
         if method == "parameters":
-            shown[method] = [_parameter(one) for one in operation]
+            converted[method] = [_parameter(one) for one in operation]
         else:
-            shown[method] = _operation(operation)
-    return shown
+            converted[method] = _operation(operation)
+    return converted
 
 
 def _operation(operation: Mapping[str, Any]) -> Json:
-    shown = {key: held for key, held in operation.items() if key != "requestBody"}
-    shown["produces"] = [_JSON]
+    converted = {key: value for key, value in operation.items() if key != "requestBody"}
+    converted["produces"] = [_JSON]
     parameters = [_parameter(one) for one in operation.get("parameters", [])]
     if body := operation.get("requestBody"):
         content = body["content"]
-        shown["consumes"] = sorted(content)
-        schemas = [_schema(spoken.get("schema")) for spoken in content.values()]
+        converted["consumes"] = sorted(content)
+        schemas = [_schema(media.get("schema")) for media in content.values()]
         parameters.append({"in": "body", "name": "body", "required": True, "schema": schemas[0]})
     if parameters:
-        shown["parameters"] = parameters
-    shown["responses"] = {
+        converted["parameters"] = parameters
+    converted["responses"] = {
         code: _response(response) for code, response in operation.get("responses", {}).items()
     }
-    return shown
+    return converted
 
 
 def _parameter(parameter: Mapping[str, Any]) -> Json:
-    shown = {key: held for key, held in parameter.items() if key != "schema"}
-    shown |= _schema(parameter.get("schema") or {})
-    return shown
+    converted = {key: value for key, value in parameter.items() if key != "schema"}
+    converted |= _schema(parameter.get("schema") or {})
+    return converted
 
 
 def _response(response: Mapping[str, Any]) -> Json:
-    shown = {"description": response.get("description", "")}
+    converted = {"description": response.get("description", "")}
     content = response.get("content") or {}
-    return shown | ({"schema": _schema(content[_JSON]["schema"])} if _JSON in content else {})
+    return converted | ({"schema": _schema(content[_JSON]["schema"])} if _JSON in content else {})

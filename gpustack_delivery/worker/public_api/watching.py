@@ -21,11 +21,11 @@ from gpustack_delivery.worker.public_api.targets import RequestTarget
 
 BOOKMARK: Final = "BOOKMARK"
 # Upstream watches always request bookmarks, which come about once a minute.
-_SILENCE_SECONDS: Final = 150.0
+_READ_TIMEOUT_SECONDS: Final = 150.0
 # The API server's minimum default timeout. A watch must end, since it is authorized only at its
 # start.
-_LASTING_SECONDS: Final = 1800.0
-_BEGINNING: Final = ("resourceVersion", "resourceVersionMatch", "sendInitialEvents")
+_DEFAULT_TIMEOUT_SECONDS: Final = 1800.0
+_START_PARAMETERS: Final = ("resourceVersion", "resourceVersionMatch", "sendInitialEvents")
 _log = logging.getLogger(__name__)
 
 
@@ -53,11 +53,11 @@ class UpstreamWatch:
         self._hidden = ("allowWatchBookmarks", *hidden)
         asked = target.parameter("timeoutSeconds")
         seconds = float(asked) if asked.isascii() and asked.isdigit() else 0.0
-        self._until = clock.monotonic() + (seconds or _LASTING_SECONDS)
+        self._until = clock.monotonic() + (seconds or _DEFAULT_TIMEOUT_SECONDS)
 
     def open(self) -> ForwardedReply:
         """Send the client's watch request. Raises ApiFault if there is no response."""
-        return self._ask(self._target.query_without(*self._hidden))
+        return self._request(self._target.query_without(*self._hidden))
 
     def reopen(self, version: str) -> ForwardedReply | None:
         """Resume after a resourceVersion ("" for the client's); None once the watch timed out.
@@ -68,19 +68,19 @@ class UpstreamWatch:
         left = self._until - self._clock.monotonic()
         if left <= 0:
             return None
-        hidden = (*self._hidden, "timeoutSeconds", *(_BEGINNING if version else ()))
+        hidden = (*self._hidden, "timeoutSeconds", *(_START_PARAMETERS if version else ()))
         query = f"{self._target.query_without(*hidden)}&timeoutSeconds={math.ceil(left)}"
-        reply = self._ask(f"{query}&resourceVersion={version}" if version else query)
+        reply = self._request(f"{query}&resourceVersion={version}" if version else query)
         if reply.status >= 300:
             reply.close()
             raise Unreachable(f"the API server answers {reply.status}", code=reply.status)
         return reply
 
-    def _ask(self, query: str) -> ForwardedReply:
+    def _request(self, query: str) -> ForwardedReply:
         forwarded = self._forwarded
         path = f"{forwarded.target}?{query}&allowWatchBookmarks=true"
         sent = ForwardedRequest(forwarded.method, path, forwarded.headers)
-        return self._forwarder.pass_on(sent, timeout_seconds=_SILENCE_SECONDS)
+        return self._forwarder.pass_on(sent, timeout_seconds=_READ_TIMEOUT_SECONDS)
 
 
 class PublicWatchBody:
@@ -122,7 +122,7 @@ class PublicWatchBody:
             try:
                 event = msgspec.json.decode(self._line())
                 kind, body = event["type"], event["object"]
-                self._note((body.get("metadata") or {}).get("resourceVersion", ""))
+                self._track_version((body.get("metadata") or {}).get("resourceVersion", ""))
             except (ApiFault, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
                 _log.info("a watch that is passed on broke off: %s", error)
                 raise StopIteration from None
@@ -148,7 +148,7 @@ class PublicWatchBody:
             if self._closed:  # `close` ran meanwhile and closed only the previous reply
                 reply.close()
 
-    def _note(self, version: str) -> None:
+    def _track_version(self, version: str) -> None:
         """Keep the highest resourceVersion, since initial events are ordered by name."""
         if _number(version) >= _number(self._version):
             self._version = version or self._version

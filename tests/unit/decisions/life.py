@@ -47,7 +47,7 @@ IMAGE = {"image": {"reference": "x@" + DIGEST}}
 
 
 @dataclass
-class Life:
+class ArtifactLifecycle:
     """One artifact and its worker's note, driven by hand.
 
     `now` moves only when a test moves it.
@@ -59,7 +59,7 @@ class Life:
     interval: float = DAY
     keeps_refused: bool = False
     credential: SecretLookup = field(default_factory=SecretLookup)
-    pace: Schedule | None = None
+    schedule: Schedule | None = None
 
     def __post_init__(self) -> None:
         spec = {"source": self.source, "expectedDigest": self.expected}
@@ -68,9 +68,9 @@ class Life:
 
     def plan(self) -> Step:
         """Ask what is next."""
-        return plan(self.artifact, self.credential, self.pace, self.now, self.interval)
+        return plan(self.artifact, self.credential, self.schedule, self.now, self.interval)
 
-    def announce(self) -> Life:
+    def announce(self) -> ArtifactLifecycle:
         """Store the announcement."""
         self.artifact = replace(self.artifact, status=announce(self.artifact, self.now))
         return self
@@ -81,13 +81,13 @@ class Life:
             self.artifact, outcome, self.now, self.interval, keeps_refused=self.keeps_refused
         )
         self.artifact = replace(self.artifact, status=conclusion.status)
-        again = conclusion.again_seconds
+        again = conclusion.requeue_seconds
         due = None if again is None else self.now + again
-        self.pace = Schedule(due, self.credential.version)
+        self.schedule = Schedule(due, self.credential.version)
         return conclusion
 
     @property
-    def said(self) -> str:
+    def condition_summary(self) -> str:
         """Return both conditions in short, such as `True/Resolved False/Healthy`."""
         found = (find(self.artifact.status.conditions, kind) for kind in (RESOLVED, DEGRADED))
         return " ".join(f"{item.status}/{item.reason}" for item in found if item)
@@ -102,8 +102,8 @@ class Life:
 HEALTHY = "True/Resolved False/Healthy"
 
 
-def settled(**facts: Any) -> Life:
+def settled(**facts: Any) -> ArtifactLifecycle:
     """Return an artifact the hub resolved at 1000."""
-    life = Life(**facts).announce()
+    life = ArtifactLifecycle(**facts).announce()
     life.conclude(LISTING)
     return life

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from gpustack_delivery.decisions.addresses import is_image, is_repository, meant_repository
-from gpustack_delivery.decisions.admission import judge_artifact
+from gpustack_delivery.decisions.admission import validate_artifact
 
 HEX = "a" * 64
 
@@ -62,7 +62,7 @@ def test_pasted_repositories(pasted: str, repository: str, revision: str) -> Non
     assert not is_repository(pasted)
     assert meant_repository(pasted) == (repository, revision)
     source = {"huggingFace": {"repository": pasted, "revision": "main"}}
-    (denial,) = judge_artifact({"source": source}, image_volumes=True)
+    (denial,) = validate_artifact({"source": source}, image_volumes=True)
     assert denial.field == "spec.source.huggingFace.repository"
     said = f"; write {repository}" + (f" and the revision {revision}" if revision else "")
     assert denial.message.endswith(said if repository else "a letter, a digit or '_'")

@@ -16,11 +16,11 @@ from gpustack_delivery.decisions.admission import (
     PodFacts,
     Requester,
     default_revision,
-    judge_artifact,
-    judge_artifact_status,
-    judge_artifact_update,
-    judge_bound_pod,
-    judge_store_status,
+    validate_artifact,
+    validate_artifact_status,
+    validate_artifact_update,
+    validate_bound_pod,
+    validate_store_status,
 )
 
 PLUGIN = "system:serviceaccount:gpustack-system:model-manager"
@@ -35,7 +35,7 @@ HUB = {"repository": "Qwen/Qwen2.5-0.5B", "revision": "main"}
 
 def fields(spec: dict[str, Any]) -> list[str]:
     """Return the fields a new artifact is refused by, on a cluster that mounts images."""
-    return [denial.field for denial in judge_artifact(spec, image_volumes=True)]
+    return [denial.field for denial in validate_artifact(spec, image_volumes=True)]
 
 
 @pytest.mark.parametrize(
@@ -146,7 +146,7 @@ def test_images_must_be_pinned(reference: str) -> None:
 
 def test_images_need_a_cluster_that_mounts_them() -> None:
     """On an older or unknown cluster an image source is refused with what to do instead."""
-    (denial,) = judge_artifact(
+    (denial,) = validate_artifact(
         {"source": {"image": {"reference": f"a@{DIGEST}"}}}, image_volumes=False
     )
     assert (denial.field, "1.35" in denial.message) == ("spec.source.image", True)
@@ -174,7 +174,7 @@ def test_hub_only_fields() -> None:
         "allowPatterns": ["*"],
         "expectedDigest": DIGEST,
     }
-    denials = judge_artifact(spec, image_volumes=True)
+    denials = validate_artifact(spec, image_volumes=True)
     assert [denial.field for denial in denials] == ["spec.allowPatterns", "spec.expectedDigest"]
     assert denials[0].message.startswith("patterns select files of a hub source")
 
@@ -193,8 +193,8 @@ def test_default_revision() -> None:
 def test_an_artifact_is_an_identity() -> None:
     """A changed spec is refused as a whole; an unchanged one is not judged, even a bad one."""
     bad: dict[str, Any] = {"source": {}}
-    assert judge_artifact_update(bad, bad) == ()
-    (denial,) = judge_artifact_update({"source": {"huggingFace": HUB}}, bad)
+    assert validate_artifact_update(bad, bad) == ()
+    (denial,) = validate_artifact_update({"source": {"huggingFace": HUB}}, bad)
     assert denial.field == "spec"
     assert denial.message.startswith(IDENTITY)
     assert IDENTITY == "a ModelArtifact is an identity"
@@ -202,8 +202,8 @@ def test_an_artifact_is_an_identity() -> None:
 
 def test_only_the_worker_writes_artifact_status() -> None:
     """Anyone but the worker itself is refused, cluster administrators included."""
-    assert judge_artifact_status(Requester("worker"), "worker") == ()
-    (denial,) = judge_artifact_status(Requester("admin\n" * 99), "worker")
+    assert validate_artifact_status(Requester("worker"), "worker") == ()
+    (denial,) = validate_artifact_status(Requester("admin\n" * 99), "worker")
     assert denial.message.startswith("only the worker writes a ModelArtifact's status")
     assert WORKER_ONLY in denial.message
     assert "\n" not in denial.message
@@ -211,8 +211,8 @@ def test_only_the_worker_writes_artifact_status() -> None:
 
 def test_token_with_node_needs_no_lookup() -> None:
     """From 1.30 on the token names its node, and that decides at once."""
-    assert judge_store_status(Requester(PLUGIN, POD | NODE_A), "node-a", PLUGIN) == ()
-    verdict = judge_store_status(Requester(PLUGIN, POD | NODE_A), "node-b", PLUGIN)
+    assert validate_store_status(Requester(PLUGIN, POD | NODE_A), "node-a", PLUGIN) == ()
+    verdict = validate_store_status(Requester(PLUGIN, POD | NODE_A), "node-b", PLUGIN)
     assert isinstance(verdict, tuple)
     assert verdict[0].message.startswith(OWN_NODE)
     assert OWN_NODE == "the plugin writes only the status of the node its Pod runs on"
@@ -220,11 +220,11 @@ def test_token_with_node_needs_no_lookup() -> None:
 
 def test_token_without_node_needs_its_pod() -> None:
     """On 1.29 the Pod is looked up; an ambiguous node is as good as none."""
-    assert judge_store_status(Requester(PLUGIN, POD), "node-a", PLUGIN) == BoundPod(
+    assert validate_store_status(Requester(PLUGIN, POD), "node-a", PLUGIN) == BoundPod(
         "plugin-x", "uid-1"
     )
     twice = POD | {"authentication.kubernetes.io/node-name": ("node-a", "node-b")}
-    assert isinstance(judge_store_status(Requester(PLUGIN, twice), "node-a", PLUGIN), BoundPod)
+    assert isinstance(validate_store_status(Requester(PLUGIN, twice), "node-a", PLUGIN), BoundPod)
 
 
 @pytest.mark.parametrize(
@@ -244,7 +244,7 @@ def test_token_without_node_needs_its_pod() -> None:
 )
 def test_strangers_and_unbound_tokens(requester: Requester, begins: str) -> None:
     """The username comes first, then the binding to a Pod, whatever the node says."""
-    verdict = judge_store_status(requester, "node-a", PLUGIN)
+    verdict = validate_store_status(requester, "node-a", PLUGIN)
     assert isinstance(verdict, tuple)
     (denial,) = verdict
     assert (denial.field, denial.message.startswith(begins)) == ("status", True)
@@ -268,6 +268,6 @@ def test_message_beginnings() -> None:
 )
 def test_bound_pod(found: PodFacts | None, *, allowed: bool) -> None:
     """The Pod exists, is that very one, and runs on the object's node."""
-    denials = judge_bound_pod(BoundPod("plugin-x", "uid-1"), found, "node-a")
+    denials = validate_bound_pod(BoundPod("plugin-x", "uid-1"), found, "node-a")
     assert (denials == ()) is allowed
     assert all(denial.message.startswith(OWN_NODE) for denial in denials)

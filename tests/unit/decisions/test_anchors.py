@@ -21,16 +21,16 @@ from tests.unit.decisions.life import (
     NO_SECRET,
     OTHER,
     UNREADABLE,
-    Life,
+    ArtifactLifecycle,
     settled,
 )
 
 
 def test_anchor_contradicted() -> None:
     """A listing that differs from the expected digest names both, and is asked again later."""
-    life = Life(expected=OTHER).announce()
-    assert life.conclude(LISTING).again_seconds == 600
-    assert life.said == "False/DigestMismatch True/DigestMismatch"
+    life = ArtifactLifecycle(expected=OTHER).announce()
+    assert life.conclude(LISTING).requeue_seconds == 600
+    assert life.condition_summary == "False/DigestMismatch True/DigestMismatch"
     condition = find(life.artifact.status.conditions, RESOLVED)
     assert condition is not None
     assert DIGEST in condition.message
@@ -39,13 +39,13 @@ def test_anchor_contradicted() -> None:
 
 def test_anchor_stands_in_for_an_unreachable_hub() -> None:
     """Two outages a minute apart make the expected digest the resolution, with nothing else."""
-    life = Life(expected=DIGEST).announce()
-    assert life.conclude(DOWN).again_seconds == 60
+    life = ArtifactLifecycle(expected=DIGEST).announce()
+    assert life.conclude(DOWN).requeue_seconds == 60
     life.now += 20
-    assert life.conclude(DOWN).again_seconds == 40
+    assert life.conclude(DOWN).requeue_seconds == 40
     life.now += 40
     life.conclude(DOWN)
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
     assert life.resolved == Resolved(1060, DIGEST, DigestSource.EXPECTED)
     life.now += DAY
     before = life.artifact.status
@@ -56,42 +56,42 @@ def test_anchor_stands_in_for_an_unreachable_hub() -> None:
 
 def test_anchored_artifact_still_needs_its_secret() -> None:
     """A missing Secret revokes an anchored artifact too, and its return restores it."""
-    life = Life(expected=DIGEST).announce()
+    life = ArtifactLifecycle(expected=DIGEST).announce()
     life.conclude(DOWN)
     life.now += 60
     life.conclude(DOWN)
     anchored = life.artifact.status
     life.conclude(NO_SECRET)
-    assert life.said == "False/SecretNotFound True/SecretNotFound"
+    assert life.condition_summary == "False/SecretNotFound True/SecretNotFound"
     life.credential = SecretLookup("1")
     assert life.plan() == Step(ResolutionAction.SETTLE, StepSuccess())
     life.conclude(StepSuccess())
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
     assert life.resolved == anchored.resolved
 
 
 def test_a_hub_that_asks_for_patience_was_reached() -> None:
     """A rate limit is no outage, before or between two; it is waited for, and said."""
-    life = Life(expected=DIGEST).announce()
+    life = ArtifactLifecycle(expected=DIGEST).announce()
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=301
     )
     for _ in range(3):
-        assert life.conclude(limited).again_seconds == 301
+        assert life.conclude(limited).requeue_seconds == 301
         life.now += 301
-    assert life.said == "False/SourceUnavailable True/SourceUnavailable"
+    assert life.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
     condition = find(life.artifact.status.conditions, RESOLVED)
     assert condition is not None
     assert condition.message.startswith("HTTP 429; the hub answers")
-    assert life.conclude(DOWN).again_seconds == 60
+    assert life.conclude(DOWN).requeue_seconds == 60
     life.now += 59
-    assert life.conclude(DOWN).again_seconds == 1
+    assert life.conclude(DOWN).requeue_seconds == 1
     life.conclude(limited)
     life.now += 60
     life.conclude(DOWN)
     life.now += 60
     life.conclude(DOWN)
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
 
 
 def test_an_absurd_wish_is_not_waited_for() -> None:
@@ -99,35 +99,35 @@ def test_an_absurd_wish_is_not_waited_for() -> None:
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=1e9
     )
-    for life in (Life().announce(), settled()):
-        assert life.conclude(limited).again_seconds == 600
+    for life in (ArtifactLifecycle().announce(), settled()):
+        assert life.conclude(limited).requeue_seconds == 600
         assert life.plan() == Step(ResolutionAction.REST, wait_seconds=600)
 
 
 def test_a_hub_that_answered_is_never_anchored_around() -> None:
     """A refusal between two outages starts the minute again."""
-    life = Life(expected=DIGEST).announce()
+    life = ArtifactLifecycle(expected=DIGEST).announce()
     life.conclude(DOWN)
     life.now += 60
     life.conclude(DENIED)
-    assert life.said == "False/AccessDenied True/AccessDenied"
+    assert life.condition_summary == "False/AccessDenied True/AccessDenied"
     life.now += 600
     life.conclude(DOWN)
-    assert life.said == "False/SourceUnavailable True/SourceUnavailable"
+    assert life.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
     life.now += 60
     life.conclude(DOWN)
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
 
 
 def test_an_unreadable_secret_is_no_outage_of_the_hub() -> None:
     """Passes that never reached the hub do not count toward the anchor."""
-    life = Life(expected=DIGEST).announce()
+    life = ArtifactLifecycle(expected=DIGEST).announce()
     life.conclude(UNREADABLE)
     life.now += 3600
     life.conclude(DOWN)
     life.now += 59
-    assert life.conclude(DOWN).again_seconds == 1
-    assert life.said == "False/SourceUnavailable True/SourceUnavailable"
+    assert life.conclude(DOWN).requeue_seconds == 1
+    assert life.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
 
 
 def test_anchored_by_the_hub_is_listed_again() -> None:
@@ -139,41 +139,41 @@ def test_anchored_by_the_hub_is_listed_again() -> None:
     assert life.resolved.last_validated_time == life.now
     changed = replace(LISTING, manifest_digest=OTHER)
     life.conclude(changed)
-    assert life.said == "True/Resolved True/DigestMismatch"
+    assert life.condition_summary == "True/Resolved True/DigestMismatch"
     life.now += 60
     life.conclude(changed)
-    assert life.said == "False/DigestMismatch True/DigestMismatch"
+    assert life.condition_summary == "False/DigestMismatch True/DigestMismatch"
     assert life.resolved.manifest_digest == DIGEST
 
 
 def test_claim() -> None:
     """A claim resolves by existing, is revoked by not existing, and has no digest."""
-    life = Life(CLAIM).announce()
+    life = ArtifactLifecycle(CLAIM).announce()
     assert life.plan() == Step(ResolutionAction.FIND_CLAIM)
     missing = StepFailure(
         ResolutionReason.CLAIM_NOT_FOUND, "the claim w does not exist", from_hub=False
     )
-    assert life.conclude(missing).again_seconds is None
-    assert life.said == "False/ClaimNotFound True/ClaimNotFound"
-    assert life.conclude(StepSuccess()).again_seconds is None
-    assert life.said == HEALTHY
+    assert life.conclude(missing).requeue_seconds is None
+    assert life.condition_summary == "False/ClaimNotFound True/ClaimNotFound"
+    assert life.conclude(StepSuccess()).requeue_seconds is None
+    assert life.condition_summary == HEALTHY
     assert life.resolved == Resolved(1000)
-    assert life.conclude(UNREADABLE).again_seconds == 60
-    assert life.said == "True/Resolved True/SourceUnavailable"
+    assert life.conclude(UNREADABLE).requeue_seconds == 60
+    assert life.condition_summary == "True/Resolved True/SourceUnavailable"
 
 
 def test_image() -> None:
     """A pinned image is its own proof."""
-    life = Life(IMAGE).announce()
+    life = ArtifactLifecycle(IMAGE).announce()
     assert life.plan() == Step(ResolutionAction.SETTLE, StepSuccess())
-    assert life.conclude(StepSuccess()).again_seconds is None
+    assert life.conclude(StepSuccess()).requeue_seconds is None
     assert life.resolved == Resolved(1000)
 
 
 def test_unknown_source() -> None:
     """A source of a newer version is reported, not guessed at."""
-    life = Life({"ftp": {}}).announce()
+    life = ArtifactLifecycle({"ftp": {}}).announce()
     step = life.plan()
     assert isinstance(step.outcome, StepFailure)
-    assert life.conclude(step.outcome).again_seconds is None
-    assert life.said == "False/UnsupportedSource True/UnsupportedSource"
+    assert life.conclude(step.outcome).requeue_seconds is None
+    assert life.condition_summary == "False/UnsupportedSource True/UnsupportedSource"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.decisions.admission import Denial
-from gpustack_delivery.decisions.completing import complete, gaps, name_fault
+from gpustack_delivery.decisions.completing import complete, incomplete_volumes, name_fault
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.resources import Json
 
@@ -43,7 +43,7 @@ def artifact(source: Json = HUB, status: str = "True", reason: str = "Resolved")
 
 def patched(body: Json, found: ModelArtifact | None = None) -> Any:
     """Return what becomes of a Pod's only gap."""
-    (gap,) = gaps(body)
+    (gap,) = incomplete_volumes(body)
     return complete(gap, found or artifact(), "team-a")
 
 
@@ -65,7 +65,7 @@ def patched(body: Json, found: ModelArtifact | None = None) -> Any:
 )
 def test_other_volumes_are_left_alone(body: Json) -> None:
     """No volume, another driver's, one that names no artifact, and one with both are no gaps."""
-    assert gaps(body) == ()
+    assert incomplete_volumes(body) == ()
 
 
 def test_a_volume_that_names_its_artifact_is_completed() -> None:
@@ -75,7 +75,7 @@ def test_a_volume_that_names_its_artifact_is_completed() -> None:
         {"op": "add", "path": f"{base}/volumeAttributes/artifactUID", "value": "u-1"},
         {"op": "add", "path": f"{base}/volumeAttributes/manifestDigest", "value": DIGEST},
     ]
-    assert [gap.index for gap in gaps(pod(WHOLE, ALONE, ALONE))] == [2, 3]
+    assert [gap.index for gap in incomplete_volumes(pod(WHOLE, ALONE, ALONE))] == [2, 3]
 
 
 @pytest.mark.parametrize("missing", ["artifactUID", "manifestDigest"])
@@ -128,7 +128,7 @@ def test_an_artifact_that_cannot_be_mounted_is_refused_in_one_line(
 
 def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in() -> None:
     """Nothing is said about other namespaces."""
-    (gap,) = gaps(pod(ALONE))
+    (gap,) = incomplete_volumes(pod(ALONE))
     denial = complete(gap, None, "team-b")
     assert isinstance(denial, Denial)
     assert denial.message.startswith("there is no ModelArtifact tiny in the Pod's namespace team-b")
@@ -137,8 +137,8 @@ def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in()
 @pytest.mark.parametrize("name", ["", "team-a/tiny", "../secrets/hub", "Tiny", "tiny\n"])
 def test_what_is_no_name_is_never_looked_up(name: str) -> None:
     """A path or an empty text in place of a name has a fault of its own."""
-    (gap,) = gaps(pod({"artifact": name}))
+    (gap,) = incomplete_volumes(pod({"artifact": name}))
     fault = name_fault(gap)
     assert fault is not None
     assert "without the namespace" in fault.message
-    assert name_fault(gaps(pod(ALONE))[0]) is None
+    assert name_fault(incomplete_volumes(pod(ALONE))[0]) is None

@@ -9,13 +9,13 @@ import pytest
 from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.budget import PrefetchDemand
 from gpustack_delivery.decisions.prefetch_admission import (
-    judge_binding,
-    judge_binding_update,
-    judge_budget,
-    judge_references,
-    judge_stores,
-    judge_targets,
     read_prefetch,
+    validate_binding,
+    validate_binding_update,
+    validate_budget,
+    validate_references,
+    validate_stores,
+    validate_targets,
 )
 from gpustack_delivery.vocabulary.prefetch import PrefetchSpec, Retention
 from gpustack_delivery.vocabulary.selector import Selector
@@ -48,12 +48,12 @@ def fields(denials: tuple[Denial, ...]) -> list[str]:
 )
 def test_the_shape_of_a_grant(change: dict[str, Any], wrong: list[str]) -> None:
     """It names stores and is more than nothing."""
-    assert fields(judge_binding({**GRANT, **change})) == wrong
+    assert fields(validate_binding({**GRANT, **change})) == wrong
 
 
 def test_stores_must_exist() -> None:
     """Each one that does not is named."""
-    (denial,) = judge_stores(["a", "b"], {"a"})
+    (denial,) = validate_stores(["a", "b"], {"a"})
     assert denial.field == "spec.storeRefs[1].name"
     assert "b" in denial.message
 
@@ -70,7 +70,7 @@ def test_stores_must_exist() -> None:
 )
 def test_a_grant_never_shrinks(old: dict[str, Any], new: dict[str, Any], beginning: str) -> None:
     """Stores stay in their order, the budget does not fall, pinning is not taken back."""
-    (denial,) = judge_binding_update({**GRANT, **old}, {**GRANT, **new})
+    (denial,) = validate_binding_update({**GRANT, **old}, {**GRANT, **new})
     assert denial.message.startswith(beginning)
 
 
@@ -79,7 +79,7 @@ def test_a_grant_never_shrinks(old: dict[str, Any], new: dict[str, Any], beginni
 )
 def test_a_grant_may_grow(new: dict[str, Any]) -> None:
     """Another spelling of the same budget is no change."""
-    assert judge_binding_update(GRANT, {**GRANT, **new}) == ()
+    assert validate_binding_update(GRANT, {**GRANT, **new}) == ()
 
 
 def test_a_spec_that_nobody_can_carry_out() -> None:
@@ -98,39 +98,39 @@ def test_references_in_order() -> None:
     """The artifact first, then the grant, then what the grant allows."""
     pinned = PrefetchSpec("model", "grant", retention=Retention(pinned=True))
     refusing = BindingSpec(("a",), 100)
-    nothing = judge_references(pinned, artifact_exists=False, binding=None)
+    nothing = validate_references(pinned, artifact_exists=False, binding=None)
     assert fields(nothing) == ["spec.artifactRef.name"]
-    no_grant = judge_references(pinned, artifact_exists=True, binding=None)
+    no_grant = validate_references(pinned, artifact_exists=True, binding=None)
     assert fields(no_grant) == ["spec.bindingRef.name"]
-    (denial,) = judge_references(pinned, artifact_exists=True, binding=refusing)
+    (denial,) = validate_references(pinned, artifact_exists=True, binding=refusing)
     assert denial.message.startswith("pinning is an admin-granted capability")
-    assert judge_references(pinned, artifact_exists=True, binding=ALLOWED) == ()
-    assert judge_references(SPEC, artifact_exists=True, binding=refusing) == ()
+    assert validate_references(pinned, artifact_exists=True, binding=ALLOWED) == ()
+    assert validate_references(SPEC, artifact_exists=True, binding=refusing) == ()
 
 
 def test_targets_stay_inside_the_grant() -> None:
     """One node outside is enough; of many, a few are named."""
-    assert judge_targets(SPEC, ["n0", "n1"], NODES, [GPU]) == ()
-    (denial,) = judge_targets(SPEC, ["n0", "cpu"], NODES, [GPU])
+    assert validate_targets(SPEC, ["n0", "n1"], NODES, [GPU]) == ()
+    (denial,) = validate_targets(SPEC, ["n0", "cpu"], NODES, [GPU])
     assert denial.message.startswith("the target set leaves the grant")
     assert denial.message.endswith("selects cpu")
-    (denial,) = judge_targets(SPEC, sorted(NODES), NODES, [])
+    (denial,) = validate_targets(SPEC, sorted(NODES), NODES, [])
     assert denial.message.endswith("cpu, n0, n1 and 3 more")
 
 
 def test_the_bar_is_within_the_targets() -> None:
     """As many as there are, and not one more; no targets and no bar are fine."""
-    assert judge_targets(PrefetchSpec("m", "g", min_ready=2), ["n0", "n1"], NODES, [GPU]) == ()
-    (denial,) = judge_targets(PrefetchSpec("m", "g", min_ready=3), ["n0", "n1"], NODES, [GPU])
+    assert validate_targets(PrefetchSpec("m", "g", min_ready=2), ["n0", "n1"], NODES, [GPU]) == ()
+    (denial,) = validate_targets(PrefetchSpec("m", "g", min_ready=3), ["n0", "n1"], NODES, [GPU])
     assert denial.message.startswith("asks for more ready nodes than")
-    assert judge_targets(SPEC, [], NODES, []) == ()
+    assert validate_targets(SPEC, [], NODES, []) == ()
 
 
 def test_the_budget_holds_to_the_byte() -> None:
     """What the namespace would reach may be the quota and not more."""
     others = [PrefetchDemand(DIGEST, 10, 3), PrefetchDemand("", 0, 9)]
-    assert judge_budget(PrefetchDemand(OTHER, 35, 2), others, "grant", ALLOWED) == ()
-    (denial,) = judge_budget(PrefetchDemand(OTHER, 36, 2), others, "grant", ALLOWED)
+    assert validate_budget(PrefetchDemand(OTHER, 35, 2), others, "grant", ALLOWED) == ()
+    (denial,) = validate_budget(PrefetchDemand(OTHER, 36, 2), others, "grant", ALLOWED)
     assert denial.message.startswith(
         "the namespace's warm footprint would reach 102 B, more than the 100 B that the binding "
     )

@@ -9,10 +9,10 @@ import pytest
 
 from gpustack_delivery.decisions.pods import WarmUpPod
 from gpustack_delivery.decisions.prefetching import (
-    FIRST_PAUSE_SECONDS,
-    LONGEST_PAUSE_SECONDS,
+    INITIAL_BACKOFF_SECONDS,
+    MAX_BACKOFF_SECONDS,
     NEXT_BATCH_SECONDS,
-    PODS_PER_PASS,
+    PODS_PER_RECONCILE,
     STALL_SECONDS,
     PodProgress,
     PrefetchFacts,
@@ -61,23 +61,23 @@ def test_every_waiting_target_gets_one_pod() -> None:
     entries = {"node-b": entry(DOWNLOADING), "node-c": entry()}
     planned = plan(facts(entries, targets=("node-a", "node-b", "node-c")), NOW)
     assert made(planned) == [("node-a", 1), ("node-b", 1)]
-    assert planned.again_seconds is None
+    assert planned.requeue_seconds is None
 
 
 def test_many_targets_come_in_batches() -> None:
     """Eight a pass, in order, and the next pass soon."""
     names = [f"node-{number:02}" for number in range(20)]
     planned = plan(facts(targets=names), NOW)
-    assert made(planned) == [(name, 1) for name in names[:PODS_PER_PASS]]
-    assert planned.again_seconds == NEXT_BATCH_SECONDS
+    assert made(planned) == [(name, 1) for name in names[:PODS_PER_RECONCILE]]
+    assert planned.requeue_seconds == NEXT_BATCH_SECONDS
 
 
 def test_a_replacement_beyond_the_batch_keeps_the_old_pod() -> None:
     """What ended stays as the record until its successor's turn has come."""
-    names = [f"node-{number}" for number in range(PODS_PER_PASS + 1)]
+    names = [f"node-{number}" for number in range(PODS_PER_RECONCILE + 1)]
     old = [pod(name, "Failed", finished_at=NOW - HOUR) for name in names]
     planned = plan(facts(pods=old, targets=names), NOW)
-    assert len(planned.make) == PODS_PER_PASS
+    assert len(planned.make) == PODS_PER_RECONCILE
     assert removed(planned) == [each.metadata.name for each in old[:-1]]
 
 
@@ -116,7 +116,7 @@ def test_an_ended_attempt_is_replaced_after_its_pause(phase: str) -> None:
     ended = pod("node-a", phase, attempt=2, finished_at=NOW - 15.0)
     planned = plan(facts(pods=[ended]), NOW)
     assert (planned.make, planned.remove) == ((), ())
-    assert planned.again_seconds == 5.0
+    assert planned.requeue_seconds == 5.0
     later = plan(facts(pods=[ended]), NOW + 5.0)
     assert (made(later), removed(later)) == ([("node-a", 3)], ["pod-node-a-2"])
 
@@ -124,21 +124,21 @@ def test_an_ended_attempt_is_replaced_after_its_pause(phase: str) -> None:
 def test_pauses_double_up_to_half_an_hour() -> None:
     """And no attempt number is too large for that."""
     assert [pause(number) for number in (1, 2, 3)] == [10.0, 20.0, 40.0]
-    assert pause(1) == FIRST_PAUSE_SECONDS
-    assert pause(50) == pause(10**9) == LONGEST_PAUSE_SECONDS
+    assert pause(1) == INITIAL_BACKOFF_SECONDS
+    assert pause(50) == pause(10**9) == MAX_BACKOFF_SECONDS
 
 
 def test_an_ended_pod_without_a_time_begins_its_pause_now() -> None:
     """Its end is unknown, so it is taken to be just now."""
     planned = plan(facts(pods=[pod("node-a", "Failed")]), NOW)
-    assert planned.again_seconds == FIRST_PAUSE_SECONDS
+    assert planned.requeue_seconds == INITIAL_BACKOFF_SECONDS
 
 
 def test_a_failed_entry_is_not_hurried() -> None:
     """No Pod comes before the node would try again; then one does."""
     entries = {"node-a": entry(FAILED, retry_time=NOW + 60.0)}
     planned = plan(facts(entries), NOW)
-    assert (planned.make, planned.again_seconds) == ((), 60.0)
+    assert (planned.make, planned.requeue_seconds) == ((), 60.0)
     assert made(plan(facts(entries), NOW + 60.0)) == [("node-a", 1)]
     assert made(plan(facts({"node-a": entry(FAILED)}), NOW)) == [("node-a", 1)]
     of_a_wrong_clock = entry(FAILED, retry_time=NOW + 365 * 86400.0)
@@ -175,14 +175,14 @@ def test_nothing_is_made_of_what_cannot_be_mounted() -> None:
     pending = [pod("node-a", "Pending", fingerprint="before")]
     assert plan(facts(pods=pending, **nothing), NOW).remove == ()
     ended = [pod("node-a", "Failed", finished_at=NOW)]
-    assert plan(facts(pods=ended, **nothing), NOW).again_seconds is None
+    assert plan(facts(pods=ended, **nothing), NOW).requeue_seconds is None
 
 
 def test_a_deadline_follows_progress() -> None:
     """A download of days is left alone while it moves; one that stands still for long is not."""
     pods = [pod("node-a", "Pending")]
     first = plan(facts({"node-a": entry(DOWNLOADING, downloaded_bytes=1)}, pods), NOW)
-    assert first.again_seconds == STALL_SECONDS
+    assert first.requeue_seconds == STALL_SECONDS
     assert first.pod_progress == {
         "uid-pod-node-a-1": PodProgress(("Pending", "Downloading", 1, ""), NOW)
     }
@@ -195,7 +195,7 @@ def test_a_deadline_follows_progress() -> None:
     still = facts(
         {"node-a": entry(DOWNLOADING, downloaded_bytes=1)}, pods, pod_progress=first.pod_progress
     )
-    assert plan(still, later - 1).again_seconds == 1.0
+    assert plan(still, later - 1).requeue_seconds == 1.0
     given_up = plan(still, later)
     assert (made(given_up), removed(given_up)) == ([("node-a", 2)], ["pod-node-a-1"])
 
@@ -269,7 +269,7 @@ def test_the_next_lapse_is_waited_for() -> None:
         "node-a": entry(last_used_time=NOW),
         "node-b": entry(last_used_time=NOW - HOUR),
     }
-    assert plan(facts(entries, targets=NODES, prefetch=wish), NOW).again_seconds == HOUR
+    assert plan(facts(entries, targets=NODES, prefetch=wish), NOW).requeue_seconds == HOUR
 
 
 def remembering(generation: int = 1, **retention: Any) -> Any:

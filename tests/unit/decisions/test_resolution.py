@@ -21,17 +21,17 @@ from tests.unit.decisions.life import (
     LISTING,
     NO_SECRET,
     UNREADABLE,
-    Life,
+    ArtifactLifecycle,
     settled,
 )
 
 
 def test_announcement_comes_first() -> None:
     """Before any contact the artifact says that it is being resolved, and nothing else."""
-    life = Life()
+    life = ArtifactLifecycle()
     assert life.plan().action is ResolutionAction.ANNOUNCE
     life.announce()
-    assert life.said == "Unknown/Resolving"
+    assert life.condition_summary == "Unknown/Resolving"
     assert life.artifact.status.observed_generation == 1
     assert life.plan() == Step(ResolutionAction.RESOLVE)
 
@@ -39,7 +39,7 @@ def test_announcement_comes_first() -> None:
 def test_first_resolution() -> None:
     """A listing becomes the resolution, healthy, to be checked again after the interval."""
     life = settled()
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
     assert life.resolved == Resolved(1000, DIGEST, DigestSource.HUB, COMMIT, 10, 999, 1000)
     assert life.plan() == Step(ResolutionAction.REST, wait_seconds=DAY)
 
@@ -56,10 +56,10 @@ def test_first_resolution() -> None:
 )
 def test_first_refusal(verdict: ResolutionReason) -> None:
     """What the hub refuses at first is not resolved, and asked again in ten minutes."""
-    life = Life().announce()
+    life = ArtifactLifecycle().announce()
     conclusion = life.conclude(StepFailure(verdict, "why"))
-    assert life.said == f"False/{verdict} True/{verdict}"
-    assert conclusion.again_seconds == 600
+    assert life.condition_summary == f"False/{verdict} True/{verdict}"
+    assert conclusion.requeue_seconds == 600
     assert life.artifact.status.resolved is None
     life.now += 600
     assert life.plan().action is ResolutionAction.RESOLVE
@@ -67,13 +67,13 @@ def test_first_refusal(verdict: ResolutionReason) -> None:
 
 def test_first_outage_is_retried_every_minute() -> None:
     """Without an anchor an outage is simply tried again."""
-    life = Life().announce()
+    life = ArtifactLifecycle().announce()
     for _ in range(3):
-        assert life.conclude(DOWN).again_seconds == 60
-        assert life.said == "False/SourceUnavailable True/SourceUnavailable"
+        assert life.conclude(DOWN).requeue_seconds == 60
+        assert life.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
         life.now += 60
     life.conclude(LISTING)
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
 
 
 def test_probe_after_the_interval() -> None:
@@ -100,20 +100,20 @@ def test_refusal_revokes_only_when_confirmed() -> None:
     life = settled()
     before = life.resolved
     life.now += DAY
-    assert life.conclude(DENIED).again_seconds == 60
-    assert life.said == "True/Resolved True/AccessDenied"
+    assert life.conclude(DENIED).requeue_seconds == 60
+    assert life.condition_summary == "True/Resolved True/AccessDenied"
     life.now += 30
     assert life.plan() == Step(ResolutionAction.REST, wait_seconds=30)
-    assert life.conclude(DENIED).again_seconds == 30
-    assert life.said == "True/Resolved True/AccessDenied"
+    assert life.conclude(DENIED).requeue_seconds == 30
+    assert life.condition_summary == "True/Resolved True/AccessDenied"
     life.now += 30
     assert life.plan().action is ResolutionAction.PROBE
-    assert life.conclude(DENIED).again_seconds == 600
-    assert life.said == "False/AccessDenied True/AccessDenied"
+    assert life.conclude(DENIED).requeue_seconds == 600
+    assert life.condition_summary == "False/AccessDenied True/AccessDenied"
     assert life.plan() == Step(ResolutionAction.REST, wait_seconds=600)
     life.now += 600
     life.conclude(StepSuccess())
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
     assert replace(life.resolved, last_validated_time=before.last_validated_time) == before
 
 
@@ -121,26 +121,26 @@ def test_a_refused_source_is_kept_where_an_administrator_says_so() -> None:
     """It stays mountable and says why, until the hub has it again or the Setting is taken back."""
     life = settled()
     life.keeps_refused = True
-    assert life.conclude(DENIED).again_seconds == 60
-    assert life.said == "True/Resolved True/AccessDenied"
+    assert life.conclude(DENIED).requeue_seconds == 60
+    assert life.condition_summary == "True/Resolved True/AccessDenied"
     for _ in range(2):
         life.now += 600
-        assert life.conclude(DENIED).again_seconds == 600
-        assert life.said == "True/Resolved True/SourceRefused"
+        assert life.conclude(DENIED).requeue_seconds == 600
+        assert life.condition_summary == "True/Resolved True/SourceRefused"
     life.conclude(StepSuccess())
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
     life.conclude(DENIED)
     life.now += 60
     life.conclude(DENIED)
     life.keeps_refused = False
-    assert life.conclude(DENIED).again_seconds == 60
+    assert life.conclude(DENIED).requeue_seconds == 60
     life.now += 60
     life.conclude(DENIED)
-    assert life.said == "False/AccessDenied True/AccessDenied"
+    assert life.condition_summary == "False/AccessDenied True/AccessDenied"
     life.keeps_refused = True
     life.now += 600
     life.conclude(DENIED)
-    assert life.said == "True/Resolved True/SourceRefused"
+    assert life.condition_summary == "True/Resolved True/SourceRefused"
 
 
 def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
@@ -148,12 +148,12 @@ def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
     private = {"huggingFace": HUB["huggingFace"] | {"secretRef": {"name": "hf"}}}
     mismatch = StepFailure(ResolutionReason.DIGEST_MISMATCH, "other files")
     for source, refusal in ((private, DENIED), (HUB, mismatch)):
-        life = Life(source, keeps_refused=True).announce()
+        life = ArtifactLifecycle(source, keeps_refused=True).announce()
         life.conclude(LISTING)
         life.conclude(refusal)
         life.now += 60
         life.conclude(refusal)
-        assert life.said.startswith("False/"), refusal
+        assert life.condition_summary.startswith("False/"), refusal
 
 
 def test_another_reason_starts_its_own_minute() -> None:
@@ -162,15 +162,16 @@ def test_another_reason_starts_its_own_minute() -> None:
     life.conclude(DENIED)
     life.now += 61
     life.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
-    assert life.said == "True/Resolved True/RevisionNotFound"
+    assert life.condition_summary == "True/Resolved True/RevisionNotFound"
     life.now += 10
     assert (
-        life.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone")).again_seconds == 50
+        life.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone")).requeue_seconds
+        == 50
     )
-    assert life.said == "True/Resolved True/RevisionNotFound"
+    assert life.condition_summary == "True/Resolved True/RevisionNotFound"
     life.now += 50
     life.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
-    assert life.said == "False/RevisionNotFound True/RevisionNotFound"
+    assert life.condition_summary == "False/RevisionNotFound True/RevisionNotFound"
 
 
 @pytest.mark.parametrize(
@@ -180,11 +181,11 @@ def test_outages_never_revoke(refusal: StepFailure) -> None:
     """However long the hub or the API fails, the artifact stays mountable."""
     life = settled()
     for _ in range(5):
-        assert life.conclude(refusal).again_seconds == 60
-        assert life.said == f"True/Resolved True/{refusal.reason}"
+        assert life.conclude(refusal).requeue_seconds == 60
+        assert life.condition_summary == f"True/Resolved True/{refusal.reason}"
         life.now += 3600
     life.conclude(StepSuccess())
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
 
 
 def test_missing_secret_revokes_at_once() -> None:
@@ -192,28 +193,28 @@ def test_missing_secret_revokes_at_once() -> None:
     life = settled(credential=SecretLookup("7"))
     life.credential = SecretLookup(refusal=NO_SECRET)
     assert life.plan() == Step(ResolutionAction.SETTLE, NO_SECRET)
-    assert life.conclude(NO_SECRET).again_seconds == 600
-    assert life.said == "False/SecretNotFound True/SecretNotFound"
+    assert life.conclude(NO_SECRET).requeue_seconds == 600
+    assert life.condition_summary == "False/SecretNotFound True/SecretNotFound"
     life.credential = SecretLookup("9")
     assert life.plan().action is ResolutionAction.PROBE
     life.conclude(StepSuccess())
-    assert life.said == HEALTHY
+    assert life.condition_summary == HEALTHY
 
 
 def test_missing_secret_before_the_first_resolution() -> None:
     """A Secret may come later than its artifact."""
-    life = Life(credential=SecretLookup(refusal=NO_SECRET)).announce()
+    life = ArtifactLifecycle(credential=SecretLookup(refusal=NO_SECRET)).announce()
     life.conclude(NO_SECRET)
-    assert life.said == "False/SecretNotFound True/SecretNotFound"
+    assert life.condition_summary == "False/SecretNotFound True/SecretNotFound"
     life.credential = SecretLookup("1")
     assert life.plan().action is ResolutionAction.RESOLVE
 
 
 def test_unreadable_secret_before_the_first_resolution() -> None:
     """An API that cannot be read says nothing about the artifact: it stays being resolved."""
-    life = Life().announce()
-    assert life.conclude(UNREADABLE).again_seconds == 60
-    assert life.said == "Unknown/Resolving True/SourceUnavailable"
+    life = ArtifactLifecycle().announce()
+    assert life.conclude(UNREADABLE).requeue_seconds == 60
+    assert life.condition_summary == "Unknown/Resolving True/SourceUnavailable"
 
 
 def test_changed_secret_is_asked_with_at_once() -> None:
@@ -227,20 +228,20 @@ def test_changed_secret_is_asked_with_at_once() -> None:
 def test_after_a_restart() -> None:
     """Healthy public sources wait for their turn, private and unhealthy ones are asked at once."""
     life = settled()
-    life.pace = None
+    life.schedule = None
     assert life.plan() == Step(ResolutionAction.REST, wait_seconds=DAY)
     life.conclude(DENIED)
-    life.pace = None
+    life.schedule = None
     assert life.plan().action is ResolutionAction.PROBE
     private = settled(credential=SecretLookup("7"))
-    private.pace = None
+    private.schedule = None
     assert private.plan().action is ResolutionAction.PROBE
 
 
 def test_a_rested_artifact_without_due_time_waits_for_a_change() -> None:
     """A pace without a time is only broken by a change."""
-    life = Life().announce()
-    life.pace = Schedule(None, "")
+    life = ArtifactLifecycle().announce()
+    life.schedule = Schedule(None, "")
     assert life.plan() == Step(ResolutionAction.REST)
 
 
@@ -249,13 +250,13 @@ def test_stamps_never_lie_in_the_future() -> None:
     life = settled()
     life.conclude(DENIED)
     life.now -= 500
-    assert life.conclude(DENIED).again_seconds == 60
+    assert life.conclude(DENIED).requeue_seconds == 60
 
 
 @pytest.mark.parametrize("last", [LISTING, DENIED, DOWN])
 def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
     """What was due in years is due now; the check then stands at the time it is."""
-    life = Life(now=400 * DAY).announce()
+    life = ArtifactLifecycle(now=400 * DAY).announce()
     life.conclude(LISTING)
     life.conclude(last)
     life.now = DAY
@@ -283,15 +284,15 @@ def test_a_status_that_was_taken_away_is_made_again_at_once(
 
 def test_a_refusal_noted_ahead_of_the_clock_is_confirmed() -> None:
     """A refusal of a time that never was counts as one of before; a little ahead is waited for."""
-    life = Life(now=400 * DAY).announce()
+    life = ArtifactLifecycle(now=400 * DAY).announce()
     life.conclude(LISTING)
     life.conclude(DENIED)
     life.now -= 30
     life.conclude(DENIED)
-    assert life.said == "True/Resolved True/AccessDenied"
+    assert life.condition_summary == "True/Resolved True/AccessDenied"
     life.now = DAY
     life.conclude(DENIED)
-    assert life.said == "False/AccessDenied True/AccessDenied"
+    assert life.condition_summary == "False/AccessDenied True/AccessDenied"
 
 
 def test_conditions_carry_the_generation() -> None:

@@ -7,9 +7,9 @@ import pytest
 from gpustack_delivery.decisions.settings import (
     check,
     check_seeds,
-    doubts,
     edit_fault,
     effective,
+    implausible_values,
     parse_bandwidth,
     parse_no_proxy,
     revalidate_seconds,
@@ -130,11 +130,11 @@ def test_doubts(setting: settings.Setting, wrong: list[str], said: str) -> None:
     for value in wrong:
         values = effective({setting.name: value}, {})
         assert check(values) == {}, value
-        assert said in doubts(values)[setting.name]
+        assert said in implausible_values(values)[setting.name]
         assert said in edit_fault({}, {}, setting.name, value)
         assert edit_fault({setting.name: value}, {}, setting.name, None) == ""
         assert edit_fault({setting.name: value}, {}, settings.PEER_SYNC.name, "false") == ""
-    assert doubts(effective({}, {})) == {}
+    assert implausible_values(effective({}, {})) == {}
 
 
 def test_watermarks_are_judged_together() -> None:

@@ -22,7 +22,7 @@ class Serve(Protocol):
     def __call__(self, handler: Handler = ..., *, limits: ServerLimits = ...) -> Server: ...
 
 
-Talk = Callable[[Server, bytes], bytes]
+Exchange = Callable[[Server, bytes], bytes]
 
 
 class Feed:
@@ -76,7 +76,7 @@ def serve() -> Iterator[Serve]:
 
 
 @pytest.fixture
-def talk() -> Talk:
+def exchange() -> Exchange:
     """Return a function that sends bytes, ends its side and returns everything the server says."""
 
     def say(server: Server, data: bytes) -> bytes:
@@ -86,12 +86,12 @@ def talk() -> Talk:
                 sock.shutdown(socket.SHUT_WR)
             except OSError:
                 pass  # the server has heard enough already; its answer may be waiting
-            return hear(sock)
+            return read_all(sock)
 
     return say
 
 
-def hear(sock: socket.socket) -> bytes:
+def read_all(sock: socket.socket) -> bytes:
     """Return everything until the server closes; what came before a reset still counts."""
     heard = bytearray()
     try:

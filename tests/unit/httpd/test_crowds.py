@@ -11,11 +11,11 @@ import pytest
 
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
 from spec_tests.waiting import eventually
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Serve, Talk, hear
+from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Serve, read_all
 
-PLACES = 4
+MAX_CONNECTIONS = 4
 # What a client may leave a server waiting in, by what it has sent.
-LINGERERS = {
+STALLED_REQUESTS = {
     "silent": b"",
     "within the head": b"GET / HTTP/1.1\r\nHo",
     "within the body": b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nx",
@@ -45,15 +45,15 @@ def connect(stack: ExitStack, server: Server, data: bytes = b"") -> socket.socke
     return client
 
 
-@pytest.mark.parametrize("sent", LINGERERS.values(), ids=LINGERERS.keys())
+@pytest.mark.parametrize("sent", STALLED_REQUESTS.values(), ids=STALLED_REQUESTS.keys())
 def test_newcomers_are_served_whatever_others_wait_for(
-    serve: Serve, talk: Talk, stack: ExitStack, sent: bytes
+    serve: Serve, exchange: Exchange, stack: ExitStack, sent: bytes
 ) -> None:
     """However many stay and say no more, each newcomer is let in at once, and answered."""
-    server = serve(answer, limits=ServerLimits(connections=PLACES))
-    for _ in range(3 * PLACES):
+    server = serve(answer, limits=ServerLimits(connections=MAX_CONNECTIONS))
+    for _ in range(3 * MAX_CONNECTIONS):
         connect(stack, server, sent)
-        assert talk(server, GET).endswith(b"ok")
+        assert exchange(server, GET).endswith(b"ok")
 
 
 def test_the_longest_waited_for_goes_first(serve: Serve, stack: ExitStack) -> None:
@@ -69,7 +69,7 @@ def test_the_longest_waited_for_goes_first(serve: Serve, stack: ExitStack) -> No
     assert active.recv(1000)
     eventually(lambda: all(each.waiting_since for each in server._connections))
     assert connect(stack, server, GET).recv(1000)
-    assert hear(silent) == b""
+    assert read_all(silent) == b""
     for client in (active, later):
         client.sendall(GET)
         assert client.recv(1000)
@@ -97,12 +97,12 @@ def test_nobody_is_cut_who_is_being_answered(serve: Serve, stack: ExitStack) -> 
 
 def test_no_thread_stays_of_those_that_left(serve: Serve, stack: ExitStack) -> None:
     """Who gives way takes its thread along: there are never more than places, for long."""
-    server = serve(answer, limits=ServerLimits(connections=PLACES))
-    for _ in range(10 * PLACES):
+    server = serve(answer, limits=ServerLimits(connections=MAX_CONNECTIONS))
+    for _ in range(10 * MAX_CONNECTIONS):
         connect(stack, server)
 
     def threads() -> int:
         return sum(thread.name.startswith("test:") for thread in threading.enumerate())
 
     assert connect(stack, server, GET).recv(1000)
-    eventually(lambda: threads() <= PLACES, "the end of the threads")
+    eventually(lambda: threads() <= MAX_CONNECTIONS, "the end of the threads")

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server, ServerLimits
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Feed, Serve, Talk, hear
+from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Feed, Serve, read_all
 
 
 def until_refused(server: Server) -> None:
@@ -94,7 +94,7 @@ def test_client_that_takes_nothing_is_dropped(serve: Serve, tmp_path: Path, kind
         sock.sendall(GET)
         assert sock.recv(1000)
         server.stop(drain_seconds=PATIENCE_SECONDS)  # returns once the connection has ended
-        assert len(hear(sock)) < 64 * 1024 * 1024
+        assert len(read_all(sock)) < 64 * 1024 * 1024
     assert closed.is_set() == (kind == "iterator")
 
 
@@ -115,7 +115,7 @@ def test_stop_lets_a_busy_request_finish(serve: Serve) -> None:
         stopping.start()
         until_refused(server)
         go.set()
-        answer = hear(sock)
+        answer = read_all(sock)
         stopping.join(PATIENCE_SECONDS)
     assert answer.endswith(b"finished")
     assert b"Connection: close\r\n" in answer
@@ -143,8 +143,8 @@ def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> Non
         watching.sendall(b"GET /watch HTTP/1.1\r\nHost: a\r\n\r\n")
         assert feed.asked.wait(PATIENCE_SECONDS)
         server.stop(drain_seconds=PATIENCE_SECONDS * 100)  # it would take that long, did one wait
-        assert hear(idle) == hear(silent) == b""
-        assert hear(watching).endswith(b"0\r\n\r\n")
+        assert read_all(idle) == read_all(silent) == b""
+        assert read_all(watching).endswith(b"0\r\n\r\n")
 
 
 def test_stop_cuts_what_does_not_end(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
@@ -188,11 +188,11 @@ def test_handler_may_stop_its_server(serve: Serve, caplog: pytest.LogCaptureFixt
     servers.append(serve(handler))
     with socket.create_connection(("127.0.0.1", servers[0].port), PATIENCE_SECONDS) as sock:
         sock.sendall(GET)
-        assert hear(sock) == b""
+        assert read_all(sock) == b""
     assert not caplog.records
 
 
-def test_server_starts_again_on_its_port(serve: Serve, talk: Talk) -> None:
+def test_server_starts_again_on_its_port(serve: Serve, exchange: Exchange) -> None:
     """A stopped server may be started again, and is found where it was."""
     server = serve()
     url = server.url
@@ -200,7 +200,7 @@ def test_server_starts_again_on_its_port(serve: Serve, talk: Talk) -> None:
     server.stop()  # a second stop is nothing
     server.start()
     assert server.url == url
-    assert talk(server, GET).startswith(b"HTTP/1.1 200 ")
+    assert exchange(server, GET).startswith(b"HTTP/1.1 200 ")
 
 
 def test_two_servers_cannot_share_a_port(serve: Serve) -> None:
@@ -211,13 +211,13 @@ def test_two_servers_cannot_share_a_port(serve: Serve) -> None:
     taken.stop()
 
 
-def test_ipv6(talk: Talk) -> None:
+def test_ipv6(exchange: Exchange) -> None:
     """An IPv6 address is written in brackets."""
     with Server(lambda _: Response(), name="six", host="::1") as server:
         assert server.url == f"http://[::1]:{server.port}"
         with socket.create_connection(("::1", server.port), PATIENCE_SECONDS) as sock:
             sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
-            assert hear(sock).startswith(b"HTTP/1.1 200 ")
+            assert read_all(sock).startswith(b"HTTP/1.1 200 ")
 
 
 def test_api_server_is_the_one_to_end_an_idle_connection() -> None:

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits, everywhere
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Serve, Talk, echo, hear
+from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Serve, echo, read_all
 
 STATUS = re.compile(rb"HTTP/1\.1 (\d{3}) ")
 
@@ -22,9 +22,9 @@ def statuses(answer: bytes) -> list[int]:
     return [int(status) for status in STATUS.findall(answer)]
 
 
-def test_get_is_served(serve: Serve, talk: Talk) -> None:
+def test_get_is_served(serve: Serve, exchange: Exchange) -> None:
     """A plain GET reaches the handler with path and query apart and still encoded."""
-    answer = talk(serve(), b"GET /a%20b?x=%31&y HTTP/1.1\r\nHost: h\r\n\r\n")
+    answer = exchange(serve(), b"GET /a%20b?x=%31&y HTTP/1.1\r\nHost: h\r\n\r\n")
     assert answer.endswith(b"\r\n\r\nGET /a%20b x=%31&y ")
     assert b"Content-Length: 19\r\n" in answer
 
@@ -58,13 +58,15 @@ def test_get_is_served(serve: Serve, talk: Talk) -> None:
         (b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nFFFFFFFF\r\n", 413),
     ],
 )
-def test_malformed_is_refused(serve: Serve, talk: Talk, request_bytes: bytes, status: int) -> None:
+def test_malformed_is_refused(
+    serve: Serve, exchange: Exchange, request_bytes: bytes, status: int
+) -> None:
     """A malformed or oversized request gets its status, once, and the connection ends."""
     server = serve()
-    answer = talk(server, request_bytes + b"GET /second HTTP/1.1\r\nHost: a\r\n\r\n")
+    answer = exchange(server, request_bytes + b"GET /second HTTP/1.1\r\nHost: a\r\n\r\n")
     assert statuses(answer) == [status]
     assert b"Connection: close\r\n" in answer
-    assert statuses(talk(server, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")) == [200]
+    assert statuses(exchange(server, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")) == [200]
 
 
 @pytest.mark.parametrize(
@@ -86,17 +88,19 @@ def test_malformed_is_refused(serve: Serve, talk: Talk, request_bytes: bytes, st
         (b"Transfer-Encoding: \x0bchunked\r\n", 400),
     ],
 )
-def test_ambiguous_length_is_refused(serve: Serve, talk: Talk, fields: bytes, status: int) -> None:
+def test_ambiguous_length_is_refused(
+    serve: Serve, exchange: Exchange, fields: bytes, status: int
+) -> None:
     """A request whose length two parties could read differently is refused before its body."""
     head = b"POST / HTTP/1.1\r\nHost: a\r\n" + fields + b"\r\n"
     smuggled = b"0\r\n\r\nGET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n"
-    assert statuses(talk(serve(), head + smuggled)) == [status]
+    assert statuses(exchange(serve(), head + smuggled)) == [status]
 
 
-def test_transfer_encoding_needs_http_1_1(serve: Serve, talk: Talk) -> None:
+def test_transfer_encoding_needs_http_1_1(serve: Serve, exchange: Exchange) -> None:
     """HTTP/1.0 knows no chunks, so a 1.0 request in chunks is refused."""
     request = b"POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
-    assert statuses(talk(serve(), request)) == [400]
+    assert statuses(exchange(serve(), request)) == [400]
 
 
 @pytest.mark.parametrize(
@@ -107,10 +111,10 @@ def test_transfer_encoding_needs_http_1_1(serve: Serve, talk: Talk) -> None:
         b"1 \r\na\r\n02\r\nbc\r\n0\r\n\r\n",
     ],
 )
-def test_chunked_body_is_joined(serve: Serve, talk: Talk, chunks: bytes) -> None:
+def test_chunked_body_is_joined(serve: Serve, exchange: Exchange, chunks: bytes) -> None:
     """Chunks become one body; extensions and trailers are read and dropped."""
     head = b"PUT /c HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
-    answer = talk(serve(), head + chunks + b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n")
+    answer = exchange(serve(), head + chunks + b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n")
     assert statuses(answer) == [200, 200]
     assert b"PUT /c  abc" in answer
 
@@ -130,16 +134,18 @@ def test_chunked_body_is_joined(serve: Serve, talk: Talk, chunks: bytes) -> None
         (b"0\r\n" + b"Trailer: x\r\n" * 6000 + b"\r\n", 431),
     ],
 )
-def test_malformed_chunks_are_refused(serve: Serve, talk: Talk, chunks: bytes, status: int) -> None:
+def test_malformed_chunks_are_refused(
+    serve: Serve, exchange: Exchange, chunks: bytes, status: int
+) -> None:
     """A chunk that is not exactly as long as it says, or says it oddly, ends the connection."""
     head = b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
-    assert statuses(talk(serve(), head + chunks)) == [status]
+    assert statuses(exchange(serve(), head + chunks)) == [status]
 
 
-def test_pipelined_requests_are_answered_in_order(serve: Serve, talk: Talk) -> None:
+def test_pipelined_requests_are_answered_in_order(serve: Serve, exchange: Exchange) -> None:
     """Requests sent in one go are answered one after the other."""
     requests = b"".join(b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n" % n for n in range(20))
-    answer = talk(serve(), requests)
+    answer = exchange(serve(), requests)
     assert re.findall(rb"GET /(\d+)", answer) == [b"%d" % n for n in range(20)]
 
 
@@ -150,20 +156,20 @@ def test_bytes_that_arrive_one_by_one(serve: Serve) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for position in range(len(request)):
             sock.sendall(request[position : position + 1])
-        assert hear(sock).endswith(b"POST /p  body")
+        assert read_all(sock).endswith(b"POST /p  body")
 
 
-def test_forms_of_the_target(serve: Serve, talk: Talk) -> None:
+def test_forms_of_the_target(serve: Serve, exchange: Exchange) -> None:
     """An absolute target loses scheme and authority; OPTIONS may ask about the whole server."""
     server = serve()
     absolute = b"GET http://proxy:1/a?b HTTP/1.1\r\nHost: a\r\n\r\n"
-    assert talk(server, absolute).endswith(b"GET /a b ")
+    assert exchange(server, absolute).endswith(b"GET /a b ")
     bare = b"GET http://proxy HTTP/1.1\r\nHost: a\r\n\r\n"
-    assert talk(server, bare).endswith(b"GET /  ")
-    assert talk(server, b"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n").endswith(b"OPTIONS *  ")
+    assert exchange(server, bare).endswith(b"GET /  ")
+    assert exchange(server, b"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n").endswith(b"OPTIONS *  ")
 
 
-def test_headers_are_a_case_insensitive_multimap(serve: Serve, talk: Talk) -> None:
+def test_headers_are_a_case_insensitive_multimap(serve: Serve, exchange: Exchange) -> None:
     """Fields keep order and spelling, compare without case, and do not print their values."""
     seen: list[Request] = []
 
@@ -171,7 +177,7 @@ def test_headers_are_a_case_insensitive_multimap(serve: Serve, talk: Talk) -> No
         seen.append(request)
         return Response()
 
-    talk(serve(handler), b"GET / HTTP/1.1\r\nhost: a\r\nX-Two: 1\r\nx-two:  2 \r\n\r\n")
+    exchange(serve(handler), b"GET / HTTP/1.1\r\nhost: a\r\nX-Two: 1\r\nx-two:  2 \r\n\r\n")
     headers = seen[0].headers
     assert headers.get("HOST") == "a"
     assert headers.get("none") is None
@@ -191,14 +197,14 @@ def test_expect_continue(serve: Serve) -> None:
         )
         assert sock.recv(100) == b"HTTP/1.1 100 Continue\r\n\r\n"
         sock.sendall(b"ok")
-        assert hear(sock).endswith(b"PUT /  ok")
+        assert read_all(sock).endswith(b"PUT /  ok")
 
 
-def test_expect_continue_of_a_body_too_large(serve: Serve, talk: Talk) -> None:
+def test_expect_continue_of_a_body_too_large(serve: Serve, exchange: Exchange) -> None:
     """Permission is refused for a body over the limit."""
     server = serve(limits=ServerLimits(body_bytes=10))
     request = b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 11\r\nExpect: 100-continue\r\n\r\n"
-    assert statuses(talk(server, request)) == [413]
+    assert statuses(exchange(server, request)) == [413]
 
 
 def test_answer_survives_an_oversized_upload(serve: Serve) -> None:
@@ -212,12 +218,12 @@ def test_answer_survives_an_oversized_upload(serve: Serve) -> None:
         connection.close()
 
 
-def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve, talk: Talk) -> None:
+def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve, exchange: Exchange) -> None:
     """A client that dribbles its head is cut off by the whole head's deadline."""
     server = serve(limits=ServerLimits(header_seconds=0.3))
     with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n")
-        assert statuses(talk(server, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")) == [200]
+        assert statuses(exchange(server, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")) == [200]
         sock.settimeout(0.02)
         answer = b""
         while not answer:
@@ -233,17 +239,17 @@ def test_slow_body_is_answered_408(serve: Serve) -> None:
     server = serve(limits=ServerLimits(body_seconds=0.1))
     with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
         sock.sendall(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nab")
-        assert statuses(hear(sock)) == [408]
+        assert statuses(read_all(sock)) == [408]
 
 
 def test_silent_clients_are_let_go_without_a_word(serve: Serve) -> None:
     """A client that never speaks, or has nothing more to say, is disconnected silently."""
     server = serve(limits=ServerLimits(header_seconds=0.1, idle_seconds=0.1))
     with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
-        assert hear(sock) == b""
+        assert read_all(sock) == b""
     with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-        assert statuses(hear(sock)) == [200]
+        assert statuses(read_all(sock)) == [200]
 
 
 @settings(
@@ -281,7 +287,7 @@ def test_framing_does_not_depend_on_the_network(
             stream = stream[cut:]
         sock.sendall(stream)
         sock.shutdown(socket.SHUT_WR)
-        assert statuses(hear(sock)) == [200] * len(bodies)
+        assert statuses(read_all(sock)) == [200] * len(bodies)
     server.stop()
     assert seen == [b"".join(pieces) for pieces in bodies]
 
@@ -300,13 +306,15 @@ FRAGMENTS = st.sampled_from(
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(pieces=st.lists(st.one_of(FRAGMENTS, st.binary(max_size=30)), max_size=12))
-def test_hostile_bytes_never_kill_the_server(serve: Serve, talk: Talk, pieces: list[bytes]) -> None:
+def test_hostile_bytes_never_kill_the_server(
+    serve: Serve, exchange: Exchange, pieces: list[bytes]
+) -> None:
     """Whatever is sent, the answers are well-formed statuses, no thread dies, others are served."""
     died: list[object] = []
     hook, threading.excepthook = threading.excepthook, died.append
     try:
         server = serve()
-        answer = talk(server, b"".join(pieces))
+        answer = exchange(server, b"".join(pieces))
         server.stop()
     finally:
         threading.excepthook = hook
@@ -325,4 +333,4 @@ def test_everywhere_is_both_families(address: str) -> None:
     ):
         sock.sendall(GET)
         sock.shutdown(socket.SHUT_WR)
-        assert hear(sock).startswith(b"HTTP/1.1 200 ")
+        assert read_all(sock).startswith(b"HTTP/1.1 200 ")

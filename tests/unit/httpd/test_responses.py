@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Feed, Serve, Talk
+from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Feed, Serve
 
 
 def connect(server: Server) -> http.client.HTTPConnection:
@@ -19,7 +19,7 @@ def connect(server: Server) -> http.client.HTTPConnection:
 
 
 def test_head_is_answered_like_get_without_the_body(
-    serve: Serve, talk: Talk, tmp_path: Path
+    serve: Serve, exchange: Exchange, tmp_path: Path
 ) -> None:
     """HEAD names the length GET would have, sends no more, and closes what it does not send."""
     path = tmp_path / "file"
@@ -44,7 +44,7 @@ def test_head_is_answered_like_get_without_the_body(
         (b"/feed", b"Transfer-Encoding: chunked\r\n"),
         (b"/declared", b"Content-Length: 64424509440\r\n"),
     ]:
-        answer = talk(server, b"HEAD " + target + b" HTTP/1.1\r\nHost: a\r\n\r\n")
+        answer = exchange(server, b"HEAD " + target + b" HTTP/1.1\r\nHost: a\r\n\r\n")
         assert field in answer
         assert answer.endswith(b"\r\n\r\n")
         assert answer.count(b"Content-Length") <= 1
@@ -53,9 +53,9 @@ def test_head_is_answered_like_get_without_the_body(
 
 
 @pytest.mark.parametrize("status", [204, 304])
-def test_statuses_without_a_body(serve: Serve, talk: Talk, status: int) -> None:
+def test_statuses_without_a_body(serve: Serve, exchange: Exchange, status: int) -> None:
     """204 and 304 have neither body nor length, and the connection lives on."""
-    answer = talk(serve(lambda _: Response(status)), GET + GET)
+    answer = exchange(serve(lambda _: Response(status)), GET + GET)
     assert answer.count(b"HTTP/1.1 %d " % status) == 2
     assert b"Content-Length" not in answer
 
@@ -111,42 +111,42 @@ def test_file_that_shrank_ends_short(
     assert "ended 1000 bytes early" in caplog.text
 
 
-def test_iterator_is_sent_in_chunks(serve: Serve, talk: Talk) -> None:
+def test_iterator_is_sent_in_chunks(serve: Serve, exchange: Exchange) -> None:
     """Each piece is a chunk, an empty piece is no end, and the connection lives on."""
-    answer = talk(serve(lambda _: Response(200, [], iter([b"ab", b"", b"c" * 20]))), GET + GET)
+    answer = exchange(serve(lambda _: Response(200, [], iter([b"ab", b"", b"c" * 20]))), GET + GET)
     assert answer.count(b"\r\n\r\n2\r\nab\r\n14\r\n" + b"c" * 20 + b"\r\n0\r\n\r\n") == 2
 
 
-def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve, talk: Talk) -> None:
+def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve, exchange: Exchange) -> None:
     """A client that knows no chunks gets the bare pieces."""
     server = serve(lambda _: Response(200, [], iter([b"ab", b"c"])))
-    answer = talk(server, b"GET / HTTP/1.0\r\n\r\n")
+    answer = exchange(server, b"GET / HTTP/1.0\r\n\r\n")
     assert answer.endswith(b"\r\n\r\nabc")
     assert b"Transfer-Encoding" not in answer
 
 
 @pytest.mark.parametrize("pieces", [[b"ab"], [b"ab", b"cd"]])
 def test_iterator_that_breaks_its_length(
-    serve: Serve, talk: Talk, pieces: list[bytes], caplog: pytest.LogCaptureFixture
+    serve: Serve, exchange: Exchange, pieces: list[bytes], caplog: pytest.LogCaptureFixture
 ) -> None:
     """An iterator with a declared length that yields less or more never overruns it."""
     server = serve(lambda _: Response(200, [("Content-Length", "3")], iter(pieces)))
-    answer = talk(server, GET + GET)
+    answer = exchange(server, GET + GET)
     assert answer.count(b"HTTP/1.1") <= 1
     assert len(answer.partition(b"\r\n\r\n")[2]) < 3
     server.stop()
     assert "was to have 3 bytes" in caplog.text
 
 
-def test_iterator_with_a_length(serve: Serve, talk: Talk) -> None:
+def test_iterator_with_a_length(serve: Serve, exchange: Exchange) -> None:
     """An iterator that keeps its declared length is sent without chunks."""
     server = serve(lambda _: Response(200, [("Content-Length", "3")], iter([b"ab", b"c"])))
-    answer = talk(server, GET + GET)
+    answer = exchange(server, GET + GET)
     assert answer.count(b"Content-Length: 3\r\n\r\nabc") == 2
 
 
 def test_iterator_that_fails_is_cut_and_closed(
-    serve: Serve, talk: Talk, caplog: pytest.LogCaptureFixture
+    serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A stream whose source fails ends without its last chunk, is closed, and the log says why."""
     closed = threading.Event()
@@ -159,14 +159,14 @@ def test_iterator_that_fails_is_cut_and_closed(
             closed.set()
 
     server = serve(lambda _: Response(200, [], source()))
-    assert b"0\r\n\r\n" not in talk(server, GET)
+    assert b"0\r\n\r\n" not in exchange(server, GET)
     assert closed.is_set()
     server.stop()
     assert "the source broke" in caplog.text
 
 
 def test_handler_failure_is_500_and_the_connection_lives_on(
-    serve: Serve, talk: Talk, caplog: pytest.LogCaptureFixture
+    serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A handler's exception is an answer and a log line, and says nothing to the client."""
 
@@ -176,7 +176,7 @@ def test_handler_failure_is_500_and_the_connection_lives_on(
         return Response(200, [], b"fine")
 
     server = serve(handler)
-    answer = talk(server, b"GET /fail?signature=x HTTP/1.1\r\nHost: a\r\n\r\n" + GET)
+    answer = exchange(server, b"GET /fail?signature=x HTTP/1.1\r\nHost: a\r\n\r\n" + GET)
     assert answer.startswith(b"HTTP/1.1 500 ")
     assert answer.endswith(b"fine")
     assert b"secret reason" not in answer
@@ -195,24 +195,26 @@ def test_handler_failure_is_500_and_the_connection_lives_on(
         Response(200, [("Content-Length", "many")], b"four"),
     ],
 )
-def test_impossible_answers_become_500(serve: Serve, talk: Talk, response: Response) -> None:
+def test_impossible_answers_become_500(
+    serve: Serve, exchange: Exchange, response: Response
+) -> None:
     """A header that would break the framing never reaches the wire."""
-    answer = talk(serve(lambda _: response), GET)
+    answer = exchange(serve(lambda _: response), GET)
     assert answer.startswith(b"HTTP/1.1 500 ")
     assert b"Set-Cookie" not in answer
 
 
-def test_close_by_client_or_handler(serve: Serve, talk: Talk) -> None:
+def test_close_by_client_or_handler(serve: Serve, exchange: Exchange) -> None:
     """Either side may ask for the connection's end, and the second request is then not served."""
     server = serve(lambda _: Response(200, [("Connection", "close")]))
-    answer = talk(server, GET + GET)
+    answer = exchange(server, GET + GET)
     assert answer.count(b"HTTP/1.1 200") == 1
     assert answer.count(b"Connection: close\r\n") == 1
     asked = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: x, Close\r\n\r\n"
-    assert talk(serve(), asked + GET).count(b"HTTP/1.1 200") == 1
+    assert exchange(serve(), asked + GET).count(b"HTTP/1.1 200") == 1
 
 
-def test_done_is_called_once(serve: Serve, talk: Talk, tmp_path: Path) -> None:
+def test_done_is_called_once(serve: Serve, exchange: Exchange, tmp_path: Path) -> None:
     """`done` is called once per answer, whole or not."""
     path = tmp_path / "file"
     path.write_bytes(b"x" * 1000)
@@ -228,5 +230,5 @@ def test_done_is_called_once(serve: Serve, talk: Talk, tmp_path: Path) -> None:
 
     server = serve(handler)
     for asked in ("GET /bytes", "GET /file", "GET /short", "HEAD /bytes"):
-        talk(server, f"{asked} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        exchange(server, f"{asked} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
     assert over == ["/bytes", "/file", "/short", "/bytes"]

@@ -10,12 +10,14 @@ from contextlib import ExitStack
 import pytest
 
 from gpustack_delivery.httpd import Request, Response, ServerLimits
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Serve, Talk, hear
+from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Serve, read_all
 
 HEAD, BODY = 1024, 4096
-TIGHT = ServerLimits(head_bytes=HEAD, body_bytes=BODY, bodies_bytes=2 * BODY, room_seconds=0.1)
-PATIENT = ServerLimits(
-    head_bytes=HEAD, body_bytes=BODY, bodies_bytes=2 * BODY, room_seconds=PATIENCE_SECONDS
+TIGHT = ServerLimits(
+    head_bytes=HEAD, body_bytes=BODY, bodies_bytes=2 * BODY, budget_wait_seconds=0.1
+)
+LONG_WAIT = ServerLimits(
+    head_bytes=HEAD, body_bytes=BODY, bodies_bytes=2 * BODY, budget_wait_seconds=PATIENCE_SECONDS
 )
 ANNOUNCED = b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n"
 CHUNKED = b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -66,14 +68,14 @@ Connect = Callable[[int, bytes], socket.socket]
     "sent", [LARGE, CHUNKED + b"%x\r\n" % BODY], ids=["with a length", "chunked"]
 )
 def test_what_has_no_room_is_told_to_come_back(
-    serve: Serve, talk: Talk, connect: Connect, busy: Busy, sent: bytes
+    serve: Serve, exchange: Exchange, connect: Connect, busy: Busy, sent: bytes
 ) -> None:
     """Beside bodies that are being answered there is a 503 with its Retry-After, and no cut."""
     server = serve(busy, limits=TIGHT)
     clients = [connect(server.port, LARGE) for _ in range(2)]
     for _ in clients:
         assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
-    refusal = talk(server, sent)
+    refusal = exchange(server, sent)
     assert refusal.startswith(b"HTTP/1.1 503 ")
     assert b"\r\nRetry-After: 1\r\n" in refusal
     busy.go.set()
@@ -82,14 +84,14 @@ def test_what_has_no_room_is_told_to_come_back(
 
 
 def test_small_bodies_and_none_need_no_room(
-    serve: Serve, talk: Talk, connect: Connect, busy: Busy
+    serve: Serve, exchange: Exchange, connect: Connect, busy: Busy
 ) -> None:
     """While large bodies hold all there is, a probe is answered and a small review is judged."""
-    server = serve(busy, limits=PATIENT)
+    server = serve(busy, limits=LONG_WAIT)
     for _ in range(2):
         connect(server.port, LARGE)
         assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
-    assert talk(server, GET).endswith(b"whole")
+    assert exchange(server, GET).endswith(b"whole")
     connect(server.port, ANNOUNCED % HEAD + b"x" * HEAD)
     assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
 
@@ -98,7 +100,7 @@ def test_a_newcomer_waits_for_those_that_are_nearly_done(
     serve: Serve, connect: Connect, busy: Busy
 ) -> None:
     """One more large body than there is room for is answered when another one is done."""
-    server = serve(busy, limits=PATIENT)
+    server = serve(busy, limits=LONG_WAIT)
     clients = [connect(server.port, LARGE) for _ in range(2)]
     for _ in clients:
         assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
@@ -108,15 +110,15 @@ def test_a_newcomer_waits_for_those_that_are_nearly_done(
         assert client.recv(1000).endswith(b"whole")
 
 
-def test_who_is_slow_makes_room(serve: Serve, talk: Talk, connect: Connect) -> None:
+def test_who_is_slow_makes_room(serve: Serve, exchange: Exchange, connect: Connect) -> None:
     """Clients that announce much and send nothing keep nobody out: the oldest leaves, no more."""
     server = serve(limits=TIGHT)
     slow = []
     for _ in range(2):
         slow.append(connect(server.port, ASKING))
         assert slow[-1].recv(1000).startswith(b"HTTP/1.1 100 ")
-    assert talk(server, LARGE).startswith(b"HTTP/1.1 200 ")
-    assert hear(slow[0]) == b""
+    assert exchange(server, LARGE).startswith(b"HTTP/1.1 200 ")
+    assert read_all(slow[0]) == b""
     slow[1].sendall(b"x" * BODY)
     assert slow[1].recv(1000).startswith(b"HTTP/1.1 200 ")
 
@@ -131,12 +133,14 @@ ENDINGS = {
 
 
 @pytest.mark.parametrize("sent", ENDINGS.values(), ids=ENDINGS.keys())
-def test_room_comes_back_however_a_request_ends(serve: Serve, talk: Talk, sent: bytes) -> None:
+def test_room_comes_back_however_a_request_ends(
+    serve: Serve, exchange: Exchange, sent: bytes
+) -> None:
     """After more such requests than there is room for, a large one is still served."""
-    server = serve(limits=PATIENT)
+    server = serve(limits=LONG_WAIT)
     for _ in range(3):
-        talk(server, sent)
-    assert talk(server, LARGE).startswith(b"HTTP/1.1 200 ")
+        exchange(server, sent)
+    assert exchange(server, LARGE).startswith(b"HTTP/1.1 200 ")
 
 
 def test_permission_to_send_comes_when_there_is_room(
@@ -149,4 +153,4 @@ def test_permission_to_send_comes_when_there_is_room(
         assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
     asking = connect(server.port, ASKING)
     asking.shutdown(socket.SHUT_WR)
-    assert hear(asking).startswith(b"HTTP/1.1 503 ")
+    assert read_all(asking).startswith(b"HTTP/1.1 503 ")

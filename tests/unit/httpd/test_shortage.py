@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Serve, Talk, hear
+from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Serve, read_all
 
 
 @contextmanager
@@ -95,22 +95,22 @@ def test_stop_while_clients_wait() -> None:
         second.settimeout(PATIENCE_SECONDS)
         stopping = threading.Thread(target=server.stop)
         stopping.start()
-        assert hear(second) == b""
+        assert read_all(second) == b""
         go.set()
         stopping.join(PATIENCE_SECONDS)
         assert not stopping.is_alive()
 
 
-def test_clients_that_leave_at_once(serve: Serve, talk: Talk) -> None:
+def test_clients_that_leave_at_once(serve: Serve, exchange: Exchange) -> None:
     """Connections reset before anybody looks at them harm nobody."""
     server = serve()
     for _ in range(50):
         with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as client:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    assert talk(server, GET).startswith(b"HTTP/1.1 200 ")
+    assert exchange(server, GET).startswith(b"HTTP/1.1 200 ")
 
 
-class Stubborn:
+class UnclosableBody:
     """A body that cannot be closed."""
 
     def __iter__(self) -> Iterator[bytes]:
@@ -125,23 +125,25 @@ class Stubborn:
 
 
 def test_body_that_fails_to_close(
-    serve: Serve, talk: Talk, caplog: pytest.LogCaptureFixture
+    serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The answer is whole, the failure is told, and the connection lives on."""
-    answer = talk(serve(lambda _: Response(200, [], Stubborn())), GET + GET)
+    answer = exchange(serve(lambda _: Response(200, [], UnclosableBody())), GET + GET)
     assert answer.count(b"5\r\npiece\r\n0\r\n\r\n") == 2
     assert "failed to close" in caplog.text
 
 
-def test_done_that_fails(serve: Serve, talk: Talk, caplog: pytest.LogCaptureFixture) -> None:
+def test_done_that_fails(
+    serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
+) -> None:
     """A fault in what a handler left behind ends that connection alone, and is told."""
 
     def fail() -> None:
         raise RuntimeError("afterwards")
 
     server = serve(lambda request: Response(done=fail if request.path == "/done" else None))
-    talk(server, b"GET /done HTTP/1.1\r\nHost: a\r\n\r\n")
+    exchange(server, b"GET /done HTTP/1.1\r\nHost: a\r\n\r\n")
     server.stop()
     server.start()
     assert "afterwards" in caplog.text
-    assert talk(server, GET).startswith(b"HTTP/1.1 200 ")
+    assert exchange(server, GET).startswith(b"HTTP/1.1 200 ")

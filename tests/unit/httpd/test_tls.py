@@ -16,7 +16,7 @@ from cryptography import x509
 from emulator import certificates
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server
 from gpustack_delivery.httpd.certificates import Authority, self_signed, server_context
-from tests.unit.httpd.conftest import PATIENCE_SECONDS, hear
+from tests.unit.httpd.conftest import PATIENCE_SECONDS, read_all
 
 
 @pytest.fixture(scope="module")
@@ -159,7 +159,7 @@ def test_plain_http_to_a_tls_port_is_told(server: Server) -> None:
     """A client that forgot the s in https reads why it fails."""
     with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-        answer = hear(sock)
+        answer = read_all(sock)
     assert answer.startswith(b"HTTP/1.1 400 ")
     assert answer.endswith(b"this port speaks HTTPS\n")
 
@@ -174,7 +174,7 @@ def test_silent_handshakes_block_nobody(server: Server, authority: Authority) ->
         assert get(server, client_context(authority)) == b"anonymous"
         server.stop(drain_seconds=PATIENCE_SECONDS * 100)
         for sock in silent:
-            hear(sock)
+            read_all(sock)
     finally:
         for sock in silent:
             sock.close()
@@ -184,7 +184,7 @@ def test_garbage_instead_of_a_handshake(server: Server, authority: Authority) ->
     """Bytes that are no handshake end their own connection only."""
     with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
         sock.sendall(b"\x00" * 600)
-        hear(sock)
+        read_all(sock)
     assert get(server, client_context(authority)) == b"anonymous"
 
 

@@ -7,7 +7,7 @@ import ssl
 
 from emulator import Cluster
 from gpustack_delivery.httpd.certificates import hosts_of
-from gpustack_delivery.worker.certificates import made_in_memory
+from gpustack_delivery.worker.certificates import generate_identity
 from spec_tests.observe import ApiAs
 from spec_tests.waiting import eventually
 from tests.unit.installed.installation import NAMESPACE, PUBLIC, Installation, installed
@@ -18,7 +18,7 @@ SERVICES = ("gpustack-delivery-worker", "gpustack-delivery-public-api")
 
 def keep_from_before(cluster: Cluster) -> None:
     """Leave the Secret of a worker that served no public API."""
-    made = made_in_memory([f"{SERVICES[0]}.{NAMESPACE}.svc", "old.example.io"])
+    made = generate_identity([f"{SERVICES[0]}.{NAMESPACE}.svc", "old.example.io"])
     texts = (made.pair.certificate_pem, made.pair.key_pem, made.ca_pem)
     data = {
         key: base64.b64encode(text.encode()).decode()
@@ -30,38 +30,38 @@ def keep_from_before(cluster: Cluster) -> None:
     )
 
 
-def shown(world: Installation) -> list[str]:
+def shown(installation: Installation) -> list[str]:
     """Return the certificates of the webhooks' port and the public API's, as PEM."""
-    routes = world.cluster.webhooks.routes
+    routes = installation.cluster.webhooks.routes
     return [ssl.get_server_certificate(routes[NAMESPACE, service]) for service in SERVICES]
 
 
-def works(world: Installation) -> bool:
+def works(installation: Installation) -> bool:
     """Say whether the API server reaches both: a public object that a webhook has judged."""
-    world.clock.advance(1)
+    installation.clock.advance(1)
     source = {"huggingFace": {"repository": "a b", "revision": "main"}}
     body = {"apiVersion": PUBLIC, "kind": "ModelArtifact", "metadata": {"name": "x"}}
     path = f"/apis/{PUBLIC}/namespaces/team-a/modelartifacts"
-    admin = ApiAs(world.cluster.kubeconfig(), "", {})
+    admin = ApiAs(installation.cluster.kubeconfig(), "", {})
     return admin.ask("POST", path, {**body, "spec": {"source": source}})[0] == 422
 
 
 def test_one_from_before_is_made_anew_and_a_replaced_one_is_taken_up() -> None:
     """Both ports show what the Secret holds, the API server trusts it, and no worker restarts."""
-    with installed(before_start=keep_from_before) as world:
-        eventually(lambda: works(world), "the API server reaches both ports")
-        first = shown(world)
+    with installed(before_start=keep_from_before) as installation:
+        eventually(lambda: works(installation), "the API server reaches both ports")
+        first = shown(installation)
         assert first[0] == first[1]
         names = hosts_of(first[0])
         assert {f"{service}.{NAMESPACE}.svc" for service in SERVICES} < names
         assert "old.example.io" in names
 
-        world.cluster.client.delete("v1", "Secret", SECRET, namespace=NAMESPACE)
+        installation.cluster.client.delete("v1", "Secret", SECRET, namespace=NAMESPACE)
 
         def replaced() -> bool:
-            world.clock.advance(30)
-            now = shown(world)
+            installation.clock.advance(30)
+            now = shown(installation)
             return now[0] == now[1] != first[0]
 
         eventually(replaced, "both ports show the new certificate")
-        eventually(lambda: works(world), "the API server reaches both ports again")
+        eventually(lambda: works(installation), "the API server reaches both ports again")

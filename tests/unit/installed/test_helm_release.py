@@ -19,8 +19,8 @@ from gpustack_delivery.adapters.kube import KubeClient, connect
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.vocabulary.artifact import FINALIZER
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, Resource
-from gpustack_delivery.worker.ca_bundles import establish_all
-from gpustack_delivery.worker.public_api.registration import API_SERVICES, establish
+from gpustack_delivery.worker.ca_bundles import inject_ca_into_webhooks
+from gpustack_delivery.worker.public_api.registration import API_SERVICES, inject_ca
 from spec_tests.waiting import eventually
 from tests.clients import helm
 from tests.house.charts import CHART, HELMS, NAMESPACE, RELEASE, VALUES
@@ -106,8 +106,8 @@ def test_upgrade_keeps_the_trust(kube: KubeClient, release: Release) -> None:
     """
     assert "enforce=privileged" in release.run("install", "--create-namespace")
     assert _bundles(kube) == {""}
-    establish_all(kube, RELEASE, _CA)
-    establish(kube, f"{RELEASE}-public-api", NAMESPACE, _CA)
+    inject_ca_into_webhooks(kube, RELEASE, _CA)
+    inject_ca(kube, f"{RELEASE}-public-api", NAMESPACE, _CA)
     for name in ("everything set", "as it comes"):
         release.run("upgrade", values=VALUES[name])
         assert _bundles(kube) == {base64.b64encode(_CA.encode()).decode()}, name

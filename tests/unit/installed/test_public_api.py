@@ -34,7 +34,7 @@ SETTING: Json = {
 
 
 @pytest.fixture(scope="module")
-def world() -> Iterator[Installation]:
+def installation() -> Iterator[Installation]:
     """An installation whose public API is available."""
     with installed(kubernetes="1.33") as installation:
         yield installation
@@ -43,8 +43,8 @@ def world() -> Iterator[Installation]:
 class Kubectl:
     """Runs the real kubectl; whatever it prints to stderr fails the test."""
 
-    def __init__(self, world: Installation, home: Path) -> None:
-        self._command = ["kubectl", "--kubeconfig", str(world.cluster.kubeconfig())]
+    def __init__(self, installation: Installation, home: Path) -> None:
+        self._command = ["kubectl", "--kubeconfig", str(installation.cluster.kubeconfig())]
         self._environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
 
     def done(self, *words: str, sent: Json | None = None) -> subprocess.CompletedProcess[str]:
@@ -76,9 +76,9 @@ class Kubectl:
 
 
 @pytest.fixture
-def kubectl(world: Installation, tmp_path: Path) -> Kubectl:
+def kubectl(installation: Installation, tmp_path: Path) -> Kubectl:
     """Return kubectl as the cluster's admin, with nothing in its cache."""
-    found = Kubectl(world, tmp_path)
+    found = Kubectl(installation, tmp_path)
     names = [f"apiservice/v1.{group}" for group in ("worker.gpustack.ai", "gpustack.ai")]
     found("wait", *names, "--for=condition=Available", "--timeout=30s")
     return found
@@ -175,13 +175,13 @@ def test_kubectl_applies_and_patches_a_setting(kubectl: Kubectl) -> None:
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_watches_a_kind_at_rest(
-    world: Installation, kubectl: Kubectl, monkeypatch: pytest.MonkeyPatch
+    installation: Installation, kubectl: Kubectl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While nothing happens the stored watch ends in silence again and again; kubectl's goes on."""
-    monkeypatch.setattr(watching, "_SILENCE_SECONDS", 0.2)
+    monkeypatch.setattr(watching, "_READ_TIMEOUT_SECONDS", 0.2)
     worker = f"system:serviceaccount:{NAMESPACE}:gpustack-delivery-worker"
     mine = {"resource": "modelartifacts", "namespace": "team-b", "user": worker}
-    rule = world.cluster.faults.add(Delay(0), verb="watch", **mine)
+    rule = installation.cluster.faults.add(Delay(0), verb="watch", **mine)
     late = artifact("late")
     late["metadata"]["namespace"] = "team-b"
     command = ["get", "mart", "-n", "team-b", "--watch-only", "-o", "name"]
@@ -191,14 +191,17 @@ def test_kubectl_watches_a_kind_at_rest(
         assert watch.stdout is not None
         assert watch.stdout.readline() == "modelartifact.worker.gpustack.ai/late\n"
         watch.kill()
-    world.cluster.faults.remove(rule)
+    installation.cluster.faults.remove(rule)
 
 
 def ask(
-    world: Installation, pair: KeyPair | None, headers: Mapping[str, str], path: str = ARTIFACTS
+    installation: Installation,
+    pair: KeyPair | None,
+    headers: Mapping[str, str],
+    path: str = ARTIFACTS,
 ) -> tuple[int, Json]:
     """Ask the worker itself, past the API server, with a client certificate or none."""
-    host, port = world.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-public-api"]
+    host, port = installation.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-public-api"]
     context = trusting_anybody()
     if pair is not None:
         pair.present(context)
@@ -215,23 +218,25 @@ def ask(
 ADMIN = {"X-Remote-User": "admin", "X-Remote-Group": "system:masters"}
 
 
-def test_headers_without_the_front_proxys_certificate_are_refused(world: Installation) -> None:
+def test_headers_without_the_front_proxys_certificate_are_refused(
+    installation: Installation,
+) -> None:
     """Whoever claims to be somebody and did not come through the aggregator is nobody."""
-    status, body = ask(world, None, ADMIN)
+    status, body = ask(installation, None, ADMIN)
     assert (status, body["reason"]) == (401, "Unauthorized")
     stranger = Authority("front-proxy-ca").issue("front-proxy-client", client=True)
     with pytest.raises((ssl.SSLError, ConnectionError, http.client.HTTPException)):
-        ask(world, stranger, ADMIN)
+        ask(installation, stranger, ADMIN)
 
 
-def test_settings_have_metadata_for_whoever_reads_that_alone(world: Installation) -> None:
+def test_settings_have_metadata_for_whoever_reads_that_alone(installation: Installation) -> None:
     """Programs that look at every kind of a cluster, such as backups, ask in this form."""
     path = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings"
     form = "application/json;as=PartialObjectMetadata{};g=meta.k8s.io;v=v1"
-    pair = world.cluster.front_proxy.pair
-    status, listed = ask(world, pair, ADMIN | {"Accept": form.format("List")}, path)
+    pair = installation.cluster.front_proxy.pair
+    status, listed = ask(installation, pair, ADMIN | {"Accept": form.format("List")}, path)
     assert (status, listed["kind"]) == (200, "PartialObjectMetadataList")
     name = listed["items"][0]["metadata"]["name"]
-    status, one = ask(world, pair, ADMIN | {"Accept": form.format("")}, f"{path}/{name}")
+    status, one = ask(installation, pair, ADMIN | {"Accept": form.format("")}, f"{path}/{name}")
     assert (status, one) == (200, listed["items"][0])
     assert set(one) == {"apiVersion", "kind", "metadata"}

@@ -10,17 +10,17 @@ from tests.unit.installed.installation import API, FILES, installed
 def test_nodes_keep_and_share_what_the_hub_refuses() -> None:
     """New Pods start on the node that has the model and on one that never had it."""
     port = {"modelManager": {"port": free_port()}}
-    with installed(port, settings={REFUSED_SOURCE.name: "Keep"}) as world:
+    with installed(port, settings={REFUSED_SOURCE.name: "Keep"}) as installation:
         for name in ("node-a", "node-b"):
-            world.embedded.start_plugin(world.cluster.add_node(name))
-        world.artifact("model", "team-a")
-        world.resolved("model", "team-a")
-        assert world.mounted("first", "model", "team-a") == FILES
-        world.hub.remove_repository("acme/tiny")
-        sent = world.hub.requests.sent_bytes("*")
-        assert world.mounted("other-node", "model", "team-a", node="node-b") == FILES
-        assert world.mounted("same-node", "model", "team-a") == FILES
-        assert world.hub.requests.sent_bytes("*") - sent < 10_000
-        found = world.cluster.client.get(API, "ModelArtifact", "model", namespace="team-a")
+            installation.embedded.start_plugin(installation.cluster.add_node(name))
+        installation.artifact("model", "team-a")
+        installation.resolved("model", "team-a")
+        assert installation.mounted("first", "model", "team-a") == FILES
+        installation.hub.remove_repository("acme/tiny")
+        sent = installation.hub.requests.sent_bytes("*")
+        assert installation.mounted("other-node", "model", "team-a", node="node-b") == FILES
+        assert installation.mounted("same-node", "model", "team-a") == FILES
+        assert installation.hub.requests.sent_bytes("*") - sent < 10_000
+        found = installation.cluster.client.get(API, "ModelArtifact", "model", namespace="team-a")
         said = {one["type"]: one["status"] for one in found["status"]["conditions"]}
         assert said == {"Resolved": "True", "Degraded": "True"}

@@ -27,10 +27,12 @@ ON = {"volumeWebhook": {"enabled": True}}
 
 
 @pytest.fixture(scope="module")
-def world() -> Iterator[Installation]:
+def installation() -> Iterator[Installation]:
     """An installation with the webhook, a node with its plugin, and one resolved artifact."""
     with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
-        patch.setattr(operator, "LOOK_SECONDS", 60.0)  # a slow machine is no silent API server
+        patch.setattr(
+            operator, "LOOKUP_TIMEOUT_SECONDS", 60.0
+        )  # a slow machine is no silent API server
         installation = stack.enter_context(installed(ON))
         installation.embedded.start_plugin(installation.cluster.add_node("node-a"))
         installation.artifact("tiny", "team-a")
@@ -64,9 +66,9 @@ def pod(name: str, *artifacts: str, namespace: str = "team-a", **attributes: str
     }
 
 
-def test_a_pod_that_names_only_its_artifact_is_mounted(world: Installation) -> None:
+def test_a_pod_that_names_only_its_artifact_is_mounted(installation: Installation) -> None:
     """The stored Pod has the artifact's UID and digest, and its files lie below the mount."""
-    client = world.cluster.client
+    client = installation.cluster.client
     found = client.get(API, "ModelArtifact", "tiny", namespace="team-a")
     stored = client.create(pod("mounted", "tiny"))
     assert stored["spec"]["volumes"][0]["csi"]["volumeAttributes"] == {
@@ -74,17 +76,17 @@ def test_a_pod_that_names_only_its_artifact_is_mounted(world: Installation) -> N
         "artifactUID": found["metadata"]["uid"],
         "manifestDigest": found["status"]["resolved"]["manifestDigest"],
     }
-    assert world.files(stored) == FILES
+    assert installation.files(stored) == FILES
 
 
-def test_a_complete_pod_is_never_sent(world: Installation) -> None:
+def test_a_complete_pod_is_never_sent(installation: Installation) -> None:
     """The same Pod as it was stored is taken as it is, with no review of Pods in between."""
-    before = reviews(world)
-    client = world.cluster.client
+    before = reviews(installation)
+    client = installation.cluster.client
     complete = pod("complete", "tiny", artifactUID="another", manifestDigest="another")
     stored = client.create(complete)
     assert stored["spec"]["volumes"][0]["csi"] == complete["spec"]["volumes"][0]["csi"]
-    assert reviews(world) == before
+    assert reviews(installation) == before
 
 
 @pytest.mark.parametrize(
@@ -100,10 +102,10 @@ def test_a_complete_pod_is_never_sent(world: Installation) -> None:
     ],
 )
 def test_what_cannot_be_completed_is_refused_in_one_line(
-    world: Installation, body: Json, said: str
+    installation: Installation, body: Json, said: str
 ) -> None:
     """No artifact, one of another namespace, no name at all, and an UID that is not its own."""
-    refusal = world.refused(body)
+    refusal = installation.refused(body)
     assert refusal.code == 422
     assert 'admission webhook "volumes.mutate.worker.gpustack.ai" denied the request' in str(
         refusal.message
@@ -112,24 +114,24 @@ def test_what_cannot_be_completed_is_refused_in_one_line(
     assert "\n" not in refusal.message
 
 
-def test_an_artifact_that_is_not_resolved_yet_is_refused(world: Installation) -> None:
+def test_an_artifact_that_is_not_resolved_yet_is_refused(installation: Installation) -> None:
     """A Pod may come again later; what is wrong with all of its volumes is said at once."""
-    world.artifact("later", "team-a", "acme/absent")
-    refusal = world.refused(pod("p", "later", "missing"))
+    installation.artifact("later", "team-a", "acme/absent")
+    refusal = installation.refused(pod("p", "later", "missing"))
     assert "the ModelArtifact later is not resolved yet" in refusal.message
     assert "there is no ModelArtifact missing" in refusal.message
 
 
-def test_the_operators_own_namespace_is_left_alone(world: Installation) -> None:
+def test_the_operators_own_namespace_is_left_alone(installation: Installation) -> None:
     """A Pod there is stored as it is written, whatever its volumes say."""
-    stored = world.cluster.client.create(pod("own", "tiny", namespace=NAMESPACE))
+    stored = installation.cluster.client.create(pod("own", "tiny", namespace=NAMESPACE))
     attributes = stored["spec"]["volumes"][0]["csi"]["volumeAttributes"]
     assert attributes == {"artifact": "tiny"}
 
 
-def test_many_reviews_at_once_are_all_answered(world: Installation) -> None:
+def test_many_reviews_at_once_are_all_answered(installation: Installation) -> None:
     """Each of 256 gets its own verdict, 64 at a time, whatever has to be read for it."""
-    host, port = world.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-worker"]
+    host, port = installation.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-worker"]
     tls = trusting_anybody()
     wrong = {"spec": {"source": {"huggingFace": {"repository": "a b"}}}}
     kinds = [
@@ -172,8 +174,8 @@ def test_many_reviews_at_once_are_all_answered(world: Installation) -> None:
 
 def test_it_is_off_unless_chosen() -> None:
     """Without the value nothing is rendered, and a review sent all the same changes nothing."""
-    with installed() as world:
-        client = world.cluster.client
+    with installed() as installation:
+        client = installation.cluster.client
         api = "admissionregistration.k8s.io/v1"
         found = client.get(api, "MutatingWebhookConfiguration", "gpustack-delivery")
         assert [one["name"] for one in found["webhooks"]] == [
@@ -193,9 +195,9 @@ def test_it_is_off_unless_chosen() -> None:
         assert attributes == {"artifact": "missing"}
 
 
-def reviews(world: Installation) -> list[str]:
+def reviews(installation: Installation) -> list[str]:
     """Return the worker's counts of reviews of Pods."""
-    _, port = world.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-worker"]
+    _, port = installation.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-worker"]
     code, text = fetch(f"https://127.0.0.1:{port}/metrics")
     assert code == 200
     return [line for line in text.decode().splitlines() if 'resource="pods"' in line]

@@ -11,21 +11,21 @@ from tests.unit.installed.installation import API, FILES, PUBLIC, Installation, 
 FRONT_PROXY = "extension-apiserver-authentication"
 
 
-def check_all_else(world: Installation) -> None:
+def check_all_else(installation: Installation) -> None:
     """Check a controller, a webhook and a mount; the stored version serves them all."""
-    world.embedded.start_plugin(world.cluster.add_node("node-a"))
-    world.artifact("tiny", "team-a")
-    assert world.resolved("tiny", "team-a").startswith("sha256:")
+    installation.embedded.start_plugin(installation.cluster.add_node("node-a"))
+    installation.artifact("tiny", "team-a")
+    assert installation.resolved("tiny", "team-a").startswith("sha256:")
     wrong = {"source": {"huggingFace": {"repository": "a b", "revision": "main"}}}
     metadata = {"name": "wrong", "namespace": "team-a"}
     body = {"apiVersion": API, "kind": "ModelArtifact", "metadata": metadata, "spec": wrong}
-    assert "spec.source.huggingFace.repository" in world.refused(body).message
-    assert world.mounted("consumer", "tiny", "team-a") == FILES
+    assert "spec.source.huggingFace.repository" in installation.refused(body).message
+    assert installation.mounted("consumer", "tiny", "team-a") == FILES
 
 
-def status(world: Installation, path: str) -> int:
+def status(installation: Installation, path: str) -> int:
     """Return what the admin's GET of a path is answered with."""
-    return ApiAs(world.cluster.kubeconfig(), "", {}).ask("GET", path)[0]
+    return ApiAs(installation.cluster.kubeconfig(), "", {}).ask("GET", path)[0]
 
 
 def test_all_else_goes_on_while_it_cannot_be_served_and_it_comes_by_itself() -> None:
@@ -37,20 +37,20 @@ def test_all_else_goes_on_while_it_cannot_be_served_and_it_comes_by_itself() -> 
         held.append({**found, "metadata": {"name": FRONT_PROXY, "namespace": "kube-system"}})
         cluster.client.delete("v1", "ConfigMap", FRONT_PROXY, namespace="kube-system")
 
-    with installed(before_start=without_front_proxy) as world:
-        assert status(world, f"/apis/{PUBLIC}/modelartifacts") == 503
-        check_all_else(world)
-        assert status(world, f"/apis/{API}/modelartifacts") == 200
-        world.cluster.client.create(held[0])
-        world.clock.advance(61)
-        world.embedded.route_public_api()
-        eventually(lambda: status(world, f"/apis/{PUBLIC}/modelartifacts") == 200)
+    with installed(before_start=without_front_proxy) as installation:
+        assert status(installation, f"/apis/{PUBLIC}/modelartifacts") == 503
+        check_all_else(installation)
+        assert status(installation, f"/apis/{API}/modelartifacts") == 200
+        installation.cluster.client.create(held[0])
+        installation.clock.advance(61)
+        installation.embedded.route_public_api()
+        eventually(lambda: status(installation, f"/apis/{PUBLIC}/modelartifacts") == 200)
 
 
 def test_all_else_works_where_it_is_switched_off() -> None:
     """No APIService is left for a namespace's end to wait for, and v1 is not there."""
-    with installed({"publicApi": {"enabled": False}}) as world:
-        check_all_else(world)
-        assert status(world, f"/apis/{PUBLIC}/modelartifacts") == 404
-        services = world.cluster.client.list("apiregistration.k8s.io/v1", "APIService")
+    with installed({"publicApi": {"enabled": False}}) as installation:
+        check_all_else(installation)
+        assert status(installation, f"/apis/{PUBLIC}/modelartifacts") == 404
+        services = installation.cluster.client.list("apiregistration.k8s.io/v1", "APIService")
         assert not [one for one in services if one["spec"].get("service")]

@@ -14,10 +14,10 @@ def stored(client: Client) -> Json:
 
 def test_only_a_new_spec_waits_for_the_worker() -> None:
     """Labels and finalizers are written, and with them foreground deletions end."""
-    with installed() as world:
-        client = world.cluster.client
-        world.artifact("model", "team-a")
-        world.embedded.close()
+    with installed() as installation:
+        client = installation.cluster.client
+        installation.artifact("model", "team-a")
+        installation.embedded.close()
         found = stored(client)
         changes: list[Json] = [
             {"labels": {"team": "a"}},
@@ -28,4 +28,4 @@ def test_only_a_new_spec_waits_for_the_worker() -> None:
             found = client.update({**found, "metadata": {**found["metadata"], **change}})
         assert found["metadata"]["labels"] == {"team": "a"}
         body = {**found, "metadata": {"name": "other", "namespace": "team-a"}}
-        assert "failed calling webhook" in str(world.refused(body))
+        assert "failed calling webhook" in str(installation.refused(body))

@@ -72,7 +72,7 @@ class Run(ControllerRun):
         return resolved
 
     @property
-    def said(self) -> str:
+    def condition_summary(self) -> str:
         """Both conditions in short."""
         conditions = self.body.get("status", {}).get("conditions", [])
         return " ".join(f"{item['status']}/{item['reason']}" for item in conditions)

@@ -71,10 +71,10 @@ def test_pattern_without_a_file_is_named(run: Run) -> None:
     run.hub.probe_fault = DENIED
     run.advance(DAY)
     run.advance(61)
-    assert run.said == "False/AccessDenied True/AccessDenied"
+    assert run.condition_summary == "False/AccessDenied True/AccessDenied"
     run.hub.probe_fault = None
     run.advance(601)
-    assert run.said == HEALTHY
+    assert run.condition_summary == HEALTHY
     assert said in message()
 
 
@@ -83,7 +83,7 @@ def test_token_the_hub_rejects_is_told(run: Run) -> None:
     run.hub.accepted = False
     run.put_secret("hf_expired")
     run.create(PRIVATE)
-    assert run.said == HEALTHY
+    assert run.condition_summary == HEALTHY
     (event,) = (event for event in run.kube.all(EVENTS) if event["reason"] == "InvalidToken")
     assert event["type"] == "Warning"
     assert "hf_expired" not in event["message"]
@@ -106,17 +106,17 @@ def test_unknown_status_members_survive(run: Run) -> None:
     body = {"metadata": metadata, "spec": {"source": HUB_SOURCE}, "status": {"newer": {"x": 1}}}
     run.kube.put(MODEL_ARTIFACTS, body)
     run.rest()
-    assert run.said == HEALTHY
+    assert run.condition_summary == HEALTHY
     assert run.kube.writes[0]["status"]["newer"] == {"x": 1}
 
 
 def test_images_and_unknown_sources(run: Run) -> None:
     """An image is its own proof; a source of a newer version is reported."""
     run.create({"image": {"reference": "x@sha256:" + "0" * 64}})
-    assert run.said == HEALTHY
+    assert run.condition_summary == HEALTHY
     run.kube.remove(MODEL_ARTIFACTS, "model", "team")
     run.create({"ftp": {}})
-    assert run.said == "False/UnsupportedSource True/UnsupportedSource"
+    assert run.condition_summary == "False/UnsupportedSource True/UnsupportedSource"
     assert run.hub.calls == []
 
 
@@ -137,7 +137,7 @@ def test_bad_way_to_the_hub_is_said(run: Run) -> None:
     set_bundle(run.kube, "corp-ca")
     run.rest()
     run.create()
-    assert run.said == "Unknown/Resolving True/SourceUnavailable"
+    assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
     said = [condition["message"] for condition in run.body["status"]["conditions"]]
     assert all("corp-ca does not exist" in message for message in said)
     bundle = {"metadata": {"name": "corp-ca", "namespace": NAMESPACE}, "data": {}}
@@ -146,7 +146,7 @@ def test_bad_way_to_the_hub_is_said(run: Run) -> None:
     assert "has no ca.crt" in run.body["status"]["conditions"][1]["message"]
     run.kube.put(CONFIG_MAPS, bundle | {"data": {"ca.crt": "PEM"}})
     run.advance(61)
-    assert run.said == HEALTHY
+    assert run.condition_summary == HEALTHY
     assert run.hub.opened[-1][2] == "PEM"
     run.kube.put(CONFIG_MAPS, bundle | {"binaryData": {"ca.crt": "MIIB"}})
     run.create(allowPatterns=["*"])
@@ -158,17 +158,17 @@ def test_a_corrected_way_to_the_hub_is_tried_at_once(run: Run) -> None:
     set_bundle(run.kube, "corp-ca")
     run.rest()
     run.create()
-    assert run.said == "Unknown/Resolving True/SourceUnavailable"
+    assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
     set_bundle(run.kube, "")
     run.rest()
-    assert run.said == HEALTHY
+    assert run.condition_summary == HEALTHY
 
 
 def test_a_mistake_on_the_way_to_the_hub_is_said(run: Run) -> None:
     """An artifact never waits without a word, whatever error comes; the text may be a secret."""
     run.hub.fault = TypeError("secret")  # type: ignore[assignment]
     run.create()
-    assert run.said == "Unknown/Resolving True/SourceUnavailable"
+    assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
     message = run.body["status"]["conditions"][1]["message"]
     assert message.endswith("the worker's log says why: TypeError")
 
@@ -179,7 +179,7 @@ def test_bad_setting_from_the_start_is_named() -> None:
     set_bundle(kube, "Not A Name")
     with started(kube) as run:
         run.create()
-        assert run.said == "Unknown/Resolving True/SourceUnavailable"
+        assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
         message = run.body["status"]["conditions"][1]["message"]
         assert "model-artifact-ca-bundle: must be an object's name" in message
         assert run.hub.calls == []
@@ -200,7 +200,7 @@ def test_a_lost_write_asks_again(run: Run) -> None:
     run.create()
     run.advance(2)
     assert refused
-    assert run.said == HEALTHY
+    assert run.condition_summary == HEALTHY
     assert run.hub.calls.count("resolve org/model@main") == 2
 
 

@@ -21,7 +21,7 @@ from gpustack_delivery.worker.certificates import (
     ServingCertificate,
     ServingIdentity,
     SharedSecret,
-    made_in_memory,
+    generate_identity,
 )
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.world import NAMESPACE
@@ -180,7 +180,7 @@ def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: ApiFault) -
 
 def test_directory(tmp_path: Path) -> None:
     """A mounted pair is served with its CA, or vouches for itself without one."""
-    identity = made_in_memory(HOSTS)
+    identity = generate_identity(HOSTS)
     with pytest.raises(ConfigurationFault, match=r"tls\.crt"):
         CertificateDirectory(tmp_path).read()
     write(tmp_path, identity, with_ca=False)
@@ -191,8 +191,8 @@ def test_directory(tmp_path: Path) -> None:
 
 def test_mismatched_pair_is_refused(tmp_path: Path) -> None:
     """A key of another certificate is noticed at the start."""
-    write(tmp_path, made_in_memory(HOSTS))
-    (tmp_path / "tls.key").write_text(made_in_memory(HOSTS).pair.key_pem)
+    write(tmp_path, generate_identity(HOSTS))
+    (tmp_path / "tls.key").write_text(generate_identity(HOSTS).pair.key_pem)
     with pytest.raises(ConfigurationFault, match="cannot be used together"):
         ServingCertificate(CertificateDirectory(tmp_path))
 
@@ -230,7 +230,7 @@ def answer(_request: Request) -> Response:
 
 def test_replaced_without_a_restart(tmp_path: Path) -> None:
     """New connections see the new certificate; a bad replacement changes nothing."""
-    write(tmp_path, made_in_memory(HOSTS))
+    write(tmp_path, generate_identity(HOSTS))
     certificate = ServingCertificate(CertificateDirectory(tmp_path))
     with Server(answer, name="test", tls=certificate.context) as server:
         first = shown(server, certificate.ca_pem)
@@ -240,7 +240,7 @@ def test_replaced_without_a_restart(tmp_path: Path) -> None:
         for _ in range(3):
             certificate.refresh()
         assert shown(server, certificate.ca_pem) == first
-        write(tmp_path, made_in_memory(HOSTS))
+        write(tmp_path, generate_identity(HOSTS))
         for _ in range(2):
             certificate.refresh()
         assert shown(server, certificate.ca_pem) != first
@@ -248,7 +248,7 @@ def test_replaced_without_a_restart(tmp_path: Path) -> None:
 
 def test_trusted_before_it_is_shown(tmp_path: Path) -> None:
     """A certificate is served from the look on that comes after its authority was trusted."""
-    write(tmp_path, made_in_memory(HOSTS))
+    write(tmp_path, generate_identity(HOSTS))
     trusted: list[str] = []
     down = [False, True, False, False]
 
@@ -259,7 +259,7 @@ def test_trusted_before_it_is_shown(tmp_path: Path) -> None:
 
     certificate = ServingCertificate(CertificateDirectory(tmp_path), trust)
     assert trusted == [certificate.ca_pem]
-    new = made_in_memory(HOSTS)
+    new = generate_identity(HOSTS)
     write(tmp_path, new)
     with Server(answer, name="test", tls=certificate.context) as server:
         for told in (1, 2):
@@ -273,7 +273,7 @@ def test_trusted_before_it_is_shown(tmp_path: Path) -> None:
 
 def test_no_handshake_fails_at_the_moment_of_the_replacement() -> None:
     """Whoever connects meanwhile is shown one certificate or the other, and each with its key."""
-    identities = [made_in_memory(HOSTS) for _ in range(2)]
+    identities = [generate_identity(HOSTS) for _ in range(2)]
     bundle = "".join(each.ca_pem for each in identities)
     source = Alternating(identities)
     certificate = ServingCertificate(source)

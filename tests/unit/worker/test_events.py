@@ -16,10 +16,10 @@ def test_a_repeated_event_is_counted() -> None:
     """The same Event twice is one object with a count; another message is another object."""
     kube, clock = EmulatedKube(), ManualClock()
     events = EventRecorder(kube, clock)
-    events.tell(MODEL_ARTIFACTS, ABOUT, WARNING, "AccessDenied", "HTTP 403")
+    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "AccessDenied", "HTTP 403")
     clock.advance(60)
-    events.tell(MODEL_ARTIFACTS, ABOUT, WARNING, "AccessDenied", "HTTP 403")
-    events.tell(MODEL_ARTIFACTS, ABOUT, NORMAL, "Resolved", "x" * 5000)
+    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "AccessDenied", "HTTP 403")
+    events.record(MODEL_ARTIFACTS, ABOUT, NORMAL, "Resolved", "x" * 5000)
     denied, resolved = sorted(kube.all(EVENTS), key=lambda event: event["reason"])
     assert (denied["count"], denied["type"]) == (2, "Warning")
     assert denied["firstTimestamp"] < denied["lastTimestamp"]
@@ -37,7 +37,9 @@ def test_a_repeated_event_is_counted() -> None:
 def test_cluster_scoped_objects_have_their_events_in_default() -> None:
     """An object without a namespace is spoken of where Kubernetes looks for it."""
     kube = EmulatedKube()
-    EventRecorder(kube, ManualClock()).tell(NODE_MODEL_STORES, Metadata("n"), WARNING, "Bad", "why")
+    EventRecorder(kube, ManualClock()).record(
+        NODE_MODEL_STORES, Metadata("n"), WARNING, "Bad", "why"
+    )
     assert kube.all(EVENTS)[0]["metadata"]["namespace"] == "default"
 
 
@@ -45,9 +47,9 @@ def test_an_expired_event_is_written_anew() -> None:
     """The server forgets Events after an hour; the next one is a new object."""
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
-    events.tell(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
+    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
     kube.remove(EVENTS, kube.all(EVENTS)[0]["metadata"]["name"], "team")
-    events.tell(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
+    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
     assert [event["count"] for event in kube.all(EVENTS)] == [1]
 
 
@@ -56,9 +58,9 @@ def test_a_failure_costs_nothing_else() -> None:
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
     kube.trouble = [Forbidden("no", code=403)]
-    events.tell(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
+    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
     assert kube.all(EVENTS) == []
-    events.tell(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
+    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
     assert len(kube.all(EVENTS)) == 1
 
 
@@ -67,6 +69,6 @@ def test_memory_is_bounded() -> None:
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
     for number in range(600):
-        events.tell(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", str(number))
-    events.tell(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "0")
+        events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", str(number))
+    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "0")
     assert len(kube.all(EVENTS)) == 601

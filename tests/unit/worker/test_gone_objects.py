@@ -102,10 +102,10 @@ def test_a_write_that_comes_too_late_is_no_failure(
     """The object is removed at the moment of the write: the work goes on, and the log is silent."""
     kube = write.world()
     met: list[str] = []
-    hear = kube._called
+    original = kube._called
 
     def called(verb: str, resource: Resource, more: str = "") -> Json:
-        kind = hear(verb, resource, more)
+        kind = original(verb, resource, more)
         if (verb, resource) == (write.verb, write.resource):
             met.append(more)
             if len(met) == write.earlier + 1:

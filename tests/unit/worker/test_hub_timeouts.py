@@ -104,10 +104,10 @@ def test_the_artifact_says_that_the_hub_was_too_slow() -> None:
     with silence() as hub, started(hub=hub) as run:
         run.create()
         assert hub.asked.wait(20)
-        assert run.said == "Unknown/Resolving"
+        assert run.condition_summary == "Unknown/Resolving"
         run.advance(HUB_CALL_SECONDS)
         outage = "False/SourceUnavailable True/SourceUnavailable"
-        eventually(lambda: run.said == outage, "the outage")
+        eventually(lambda: run.condition_summary == outage, "the outage")
         message = run.body["status"]["conditions"][0]["message"]
         assert message == "the hub did not answer in full within 5 minutes"
 
@@ -119,4 +119,4 @@ def test_a_term_that_ends_does_not_wait_for_hubs_and_says_nothing_of_them() -> N
             run.create()
             assert hub.asked.wait(20)
         assert not hub.released.is_set()
-        assert run.said == "Unknown/Resolving"
+        assert run.condition_summary == "Unknown/Resolving"

@@ -21,14 +21,14 @@ class Replica:
 
     def __init__(self, kube: EmulatedKube, clock: Clock, name: str) -> None:
         self.kube = FragileKube(kube)
-        self.told: list[str] = []
+        self.transitions: list[str] = []
         lease = LeaseOptions(NAMESPACE, "worker", name)
         self.elector = Elector(
             self.kube,  # type: ignore[arg-type]  # the three calls an elector makes
             clock,
             lease,
-            lambda: self.told.append("won"),
-            lambda: self.told.append("lost"),
+            lambda: self.transitions.append("won"),
+            lambda: self.transitions.append("lost"),
         )
 
 
@@ -57,17 +57,17 @@ def test_first_come_first_leads_and_gives_back() -> None:
     kube, clock = EmulatedKube(), SteppedClock()
     first, second = Replica(kube, clock, "first"), Replica(kube, clock, "second")
     first.elector.start()
-    eventually(lambda: first.told == ["won"])
+    eventually(lambda: first.transitions == ["won"])
     assert first.elector.leading
     second.elector.start()
     clock.settle(4)
-    assert (holder(kube), second.told) == ("first", [])
+    assert (holder(kube), second.transitions) == ("first", [])
     first.elector.stop()
-    assert first.told == ["won", "lost"]
+    assert first.transitions == ["won", "lost"]
     assert not first.elector.leading
     assert holder(kube) == ""
     clock.advance(LONGEST_RETRY)
-    eventually(lambda: second.told == ["won"])
+    eventually(lambda: second.transitions == ["won"])
     lease = kube.find(LEASES, "worker", NAMESPACE)
     assert lease is not None
     assert lease["spec"]["leaseTransitions"] == 1
@@ -79,17 +79,17 @@ def test_a_dead_leader_is_replaced_after_its_duration() -> None:
     kube, clock = EmulatedKube(), SteppedClock()
     first, second = Replica(kube, clock, "first"), Replica(kube, clock, "second")
     first.elector.start()
-    eventually(lambda: first.told == ["won"])
+    eventually(lambda: first.transitions == ["won"])
     second.elector.start()
     clock.settle(4)
     first.kube.cut.set()
-    while not second.told:
+    while not second.transitions:
         assert clock.monotonic() < 30
         clock.advance(0.5)
         clock.settle(4)
         assert not (first.elector.leading and second.elector.leading)
     assert clock.monotonic() >= 15
-    assert first.told == ["won", "lost"]
+    assert first.transitions == ["won", "lost"]
     first.kube.cut.clear()
     clock.advance(LONGEST_RETRY)
     clock.settle(4)
@@ -104,7 +104,7 @@ def test_a_leader_survives_a_short_outage() -> None:
     kube, clock = EmulatedKube(), SteppedClock()
     only = Replica(kube, clock, "only")
     only.elector.start()
-    eventually(lambda: only.told == ["won"])
+    eventually(lambda: only.transitions == ["won"])
     clock.settle(2)
     only.kube.cut.set()
     for _ in range(14):
@@ -114,7 +114,7 @@ def test_a_leader_survives_a_short_outage() -> None:
     clock.advance(LONGEST_RETRY)
     clock.settle(2)
     assert only.elector.leading
-    assert only.told == ["won"]
+    assert only.transitions == ["won"]
     only.elector.stop()
 
 
@@ -133,9 +133,9 @@ def test_another_clock_in_the_lease_proves_nothing() -> None:
             only.elector.start()
         clock.settle(2)
         clock.advance(LONGEST_RETRY)
-    assert only.told == []
+    assert only.transitions == []
     only.elector.stop()
-    assert only.told == []
+    assert only.transitions == []
     assert holder(kube) == "old"
 
 
@@ -147,9 +147,9 @@ def test_a_lease_of_a_lifetime_is_taken_after_an_hour() -> None:
     only = Replica(kube, clock, "only")
     only.elector.start()
     clock.settle(2)
-    assert (holder(kube), only.told) == ("stranger", [])
+    assert (holder(kube), only.transitions) == ("stranger", [])
     clock.advance(MAX_LEASE_SECONDS)
-    eventually(lambda: only.told == ["won"])
+    eventually(lambda: only.transitions == ["won"])
     assert holder(kube) == "only"
     only.elector.stop()
 
@@ -161,5 +161,5 @@ def test_stop_before_the_first_answer() -> None:
     only.kube.cut.set()
     only.elector.start()
     only.elector.stop()
-    assert only.told == []
+    assert only.transitions == []
     assert holder(kube) == "nobody"

@@ -57,21 +57,21 @@ class SlowKube(EmulatedKube):
             self.reading -= 1
 
 
-class Asked(threading.Thread):
+class BackgroundCall(threading.Thread):
     """Somebody who waits for an answer, on a thread of its own."""
 
     def __init__(self, ask: Callable[[], object]) -> None:
         super().__init__(daemon=True)
         self._ask = ask
-        self.said: list[Any] = []
+        self.condition_summary: list[Any] = []
         self.start()
 
     def run(self) -> None:
         """Ask."""
         try:
-            self.said.append(self._ask())
+            self.condition_summary.append(self._ask())
         except Unreachable as fault:
-            self.said.append(str(fault))
+            self.condition_summary.append(str(fault))
 
 
 def prefetch_review(kube: EmulatedKube, clock: SteppedClock, timeout: str) -> Callable[[], Json]:
@@ -79,7 +79,7 @@ def prefetch_review(kube: EmulatedKube, clock: SteppedClock, timeout: str) -> Ca
     webhooks = Webhooks(
         Lookups(kube, clock),
         Principals("w", "p", NAMESPACE),
-        Heard(),
+        NullObserver(),
         PrefetchAdmission(kube, clock),
     )
     spec = {
@@ -108,7 +108,7 @@ def prefetch_review(kube: EmulatedKube, clock: SteppedClock, timeout: str) -> Ca
     return ask
 
 
-class Heard:
+class NullObserver:
     """Hears of reviews and forgets them."""
 
     def reviewed(self, resource: str, result: str) -> None:
@@ -133,13 +133,13 @@ def slow(clock: SteppedClock, seconds: float) -> SlowKube:
 def test_what_is_looked_up_takes_as_long_as_its_slowest_parts(clock: SteppedClock) -> None:
     """Seven look-ups of three seconds each: what does not hang on each other is asked at once."""
     kube = slow(clock, 3)
-    asked = Asked(prefetch_review(kube, clock, "10s"))
+    asked = BackgroundCall(prefetch_review(kube, clock, "10s"))
     eventually(lambda: kube.reading == 5, "the first look-ups, the nodes among them")
     clock.advance(3)
     eventually(lambda: kube.reading == 1, "the look-up that only the others called for")
     clock.advance(3)
     asked.join(20)
-    (verdict,) = asked.said
+    (verdict,) = asked.condition_summary
     assert verdict["allowed"], "a type that nobody has declared means no node"
 
 
@@ -149,13 +149,13 @@ def test_a_verdict_comes_before_its_caller_has_gone(
 ) -> None:
     """However slow the API server is, the caller reads why, while it still waits."""
     kube = slow(clock, 60)
-    asked = Asked(prefetch_review(kube, clock, timeout))
+    asked = BackgroundCall(prefetch_review(kube, clock, timeout))
     eventually(lambda: kube.reading == 5, "the look-ups")
     clock.advance(seconds - 0.5)
-    assert not asked.said
+    assert not asked.condition_summary
     clock.advance(0.5)
     asked.join(20)
-    (verdict,) = asked.said
+    (verdict,) = asked.condition_summary
     assert (verdict["allowed"], verdict["status"]["code"]) == (False, 500)
     assert (
         "cannot judge this now: the Kubernetes API did not answer" in verdict["status"]["message"]
@@ -169,12 +169,12 @@ def test_a_slow_server_gets_so_many_questions_and_no_more(clock: SteppedClock) -
     kube = slow(clock, 6)
     lookups = Lookups(kube, clock, at_once=1)
 
-    def ask(seconds: float) -> Asked:
+    def ask(seconds: float) -> BackgroundCall:
         def find() -> object:
-            answer = lookups.open(seconds).ask(lambda kube: kube.get(NODES, "node-a"))
+            answer = lookups.open(seconds).submit(lambda kube: kube.get(NODES, "node-a"))
             return answer()["metadata"]["name"]
 
-        return Asked(find)
+        return BackgroundCall(find)
 
     first = ask(20)
     eventually(lambda: kube.reading == 1, "the first look-up")
@@ -182,20 +182,20 @@ def test_a_slow_server_gets_so_many_questions_and_no_more(clock: SteppedClock) -
     eventually(lambda: clock.waiting == 4, "everybody's wait")
     clock.advance(2)
     hasty.join(20)
-    assert hasty.said == ["too much is asked of the Kubernetes API at once"]
+    assert hasty.condition_summary == ["too much is asked of the Kubernetes API at once"]
     clock.advance(4)
     first.join(20)
     eventually(lambda: kube.reading == 1, "the second look-up")
     clock.advance(6)
     second.join(20)
-    assert (first.said, second.said) == (["node-a"], ["node-a"])
+    assert (first.condition_summary, second.condition_summary) == (["node-a"], ["node-a"])
 
 
 def test_a_mistake_in_a_look_up_is_its_askers(clock: SteppedClock) -> None:
     """It is raised where the answer is wanted, and its thread is free again."""
     lookups = Lookups(EmulatedKube(), clock, at_once=1)
     for _ in range(2):
-        answer = lookups.open(8).ask(lambda _: 1 // 0)
+        answer = lookups.open(8).submit(lambda _: 1 // 0)
         with pytest.raises(ZeroDivisionError):
             answer()
 
@@ -212,5 +212,5 @@ def test_a_machine_without_threads_is_said(
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", fail)
         with pytest.raises(Unreachable):
-            lookups.open(8).ask(lambda _: 1)
-    assert lookups.open(8).ask(lambda _: 1)() == 1
+            lookups.open(8).submit(lambda _: 1)
+    assert lookups.open(8).submit(lambda _: 1)() == 1

@@ -9,7 +9,7 @@ from gpustack_delivery.errors import NotFound
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.ports import ListSelection
 from gpustack_delivery.vocabulary.consumers import INSTANCE_TYPES, InstanceType
-from gpustack_delivery.worker.optional import LOOK_AGAIN_SECONDS, OptionalKinds
+from gpustack_delivery.worker.optional import RELIST_SECONDS, OptionalKinds
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube, gone
 from tests.unit.worker.world import SteppedClock
@@ -38,7 +38,7 @@ def test_a_missing_kind_is_an_empty_copy() -> None:
         assert kube.count("watch") == 0
         kube.missing = set()
         kube.put(INSTANCE_TYPES, {"metadata": {"name": "a100"}, "spec": {}})
-        clock.advance(LOOK_AGAIN_SECONDS)
+        clock.advance(RELIST_SECONDS)
         eventually(informer.items)
 
 

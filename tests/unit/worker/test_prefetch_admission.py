@@ -40,7 +40,7 @@ def kube() -> EmulatedKube:
     return kube
 
 
-def wish(**spec: Any) -> Json:
+def prefetch_spec(**spec: Any) -> Json:
     """Return a prefetch's spec: the artifact on every node."""
     return {
         "artifactRef": {"name": "model"},
@@ -62,10 +62,10 @@ def lookups(kube: EmulatedKube, clock: SteppedClock | None = None) -> LookupGrou
     return Lookups(kube, clock or SteppedClock()).open(8)
 
 
-def judged(kube: EmulatedKube, spec: Json, *, old: Json | None = None) -> str:
+def validated(kube: EmulatedKube, spec: Json, *, old: Json | None = None) -> str:
     """Return the field that is refused first, "" for none."""
     admission = PrefetchAdmission(kube, SteppedClock())
-    return field(admission.judge_prefetch(review(spec, old=old), lookups(kube)))
+    return field(admission.validate_prefetch(review(spec, old=old), lookups(kube)))
 
 
 def field(denials: tuple[Denial, ...]) -> str:
@@ -78,57 +78,57 @@ def test_the_namespaces_other_prefetches_count(kube: EmulatedKube) -> None:
     add_artifact(kube, "other", digest=OTHER)
     add_prefetch(kube, "second", artifactRef={"name": "other"})
     add_prefetch(kube, "warm", artifactRef={"name": "other"})
-    assert judged(kube, wish()) == "spec"
+    assert validated(kube, prefetch_spec()) == "spec"
     add_prefetch(kube, "second", artifactRef={"name": "other"}, placement={"instanceTypes": ["x"]})
-    assert judged(kube, wish()) == "", "it means no node"
+    assert validated(kube, prefetch_spec()) == "", "it means no node"
     body = kube.find(MODEL_PREFETCHES, "second", "team-a")
     assert body is not None
     kube.put(MODEL_PREFETCHES, body | {"status": {"desiredNodes": 2}})
-    assert judged(kube, wish()) == "spec", "it has not let go yet"
+    assert validated(kube, prefetch_spec()) == "spec", "it has not let go yet"
     body["metadata"]["deletionTimestamp"] = "2026-09-25T06:00:00Z"
     kube.put(MODEL_PREFETCHES, body | {"status": {"desiredNodes": 2}})
-    assert judged(kube, wish()) == ""
+    assert validated(kube, prefetch_spec()) == ""
 
 
 def test_what_nobody_can_carry_out_weighs_nothing(kube: EmulatedKube) -> None:
     """A broken prefetch, or one of an artifact that is missing, does not lock its namespace."""
     add_prefetch(kube, "broken", retention={"ttlAfterLastUse": "9" * 30 + "h"})
     add_prefetch(kube, "orphan", artifactRef={"name": "gone"})
-    assert judged(kube, wish()) == ""
+    assert validated(kube, prefetch_spec()) == ""
 
 
 def test_an_unchanged_spec_is_not_judged_again(kube: EmulatedKube) -> None:
     """So that an old prefetch can still be labelled, and let go."""
-    spec = wish(artifactRef={"name": "gone"})
-    assert judged(kube, spec, old=spec) == ""
+    spec = prefetch_spec(artifactRef={"name": "gone"})
+    assert validated(kube, spec, old=spec) == ""
     assert kube.calls == []
 
 
 def test_derived_targets_come_from_deployments_and_kinds(kube: EmulatedKube) -> None:
     """Read when they are needed; a cluster without these kinds has no such targets."""
-    derived = wish(placement={}, minReady=1)
+    derived = prefetch_spec(placement={}, minReady=1)
     kube.missing = {"modeldeployments", "instancetypes"}
-    assert judged(kube, derived) == "spec.minReady"
+    assert validated(kube, derived) == "spec.minReady"
     kube.missing = set()
     kind = {"generalGroup": "generic"}
     add(kube, INSTANCE_TYPES, "small", kind, namespace="")
     serving = {"model": {"artifactRef": {"name": "model"}}, "roles": [{"instanceType": "small"}]}
     add(kube, MODEL_DEPLOYMENTS, "serving", serving)
-    assert judged(kube, derived) == "spec.minReady"
+    assert validated(kube, derived) == "spec.minReady"
     labels = {"feature.gpustack.ai/acceleratable": "false"}
     kube.put(NODES, {"metadata": {"name": "node-c", "labels": labels}})
-    assert judged(kube, derived) == ""
+    assert validated(kube, derived) == ""
 
 
 def test_nodes_come_from_the_copy_once_there_is_one(kube: EmulatedKube) -> None:
     """Before, they are listed for each review."""
     admission = PrefetchAdmission(kube, SteppedClock())
-    assert admission.judge_prefetch(review(wish()), lookups(kube)) == ()
+    assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
     assert kube.count("list nodes") == 1
     admission.start()
     try:
         eventually(lambda: kube.count("watch nodes"))
-        assert admission.judge_prefetch(review(wish()), lookups(kube)) == ()
+        assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
         assert kube.count("list nodes") == 2, "the copy's own list, and no other"
     finally:
         admission.stop()
@@ -138,7 +138,7 @@ def test_a_failed_look_up_is_no_verdict(kube: EmulatedKube) -> None:
     """It is an error of ours, for the webhook to answer as one."""
     kube.trouble.append(Unreachable("no answer", code=0))
     with pytest.raises(Unreachable):
-        judged(kube, wish())
+        validated(kube, prefetch_spec())
 
 
 class Author(threading.Thread):
@@ -156,9 +156,9 @@ class Author(threading.Thread):
 
     def run(self) -> None:
         """Create it."""
-        made = review(wish(artifactRef={"name": self._name}), name=self._name)
+        made = review(prefetch_spec(artifactRef={"name": self._name}), name=self._name)
         try:
-            self.refused = field(self._admission.judge_prefetch(made, self._lookups))
+            self.refused = field(self._admission.validate_prefetch(made, self._lookups))
         except Unreachable as fault:
             self.refused = str(fault)
         if not self.refused:
@@ -217,7 +217,7 @@ def test_one_that_was_let_pass_is_waited_for(
     """Until it is stored, and counts, or until it is forgotten, as one that nobody stored."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
-    assert field(admission.judge_prefetch(review(wish()), lookups(kube))) == ""
+    assert field(admission.validate_prefetch(review(prefetch_spec()), lookups(kube))) == ""
     author = Author(kube, admission, lookups(kube, clock), "other")
     author.start()
     eventually(lambda: paused(kube, clock, [author]), "its wait")
@@ -235,12 +235,12 @@ def test_news_of_a_stored_prefetch_end_the_wait(kube: EmulatedKube, clock: Stepp
     """No time passes: what the leader's copy hears is looked at, at once."""
     admission, shared = PrefetchAdmission(kube, clock), Lookups(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
-    assert admission.judge_prefetch(review(wish()), shared.open(8)) == ()
+    assert admission.validate_prefetch(review(prefetch_spec()), shared.open(8)) == ()
     author = Author(kube, admission, shared.open(8), "other")
     author.start()
     eventually(lambda: paused(kube, clock, [author]), "its wait")
     add_prefetch(kube)
-    shared.stir()
+    shared.notify_change()
     author.join(20)
     assert author.refused == "spec"
 
@@ -249,7 +249,7 @@ def test_nobody_waits_for_longer_than_the_caller(kube: EmulatedKube, clock: Step
     """Near the end of its time a review that still hangs on another is one to be sent again."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
-    assert admission.judge_prefetch(review(wish()), lookups(kube)) == ()
+    assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
     author = Author(kube, admission, Lookups(kube, clock).open(0.25), "other")
     author.start()
     eventually(lambda: paused(kube, clock, [author]), "its wait")
@@ -264,11 +264,11 @@ def test_what_is_let_pass_is_forgotten_when_it_is_seen_and_goes(
     """A stored one counts as long as it is stored; another namespace's, and a dry run, never."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
-    second = review(wish(artifactRef={"name": "other"}), name="second")
-    assert admission.judge_prefetch(review(wish(), dryRun=True), lookups(kube)) == ()
-    assert admission.judge_prefetch(replace(second, dry_run=True), lookups(kube)) == ()
-    assert admission.judge_prefetch(review(wish()), lookups(kube)) == ()
+    second = review(prefetch_spec(artifactRef={"name": "other"}), name="second")
+    assert admission.validate_prefetch(review(prefetch_spec(), dryRun=True), lookups(kube)) == ()
+    assert admission.validate_prefetch(replace(second, dry_run=True), lookups(kube)) == ()
+    assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
     add_prefetch(kube)
-    assert field(admission.judge_prefetch(second, lookups(kube))) == "spec"
+    assert field(admission.validate_prefetch(second, lookups(kube))) == "spec"
     kube.remove(MODEL_PREFETCHES, "warm", "team-a")
-    assert admission.judge_prefetch(second, lookups(kube)) == ()
+    assert admission.validate_prefetch(second, lookups(kube)) == ()

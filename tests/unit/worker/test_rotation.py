@@ -13,7 +13,7 @@ from conformance.embedded import Embedded, host_fault
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.contracts import WriteOptions
-from gpustack_delivery.worker.certificates import made_in_memory
+from gpustack_delivery.worker.certificates import generate_identity
 from spec_tests.waiting import eventually
 from tests.unit.worker.replica import ACCOUNT, NAMESPACE, RELEASE, Replica
 
@@ -60,7 +60,7 @@ class Service:
 
     def replace(self) -> None:
         """Put a certificate of somebody else's there."""
-        identity = made_in_memory(HOSTS)
+        identity = generate_identity(HOSTS)
         texts = {
             "tls.crt": identity.pair.certificate_pem,
             "tls.key": identity.pair.key_pem,

@@ -8,7 +8,7 @@ import pytest
 
 from gpustack_delivery.errors import Conflict
 from gpustack_delivery.vocabulary.resources import Json, Resource
-from gpustack_delivery.worker.ca_bundles import CaBundleWriter, establish_all
+from gpustack_delivery.worker.ca_bundles import CaBundleWriter, inject_ca_into_webhooks
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.world import ControllerRun
 
@@ -79,7 +79,7 @@ def test_what_is_no_certificate_is_left_out(held: bytes) -> None:
         bundle = base64.b64encode(held + SECOND.encode()).decode()
         webhook["clientConfig"] = webhook["clientConfig"] | {"caBundle": bundle}
     kube.put(VALIDATING, found)
-    establish_all(kube, "gpustack", FIRST)
+    inject_ca_into_webhooks(kube, "gpustack", FIRST)
     assert bundles(kube, VALIDATING) == [FIRST + SECOND] * 2
 
 
@@ -89,7 +89,7 @@ def test_replicas_with_two_certificates_do_not_undo_each_other() -> None:
     for resource in (VALIDATING, MUTATING):
         kube.put(resource, configuration())
     for ca_pem in (FIRST, SECOND, FIRST, SECOND):
-        establish_all(kube, "gpustack", ca_pem)
+        inject_ca_into_webhooks(kube, "gpustack", ca_pem)
     assert bundles(kube, VALIDATING) == bundles(kube, MUTATING) == [SECOND + FIRST] * 2
     assert kube.count("patch") == 4
 
@@ -100,7 +100,7 @@ def test_what_was_trusted_long_ago_is_dropped() -> None:
     kube.put(VALIDATING, configuration())
     made = [pem(name) for name in "abcdef"]
     for ca_pem in made:
-        establish_all(kube, "gpustack", ca_pem)
+        inject_ca_into_webhooks(kube, "gpustack", ca_pem)
     assert bundles(kube, VALIDATING) == ["".join(reversed(made[-4:]))] * 2
 
 
@@ -109,8 +109,8 @@ def test_a_race_between_replicas_is_lost_and_run_again() -> None:
     kube, late = EmulatedKube(), Conflict("moved on", code=409)
     kube.put(VALIDATING, configuration())
     kube.trouble = [None, None, late]
-    establish_all(kube, "gpustack", FIRST)
+    inject_ca_into_webhooks(kube, "gpustack", FIRST)
     assert bundles(kube, VALIDATING) == [FIRST, FIRST]
     kube.trouble = [late] * 5
     with pytest.raises(Conflict):
-        establish_all(kube, "gpustack", SECOND)
+        inject_ca_into_webhooks(kube, "gpustack", SECOND)

@@ -34,7 +34,7 @@ class Reviewer:
         return self._reply
 
 
-class Nobody:
+class UnreachableApi:
     """An API server that does not answer."""
 
     def pass_on(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
@@ -45,7 +45,7 @@ class Nobody:
 def test_asks_in_the_callers_own_words() -> None:
     """User, groups, uid and extras are handed on, with the verb on the subresource."""
     reviewer = Reviewer(201, {"status": {"allowed": True}})
-    AccessReviewer(reviewer).demand(CALLER, ACTION)
+    AccessReviewer(reviewer).authorize(CALLER, ACTION)
     (spec,) = reviewer.asked
     assert spec == {
         "user": "ada",
@@ -71,13 +71,13 @@ def test_asks_in_the_callers_own_words() -> None:
         (Reviewer(201, {"status": {"allowed": True, "denied": True}}), 403),
         (Reviewer(201, {}), 403),
         (Reviewer(403, {"status": {"allowed": True}}), 500),
-        (Nobody(), 500),
+        (UnreachableApi(), 500),
     ],
 )
 def test_only_a_yes_is_a_yes(forwarder: Any, code: int) -> None:
     """A no, a denial, an empty answer, a refused review and silence all keep the door shut."""
     with pytest.raises(StatusError) as refused:
-        AccessReviewer(forwarder).demand(CALLER, ACTION)
+        AccessReviewer(forwarder).authorize(CALLER, ACTION)
     assert refused.value.code == code
     if code == 403:
         assert 'cannot get resource "modelartifacts/progress"' in str(refused.value)

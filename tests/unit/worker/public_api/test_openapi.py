@@ -188,7 +188,7 @@ def test_version_2_says_the_same_and_is_never_stricter() -> None:
     assert patch["consumes"] == sorted([MEDIA[0], MEDIA[1], MEDIA[3]])
 
 
-class Front:
+class FakeApiServer:
     """An API server that stores a version, and may fail."""
 
     def __init__(self) -> None:
@@ -205,7 +205,7 @@ class Front:
         return Reply(200, json.dumps(stored_document(self.note)).encode(), etag)
 
 
-def following(front: Front) -> OpenApi:
+def following(front: FakeApiServer) -> OpenApi:
     """Return an API that has read once what is stored."""
     api = OpenApi(front, ManualClock())
     api.read()
@@ -215,7 +215,7 @@ def following(front: Front) -> OpenApi:
 def ask(api: OpenApi, path: str, tag: str = "") -> tuple[int, str, Any]:
     """Return status, ETag and body of an answer."""
     headers = Headers([("If-None-Match", tag)] if tag else [])
-    response = api.answer(Request("GET", path, path, "", headers, b""))
+    response = api.handle(Request("GET", path, path, "", headers, b""))
     body = response.body
     assert isinstance(body, bytes)
     return response.status, dict(response.headers)["Etag"], json.loads(body) if body else None
@@ -223,7 +223,7 @@ def ask(api: OpenApi, path: str, tag: str = "") -> tuple[int, str, Any]:
 
 def test_the_index_leads_to_documents_by_their_hash() -> None:
     """Who has a document by its hash is sent it again only when the stored version changed."""
-    front = Front()
+    front = FakeApiServer()
     api = following(front)
     index = ask(api, "/openapi/v3")[2]["paths"]
     assert set(index) == {GROUP_KEY, SETTINGS_KEY}
@@ -249,7 +249,7 @@ def test_the_index_leads_to_documents_by_their_hash() -> None:
 @pytest.mark.parametrize("fails", ["silent", "refused", "broken"])
 def test_it_is_unavailable_until_the_api_server_has_said(fails: str) -> None:
     """A client is told to try again at once; what was read stays when the next reading fails."""
-    front = Front()
+    front = FakeApiServer()
     answer = front.pass_on
 
     def fail(hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
@@ -275,5 +275,5 @@ def test_other_paths_are_not_there() -> None:
     """Nothing lies beside the documents."""
     for path in ("/openapi/", "/openapi/v3/apis/apps/v1", "/openapi/v4", "/openapi/v2/x"):
         with pytest.raises(StatusError) as refused:
-            ask(following(Front()), path)
+            ask(following(FakeApiServer()), path)
         assert refused.value.code == 404

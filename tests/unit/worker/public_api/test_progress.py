@@ -160,7 +160,7 @@ def test_before_the_reports_are_read_nothing_is_counted() -> None:
     assert refused.value.code == 503
 
 
-class _Silence:
+class _BlockedBody:
     """A body that never comes, until its connection is closed."""
 
     def __init__(self) -> None:
@@ -185,7 +185,7 @@ def test_a_port_that_does_not_answer_well_is_given_up(kind: str) -> None:
 
     def handle(_request: Request) -> Response:
         if kind == "silent":
-            return Response(200, [], _Silence(), live=True)
+            return Response(200, [], _BlockedBody(), live=True)
         return Response(500 if kind == "refusing" else 200, [], b"x" * (MAX_BYTES + 1))
 
     server = Server(handle, name="plugin", tls=server_context(self_signed(["127.0.0.1"])))
