@@ -14,7 +14,6 @@ import logging
 import random
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.errors import AlreadyExists, ApiFault, NotFound
@@ -31,29 +30,6 @@ _RETRY_SHARE: Final = 2 / 15
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class LeaseOptions:
-    """Which Lease is asked for, under which name, and for how long.
-
-    The identity is this replica's alone. All candidates of a Lease ask for the same duration.
-    """
-
-    namespace: str
-    lease: str
-    identity: str
-    lease_seconds: int = LEASE_SECONDS
-
-    @property
-    def deadline_seconds(self) -> float:
-        """Return for how long a leader may lead without a renewal."""
-        return self.lease_seconds * _DEADLINE_SHARE
-
-    @property
-    def retry_seconds(self) -> float:
-        """Return how long a candidate waits before it asks again."""
-        return self.lease_seconds * _RETRY_SHARE
-
-
 class Elector:
     """Runs leader election from `start` to `stop`.
 
@@ -61,17 +37,24 @@ class Elector:
     the elector's thread, in pairs; another thread renews the Lease meanwhile.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - by keyword
         self,
         kube: Kube,
         clock: Clock,
-        lease_options: LeaseOptions,
+        *,
+        namespace: str,
+        name: str,
+        identity: str,
+        lease_seconds: int = LEASE_SECONDS,
         on_started_leading: Callable[[], None],
         on_stopped_leading: Callable[[], None],
     ) -> None:
         self._kube = kube
         self._clock = clock
-        self._candidacy = lease_options
+        self._namespace = namespace
+        self._name = name
+        self._identity = identity
+        self._lease_seconds = lease_seconds
         self._on_started_leading = on_started_leading
         self._on_stopped_leading = on_stopped_leading
         self._changed = threading.Condition()
@@ -111,7 +94,7 @@ class Elector:
         renewed_at = self._renewed_at
         if renewed_at is None:
             return 0.0
-        return renewed_at + self._candidacy.deadline_seconds - self._clock.monotonic()
+        return renewed_at + self._lease_seconds * _DEADLINE_SHARE - self._clock.monotonic()
 
     def _renew_loop(self) -> None:
         """Acquire or renew the Lease periodically until `stop`."""
@@ -129,7 +112,7 @@ class Elector:
                     self._renewed_at = None
                 self._changed.notify_all()
                 spread = random.uniform(0.8, 1.2)  # noqa: S311 - jitter, not cryptography
-                pause = self._candidacy.retry_seconds * spread
+                pause = self._lease_seconds * _RETRY_SHARE * spread
                 deadline = self._clock.monotonic() + pause
                 while not self._stopping:
                     left = deadline - self._clock.monotonic()
@@ -142,7 +125,7 @@ class Elector:
     def _run_callbacks(self) -> None:
         """Run the callbacks as leadership is won and lost."""
         while self._await(leading=True):
-            _log.info("leading as %s", self._candidacy.identity)
+            _log.info("leading as %s", self._identity)
             self._on_started_leading()
             self._await(leading=False)
             self._on_stopped_leading()
@@ -163,20 +146,19 @@ class Elector:
 
     def _acquire_or_renew(self) -> bool:
         """Acquire or renew the Lease; return whether we hold it."""
-        who = self._candidacy
         try:
-            lease = self._kube.get(LEASES, who.lease, who.namespace)
+            lease = self._kube.get(LEASES, self._name, self._namespace)
         except NotFound:
             try:
-                self._kube.create(LEASES, self._body({}, 0), who.namespace)
+                self._kube.create(LEASES, self._body({}, 0), self._namespace)
             except AlreadyExists:
                 return False
             return True
         spec = lease.get("spec") or {}
         holder = spec.get("holderIdentity") or ""
-        if holder not in {"", who.identity} and not self._expired(spec):
+        if holder not in {"", self._identity} and not self._expired(spec):
             return False
-        changes = 0 if holder == who.identity else 1
+        changes = 0 if holder == self._identity else 1
         body = self._body(spec, spec.get("leaseTransitions", 0) + changes)
         # The resourceVersion lets only one of two racing replicas succeed.
         self._kube.update(LEASES, lease | {"spec": body["spec"]})
@@ -188,21 +170,20 @@ class Elector:
         renewal = (spec.get("holderIdentity"), spec.get("renewTime"), spec.get("leaseTransitions"))
         if self._seen is None or self._seen[0] != renewal:
             self._seen = (renewal, now)
-        duration = spec.get("leaseDurationSeconds") or self._candidacy.lease_seconds
+        duration = spec.get("leaseDurationSeconds") or self._lease_seconds
         # No replica writes a longer duration, so such a Lease would never be renewed.
         return now - self._seen[1] >= min(duration, MAX_LEASE_SECONDS)
 
     def _body(self, spec: Json, transitions: int) -> Json:
-        who = self._candidacy
         now = format_micro_time(self._clock.now())
-        ours = spec.get("holderIdentity") == who.identity
+        ours = spec.get("holderIdentity") == self._identity
         return {
             "apiVersion": LEASES.api_version,
             "kind": LEASES.kind,
-            "metadata": {"name": who.lease, "namespace": who.namespace},
+            "metadata": {"name": self._name, "namespace": self._namespace},
             "spec": {
-                "holderIdentity": who.identity,
-                "leaseDurationSeconds": who.lease_seconds,
+                "holderIdentity": self._identity,
+                "leaseDurationSeconds": self._lease_seconds,
                 "acquireTime": spec.get("acquireTime", now) if ours else now,
                 "renewTime": now,
                 "leaseTransitions": transitions,
@@ -210,11 +191,10 @@ class Elector:
         }
 
     def _release(self) -> None:
-        who = self._candidacy
         try:
-            lease = self._kube.get(LEASES, who.lease, who.namespace)
+            lease = self._kube.get(LEASES, self._name, self._namespace)
             spec = lease.get("spec") or {}
-            if spec.get("holderIdentity") == who.identity:
+            if spec.get("holderIdentity") == self._identity:
                 freed = spec | {"holderIdentity": "", "leaseDurationSeconds": 1}
                 self._kube.update(LEASES, lease | {"spec": freed})
         except ApiFault as fault:

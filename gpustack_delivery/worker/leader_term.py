@@ -9,11 +9,9 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final, Protocol
 
 from gpustack_delivery.adapters.hub_timeouts import HubTimeouts
-from gpustack_delivery.decisions.pods import NO_ADDITIONS, PodAdditions
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.worker.artifact_sources import ArtifactSources
 from gpustack_delivery.worker.artifacts import Artifacts, HubObserver
@@ -25,6 +23,7 @@ from gpustack_delivery.worker.events import EventRecorder
 from gpustack_delivery.worker.hubs import Hubs, OpenHub
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.node_stores import NodeStores
+from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.pods_without_plugin import PodsWithoutPlugin
 from gpustack_delivery.worker.prefetches import Prefetches
 from gpustack_delivery.worker.settings import Settings
@@ -46,45 +45,29 @@ class LeaderComponent(Protocol):
         """Stop, and wait for running reconciles."""
 
 
-@dataclass(frozen=True, slots=True)
-class LeaderOptions:
-    """What a leader needs to know besides the API.
+class LeaderTerm:
+    """Everything a leader runs, from `start` to `stop`.
 
-    Attributes:
-        namespace: the operator's.
-        environment: where the Settings' seeds are read from.
-        open_hub: how hubs are reached.
-        webhook_configuration: the configurations to keep trusting, "" for none.
-        ca_pem: returns the CA certificates to be trusted.
-        on_prefetch_change: told whenever a ModelPrefetch was stored, changed or removed.
-        runs_consumers: whether ModelDeployments and Instances are ours to run.
-        startup_taint: the key of the taint that nodes lose when they can mount, "" for none.
-        warm_ups: what the cluster's policies ask of warm-up Pods.
+    Args:
+        ca_pem: returns the CA certificates for the webhook configurations.
+        on_prefetch_change: called when a ModelPrefetch is created, changed or deleted.
     """
 
-    namespace: str
-    environment: dict[str, str]
-    open_hub: OpenHub
-    webhook_configuration: str
-    ca_pem: Callable[[], str]
-    on_prefetch_change: Callable[[], None]
-    runs_consumers: bool = False
-    startup_taint: str = ""
-    warm_ups: PodAdditions = NO_ADDITIONS
-
-
-class LeaderTerm:
-    """Everything a leader runs, from `start` to `stop`."""
-
-    def __init__(
-        self, kube: Kube, clock: Clock, leader_options: LeaderOptions, observer: HubObserver
+    def __init__(  # noqa: PLR0913 - by keyword
+        self,
+        *,
+        kube: Kube,
+        clock: Clock,
+        options: WorkerOptions,
+        observer: HubObserver,
+        open_hub: OpenHub,
+        ca_pem: Callable[[], str],
+        on_prefetch_change: Callable[[], None],
     ) -> None:
         events = EventRecorder(kube, clock)
         self._informers = Informers(kube, clock)
-        self._settings = Settings(
-            kube, clock, leader_options.namespace, leader_options.environment, events
-        )
-        hubs = Hubs(kube, leader_options.namespace, self._settings.values, leader_options.open_hub)
+        self._settings = Settings(kube, clock, options.namespace, options.environment, events)
+        hubs = Hubs(kube, options.namespace, self._settings.values, open_hub)
         sources = ArtifactSources(kube, self._informers, hubs, events, HubTimeouts(clock))
         digest_index = DigestIndex(self._informers)
         self._controllers: list[LeaderComponent] = [
@@ -108,29 +91,21 @@ class LeaderTerm:
                 digest_index=digest_index,
                 settings=self._settings,
                 events=events,
-                additions=leader_options.warm_ups,
+                additions=options.warm_ups,
             ),
             PodsWithoutPlugin(kube, clock, observer, self._informers, events),
         ]
-        if taint := leader_options.startup_taint:
+        if taint := options.startup_taint:
             self._controllers.append(StartupTaint(kube, clock, observer, self._informers, taint))
-        if leader_options.runs_consumers:
+        if options.runs_consumers:
             self._controllers.append(
                 Consumers(kube, clock, observer, self._informers, self._settings)
             )
-        if leader_options.webhook_configuration:
+        if options.webhook_configuration:
             self._controllers.append(
-                CaBundleWriter(
-                    kube,
-                    clock,
-                    observer,
-                    leader_options.webhook_configuration,
-                    leader_options.ca_pem,
-                )
+                CaBundleWriter(kube, clock, observer, options.webhook_configuration, ca_pem)
             )
-        self._informers.prefetches.subscribe(
-            lambda _key, _old, _new: leader_options.on_prefetch_change()
-        )
+        self._informers.prefetches.subscribe(lambda _key, _old, _new: on_prefetch_change())
         self._started: list[LeaderComponent] = []
         self._stopping = self._complete = False
         self._thread = threading.Thread(target=self._run, name="term", daemon=True)

@@ -34,14 +34,14 @@ from gpustack_delivery.worker.certificates import (
 from gpustack_delivery.worker.fence import FencedKube
 from gpustack_delivery.worker.hubs import OpenHub, open_hub
 from gpustack_delivery.worker.identity import learn_identity
-from gpustack_delivery.worker.leader import Elector, LeaseOptions
-from gpustack_delivery.worker.leader_term import LeaderOptions, LeaderTerm
+from gpustack_delivery.worker.leader import Elector
+from gpustack_delivery.worker.leader_term import LeaderTerm
 from gpustack_delivery.worker.lookups import Lookups
 from gpustack_delivery.worker.metrics import Metrics
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.public_api.service import PublicApi, PublicApiPorts
-from gpustack_delivery.worker.webhooks import LOOKUP_TIMEOUT_SECONDS, Principals, Webhooks
+from gpustack_delivery.worker.webhooks import LOOKUP_TIMEOUT_SECONDS, Webhooks
 
 CERTIFICATE_SECONDS: Final = 60.0
 _START_ATTEMPTS: Final = 30
@@ -101,24 +101,29 @@ class Worker:
         username = self._with_retries(lambda: learn_identity(self._kube, options.own_token))
         certificate = self._with_retries(lambda: ServingCertificate(self._source, self._trust))
         self._certificate = certificate
-        principals = Principals(username, options.plugin_username, options.namespace)
         self._prefetch_admission.start()
         self._webhooks = Webhooks(
             self._lookups,
-            principals,
             self._metrics,
             self._prefetch_admission,
+            worker_username=username,
+            plugin_username=options.plugin_username,
+            namespace=options.namespace,
             completes_volumes=options.completes_volumes,
         )
         # Before the server that has /readyz, so that a ready replica serves both ports.
         self._start_public_api()
         self._server = self._listen(certificate)
         self._refresher.start()
-        lease_options = LeaseOptions(
-            options.namespace, options.webhook_service, options.replica, options.lease_seconds
-        )
         self._elector = Elector(
-            self._kube, self._clock, lease_options, self._start_term, self._end_term
+            self._kube,
+            self._clock,
+            namespace=options.namespace,
+            name=options.webhook_service,
+            identity=options.replica,
+            lease_seconds=options.lease_seconds,
+            on_started_leading=self._start_term,
+            on_stopped_leading=self._end_term,
         )
         self._elector.start()
         _log.info("serving as %s on port %d", username, self._server.port)
@@ -178,20 +183,15 @@ class Worker:
 
     def _start_term(self) -> None:
         """Begin a term; called when the Lease is won."""
-        options = self._options
-        leader_options = LeaderOptions(
-            namespace=options.namespace,
-            environment=dict(options.environment),
+        self._term = LeaderTerm(
+            kube=FencedKube(self._kube, lambda: self.leading),
+            clock=self._clock,
+            options=self._options,
+            observer=self._metrics,
             open_hub=self._open_hub,
-            webhook_configuration=options.webhook_configuration,
             ca_pem=lambda: self.ca_pem,
             on_prefetch_change=self._lookups.notify_change,
-            runs_consumers=options.runs_consumers,
-            startup_taint=options.startup_taint,
-            warm_ups=options.warm_ups,
         )
-        fenced = FencedKube(self._kube, lambda: self.leading)
-        self._term = LeaderTerm(fenced, self._clock, leader_options, self._metrics)
         self._term.start()
         self._metrics.set_leader(leading=True)
 

@@ -18,7 +18,6 @@ import base64
 import json
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Final, Protocol, TypeAlias
 
 from gpustack_delivery.decisions.admission import (
@@ -63,15 +62,6 @@ class ReviewObserver(Protocol):
         """Record one review."""
 
 
-@dataclass(frozen=True, slots=True)
-class Principals:
-    """Who may write which status: the usernames, and where the plugin's Pods live."""
-
-    worker: str
-    plugin: str
-    namespace: str
-
-
 Rule: TypeAlias = Callable[[Review, LookupGroup], tuple[Denial, ...]]
 """Validates a review and returns its denials."""
 
@@ -85,20 +75,29 @@ class _Denied(Exception):
 
 
 class Webhooks:
-    """Validates reviews; thread-safe."""
+    """Validates reviews; thread-safe.
 
-    def __init__(
+    Args:
+        worker_username: the only user who may write a ModelArtifact's status.
+        plugin_username: the only user who may write a NodeModelStore's status.
+        namespace: where the plugin's Pods run.
+    """
+
+    def __init__(  # noqa: PLR0913 - by keyword
         self,
         lookups: Lookups,
-        principals: Principals,
         observer: ReviewObserver,
         prefetch_admission: PrefetchAdmission,
         *,
+        worker_username: str,
+        plugin_username: str,
+        namespace: str,
         completes_volumes: bool = False,
     ) -> None:
         self._lookups = lookups
         self._completes_volumes = completes_volumes
-        self._principals = principals
+        self._plugin_username = plugin_username
+        self._namespace = namespace
         self._observer = observer
         self._rules: dict[tuple[str, str], Rule] = {
             ("modelartifacts", "CREATE"): self._validate_artifact,
@@ -106,7 +105,7 @@ class Webhooks:
                 review.old_spec, review.new_spec
             ),
             ("modelartifacts/status", "UPDATE"): lambda review, _: validate_artifact_status(
-                review.requester, self._principals.worker
+                review.requester, worker_username
             ),
             ("nodemodelstores/status", "UPDATE"): self._validate_store_status,
             ("modelstorebindings", "CREATE"): prefetch_admission.validate_new_binding,
@@ -199,11 +198,10 @@ class Webhooks:
         return validate_artifact(spec, image_volumes=of_image and lookups.submit(_mounts_images)())
 
     def _validate_store_status(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
-        verdict = validate_store_status(review.requester, review.name, self._principals.plugin)
+        verdict = validate_store_status(review.requester, review.name, self._plugin_username)
         if not isinstance(verdict, BoundPod):
             return verdict
-        namespace = self._principals.namespace
-        pod = lookups.submit(lambda kube: _find_pod(kube, verdict.name, namespace))()
+        pod = lookups.submit(lambda kube: _find_pod(kube, verdict.name, self._namespace))()
         return validate_bound_pod(verdict, pod, review.name)
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.resources import LEASES
-from gpustack_delivery.worker.leader import MAX_LEASE_SECONDS, Elector, LeaseOptions
+from gpustack_delivery.worker.leader import MAX_LEASE_SECONDS, Elector
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.world import NAMESPACE, SteppedClock
@@ -22,13 +22,14 @@ class Replica:
     def __init__(self, kube: EmulatedKube, clock: Clock, name: str) -> None:
         self.kube = FragileKube(kube)
         self.transitions: list[str] = []
-        lease = LeaseOptions(NAMESPACE, "worker", name)
         self.elector = Elector(
             self.kube,  # type: ignore[arg-type]  # the three calls an elector makes
             clock,
-            lease,
-            lambda: self.transitions.append("won"),
-            lambda: self.transitions.append("lost"),
+            namespace=NAMESPACE,
+            name="worker",
+            identity=name,
+            on_started_leading=lambda: self.transitions.append("won"),
+            on_stopped_leading=lambda: self.transitions.append("lost"),
         )
 
 

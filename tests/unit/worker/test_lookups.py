@@ -21,7 +21,7 @@ from gpustack_delivery.vocabulary.resources import (
 )
 from gpustack_delivery.worker.lookups import Lookups
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
-from gpustack_delivery.worker.webhooks import Principals, Webhooks
+from gpustack_delivery.worker.webhooks import Webhooks
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.warming_run import add, cluster
@@ -78,9 +78,11 @@ def prefetch_review(kube: EmulatedKube, clock: SteppedClock, timeout: str) -> Ca
     """Return what asks the webhooks about a prefetch and returns their verdict."""
     webhooks = Webhooks(
         Lookups(kube, clock),
-        Principals("w", "p", NAMESPACE),
         NullObserver(),
         PrefetchAdmission(kube, clock),
+        worker_username="w",
+        plugin_username="p",
+        namespace=NAMESPACE,
     )
     spec = {
         "artifactRef": {"name": "model"},

@@ -14,7 +14,7 @@ from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
 from gpustack_delivery.vocabulary.resources import GROUP, PODS, Json
 from gpustack_delivery.worker.lookups import Lookups
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
-from gpustack_delivery.worker.webhooks import Principals, Webhooks
+from gpustack_delivery.worker.webhooks import Webhooks
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.world import NAMESPACE, SteppedClock
 
@@ -45,12 +45,17 @@ class Caller:
     def __init__(self, *, completes_volumes: bool = False) -> None:
         self.kube = EmulatedKube()
         self.log = Log()
-        principals = Principals(WORKER, PLUGIN, NAMESPACE)
         clock = SteppedClock()
         admission = PrefetchAdmission(self.kube, clock)  # not started: it asks the API each time
         lookups = Lookups(self.kube, clock)
         self.webhooks = Webhooks(
-            lookups, principals, self.log, admission, completes_volumes=completes_volumes
+            lookups,
+            self.log,
+            admission,
+            worker_username=WORKER,
+            plugin_username=PLUGIN,
+            namespace=NAMESPACE,
+            completes_volumes=completes_volumes,
         )
 
     def send(self, path: str, body: bytes, method: str = "POST") -> tuple[int, bytes]:
