@@ -119,14 +119,8 @@ class Informer(Generic[Record]):
 
     def wait_synced(self, seconds: float) -> bool:
         """Wait for the first complete list; False if it did not come in time, or `stop` did."""
-        deadline = self._clock.monotonic() + seconds
-        with self._changed:
-            while not self._synced and not self._stopping:
-                left = deadline - self._clock.monotonic()
-                if left <= 0:
-                    break
-                self._clock.wait(self._changed, left)
-            return self._synced
+        self._wait(seconds, lambda: self._synced or self._stopping)
+        return self._synced
 
     def look_again(self) -> None:
         """Restart the watch after a cache miss, at most every 30 seconds.
@@ -250,9 +244,12 @@ class Informer(Generic[Record]):
 
     def _back_off(self, seconds: float) -> None:
         wait = seconds * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography
-        deadline = self._clock.monotonic() + wait
+        self._wait(wait, lambda: self._stopping)
+
+    def _wait(self, seconds: float, ready: Callable[[], bool]) -> None:
+        deadline = self._clock.monotonic() + seconds
         with self._changed:
-            while not self._stopping and (left := deadline - self._clock.monotonic()) > 0:
+            while not ready() and (left := deadline - self._clock.monotonic()) > 0:
                 self._clock.wait(self._changed, left)
 
 

@@ -103,7 +103,7 @@ class ArtifactSources:
             if credential.refusal is not None:
                 return credential.refusal
         with self._timeouts.hub_call() as open_request:
-            outcome = self._open_and_query(artifact, source, action, token, renewed=renewed)
+            outcome = self._query(artifact, source, action, token, renewed=renewed)
         unavailable = (
             isinstance(outcome, StepFailure)
             and outcome.reason is ResolutionReason.SOURCE_UNAVAILABLE
@@ -118,7 +118,7 @@ class ArtifactSources:
         """Cancel all hub requests in flight."""
         self._timeouts.end()
 
-    def _open_and_query(
+    def _query(
         self,
         artifact: ModelArtifact,
         source: HubSource,
@@ -129,7 +129,12 @@ class ArtifactSources:
     ) -> Outcome:
         try:
             with self._hubs.open(source.hub) as hub:
-                outcome = self._query(hub, artifact, source, action, token)
+                try:
+                    outcome = _ask_hub(hub, artifact, source, action, token)
+                except HubFault as fault:
+                    name = "/".join(artifact.metadata.key)
+                    _log.info("artifact %s: %s: %s %s", name, fault.reason, fault, fault.detail)
+                    outcome = _failure(fault)
                 if token is not None and (renewed or action is ResolutionAction.RESOLVE):
                     self._check_token(hub, artifact.metadata, token)
                 return outcome
@@ -143,21 +148,6 @@ class ArtifactSources:
             _log.error("the hub cannot be asked: %s at\n%s", type(error).__name__, stack)
             message = f"the hub cannot be asked, the worker's log says why: {type(error).__name__}"
             return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, message, from_hub=False)
-
-    def _query(
-        self,
-        hub: Hub,
-        artifact: ModelArtifact,
-        source: HubSource,
-        action: ResolutionAction,
-        token: Token | None,
-    ) -> Outcome:
-        try:
-            return _ask_hub(hub, artifact, source, action, token)
-        except HubFault as fault:
-            name = "/".join(artifact.metadata.key)
-            _log.info("artifact %s: %s: %s %s", name, fault.reason, fault, fault.detail)
-            return _failure(fault)
 
     def _check_token(self, hub: Hub, about: Metadata, token: Token) -> None:
         try:

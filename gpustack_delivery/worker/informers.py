@@ -159,42 +159,50 @@ class Informers:
     """The informers of one term of leadership."""
 
     def __init__(self, kube: Kube, clock: Clock) -> None:
-        def whole(resource: Resource, **selectors: str) -> ListSelection:
-            return ListSelection(resource, **selectors)
-
-        self.artifacts = Informer(kube, clock, whole(MODEL_ARTIFACTS), ModelArtifact.from_wire)
-        self.node_stores = Informer(kube, clock, whole(NODE_MODEL_STORES), NodeModelStore.from_wire)
-        self.stores = Informer(kube, clock, whole(MODEL_STORES), ModelStore.from_wire)
-        self.nodes = Informer(kube, clock, whole(NODES), NodeFacts.from_wire)
-        self.csi_nodes = Informer(kube, clock, whole(CSI_NODES), lists_driver)
+        self.artifacts = Informer(
+            kube, clock, ListSelection(MODEL_ARTIFACTS), ModelArtifact.from_wire
+        )
+        self.node_stores = Informer(
+            kube, clock, ListSelection(NODE_MODEL_STORES), NodeModelStore.from_wire
+        )
+        self.stores = Informer(kube, clock, ListSelection(MODEL_STORES), ModelStore.from_wire)
+        self.nodes = Informer(kube, clock, ListSelection(NODES), NodeFacts.from_wire)
+        self.csi_nodes = Informer(kube, clock, ListSelection(CSI_NODES), lists_driver)
         self.csi_drivers = Informer(
             kube,
             clock,
-            whole(CSI_DRIVERS, field_selector=f"metadata.name={DRIVER_NAME}"),
+            ListSelection(CSI_DRIVERS, field_selector=f"metadata.name={DRIVER_NAME}"),
             Metadata.from_wire,
         )
         self.secrets = Informer(
-            kube, clock, whole(SECRETS, field_selector=_CREDENTIAL_TYPES), SecretFacts.from_wire
+            kube,
+            clock,
+            ListSelection(SECRETS, field_selector=_CREDENTIAL_TYPES),
+            SecretFacts.from_wire,
         )
         self.claims = Informer(
-            kube, clock, whole(CLAIMS), lambda body: Metadata.from_wire(body).uid
+            kube, clock, ListSelection(CLAIMS), lambda body: Metadata.from_wire(body).uid
         )
         self.bindings = Informer(
-            kube, clock, whole(MODEL_STORE_BINDINGS), ModelStoreBinding.from_wire
+            kube, clock, ListSelection(MODEL_STORE_BINDINGS), ModelStoreBinding.from_wire
         )
-        self.prefetches = Informer(kube, clock, whole(MODEL_PREFETCHES), ModelPrefetch.from_wire)
+        self.prefetches = Informer(
+            kube, clock, ListSelection(MODEL_PREFETCHES), ModelPrefetch.from_wire
+        )
         self.warm_ups = Informer(
-            kube, clock, whole(PODS, label_selector=LABEL_PREFETCH), WarmUpPod.from_wire
+            kube, clock, ListSelection(PODS, label_selector=LABEL_PREFETCH), WarmUpPod.from_wire
         )
         others = OptionalKinds(kube, clock)
         self.deployments = Informer(
-            others, clock, whole(MODEL_DEPLOYMENTS), ModelDeployment.from_wire
+            others, clock, ListSelection(MODEL_DEPLOYMENTS), ModelDeployment.from_wire
         )
-        self.instances = Informer(others, clock, whole(INSTANCES), Instance.from_wire)
+        self.instances = Informer(others, clock, ListSelection(INSTANCES), Instance.from_wire)
         self.consumer_pods = Informer(
-            kube, clock, whole(PODS, label_selector=CONSUMER_LABEL), ConsumerPod.from_wire
+            kube, clock, ListSelection(PODS, label_selector=CONSUMER_LABEL), ConsumerPod.from_wire
         )
-        self.instance_types = Informer(others, clock, whole(INSTANCE_TYPES), InstanceType.from_wire)
+        self.instance_types = Informer(
+            others, clock, ListSelection(INSTANCE_TYPES), InstanceType.from_wire
+        )
 
     def start(self) -> None:
         """Begin to list and watch; subscribe before."""

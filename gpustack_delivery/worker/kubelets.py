@@ -32,7 +32,6 @@ READ_SECONDS: Final = 1800.0
 RETRY_SECONDS: Final = 60.0
 TIMEOUT_SECONDS: Final = 5.0
 _THREADS: Final = 4
-_CONFIGZ: Final = "/configz"
 
 _log = logging.getLogger(__name__)
 

@@ -20,6 +20,7 @@ from gpustack_delivery.errors import AlreadyExists, ApiFault, NotFound
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.resources import LEASES, Json
 from gpustack_delivery.vocabulary.wire import format_micro_time
+from gpustack_delivery.worker.waiting import wait_until
 
 LEASE_SECONDS: Final = 15
 MAX_LEASE_SECONDS: Final = 3600
@@ -114,12 +115,7 @@ class Elector:
                 spread = random.uniform(0.8, 1.2)  # noqa: S311 - jitter, not cryptography
                 pause = self._lease_seconds * _RETRY_SHARE * spread
                 deadline = self._clock.monotonic() + pause
-                while not self._stopping:
-                    left = deadline - self._clock.monotonic()
-                    if left <= 0:
-                        break
-                    self._clock.wait(self._changed, left)
-                if self._stopping:
+                if wait_until(self._clock, self._changed, lambda: self._stopping, deadline):
                     return
 
     def _run_callbacks(self) -> None:

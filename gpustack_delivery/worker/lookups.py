@@ -13,6 +13,7 @@ from typing import Final, NoReturn, TypeAlias, TypeVar
 
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.ports import Clock, Kube
+from gpustack_delivery.worker.waiting import wait_until
 
 AT_ONCE: Final = 32
 _OVERLOADED: Final = "too much is asked of the Kubernetes API at once"
@@ -105,11 +106,8 @@ class Lookups:
             self._changed.notify_all()
 
     def _until(self, ready: Callable[[], bool], deadline: float, message: str) -> None:
-        while not ready():
-            left = deadline - self._clock.monotonic()
-            if left <= 0:
-                raise Unreachable(message)
-            self._clock.wait(self._changed, left)
+        if not wait_until(self._clock, self._changed, ready, deadline):
+            raise Unreachable(message)
 
 
 class LookupGroup:

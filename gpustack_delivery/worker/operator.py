@@ -41,6 +41,7 @@ from gpustack_delivery.worker.metrics import Metrics
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.public_api.service import PublicApi, PublicApiPorts
+from gpustack_delivery.worker.waiting import ClockEvent
 from gpustack_delivery.worker.webhooks import LOOKUP_TIMEOUT_SECONDS, Webhooks
 
 CERTIFICATE_SECONDS: Final = 60.0
@@ -82,8 +83,7 @@ class Worker:
         lookup_client = kube.within(LOOKUP_TIMEOUT_SECONDS)
         self._lookups = Lookups(lookup_client, clock)
         self._prefetch_admission = PrefetchAdmission(lookup_client, clock)
-        self._changed = threading.Condition()
-        self._stopping = False
+        self._stopping = ClockEvent(clock)
         self._refresher = threading.Thread(
             target=self._refresh_loop, name="certificate", daemon=True
         )
@@ -130,9 +130,7 @@ class Worker:
 
     def begin_shutdown(self) -> None:
         """Fail the readiness probe and interrupt a `start` that is retrying."""
-        with self._changed:
-            self._stopping = True
-            self._changed.notify_all()
+        self._stopping.set()
 
     def stop(self) -> None:
         """Release the Lease and stop serving; idempotent, and safe after a failed start."""
@@ -211,7 +209,7 @@ class Worker:
                 return webhooks.handle(request)
             case "metrics":
                 return Response(200, text, self._metrics.render())
-            case "readyz" if self._stopping:
+            case "readyz" if self._stopping.is_set():
                 return Response(503, text, b"stopping\n")
             case "livez" if self._broken:
                 return Response(503, text, b"a leader's work could not begin: see the log\n")
@@ -221,7 +219,7 @@ class Worker:
 
     def _refresh_loop(self) -> None:
         """Refresh the certificates periodically until shutdown."""
-        while self._pause(CERTIFICATE_SECONDS):
+        while not self._stopping.wait(CERTIFICATE_SECONDS):
             if self._certificate is not None:
                 self._certificate.refresh()
             if self._public_api is not None:
@@ -238,17 +236,9 @@ class Worker:
                 return attempt()
             except (Unreachable, Conflict) as fault:
                 _log.warning("waiting for the Kubernetes API: %s %s", fault, fault.detail)
-            if not self._pause(_START_PAUSE_SECONDS):
+            if self._stopping.wait(_START_PAUSE_SECONDS):
                 break
         return attempt()
-
-    def _pause(self, seconds: float) -> bool:
-        """Wait; False if the worker is to stop."""
-        deadline = self._clock.monotonic() + seconds
-        with self._changed:
-            while not self._stopping and (left := deadline - self._clock.monotonic()) > 0:
-                self._clock.wait(self._changed, left)
-            return not self._stopping
 
     def _listen(self, certificate: ServingCertificate) -> Server:
         options = self._options

@@ -6,12 +6,12 @@ treated as an empty list and checked again periodically.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
 from typing import Final
 
 from gpustack_delivery.errors import Gone, NotFound
 from gpustack_delivery.ports import Clock, Kube, ListPage, ListSelection, Watch, WatchEvent
+from gpustack_delivery.worker.waiting import ClockEvent
 
 RELIST_SECONDS: Final = 30.0
 _NEVER: Final = "0"
@@ -45,22 +45,14 @@ class _EmptyWatch:
     """A watch without events that expires with 410 Gone."""
 
     def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._changed = threading.Condition()
-        self._closed = False
+        self._closed = ClockEvent(clock)
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        deadline = self._clock.monotonic() + RELIST_SECONDS
-        with self._changed:
-            while not self._closed and (left := deadline - self._clock.monotonic()) > 0:
-                self._clock.wait(self._changed, left)
-            if self._closed:
-                return
+        if self._closed.wait(RELIST_SECONDS):
+            return
         raise Gone("the kind was missing; it may be there now", code=410)
         yield  # makes this a generator, which begins to wait when it is iterated and not before
 
     def close(self) -> None:
         """End the wait."""
-        with self._changed:
-            self._closed = True
-            self._changed.notify_all()
+        self._closed.set()

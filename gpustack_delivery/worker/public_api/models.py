@@ -72,9 +72,7 @@ class Models:
         body = b""
         if target.verb in {"create", "update", "patch"}:
             body = self._body(target, request, content_type, may_create)
-            headers["Content-Type"] = content_type or "application/json"
-            if target.verb != "patch":
-                headers["Content-Type"] = "application/json"
+            headers["Content-Type"] = content_type if target.verb == "patch" else _JSON
         elif target.verb == "delete":
             body = delete_options(request.body, content_type)
             headers["Content-Type"] = "application/json"

@@ -22,6 +22,7 @@ from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
 from gpustack_delivery.worker.public_api.documents import documents
 from gpustack_delivery.worker.public_api.statuses import StatusError, no_such_path
 from gpustack_delivery.worker.public_api.swagger import swagger
+from gpustack_delivery.worker.waiting import ClockEvent
 
 ROOT: Final = "/openapi/"
 STORED_PATH: Final = f"/openapi/v3/apis/{GROUP}/{STORED_VERSION}"
@@ -55,10 +56,8 @@ class OpenApi:
 
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
         self._forwarder = forwarder
-        self._clock = clock
         self._documents = _Documents("", {})  # replaced whole, by one thread
-        self._changed = threading.Condition()
-        self._stopping = False
+        self._stopping = ClockEvent(clock)
         self._reader = threading.Thread(target=self._refresh_loop, name="openapi", daemon=True)
 
     def start(self) -> None:
@@ -68,9 +67,7 @@ class OpenApi:
 
     def stop(self) -> None:
         """Stop refreshing; safe before `start`."""
-        with self._changed:
-            self._stopping = True
-            self._changed.notify_all()
+        self._stopping.set()
         if self._reader.ident is not None:
             self._reader.join()
 
@@ -115,16 +112,8 @@ class OpenApi:
 
     def _refresh_loop(self) -> None:
         pause = _REFRESH_SECONDS if self._documents.pages else _RETRY_SECONDS
-        while self._pause(pause):
+        while not self._stopping.wait(pause):
             pause = _REFRESH_SECONDS if self.read() else _RETRY_SECONDS
-
-    def _pause(self, seconds: float) -> bool:
-        """Wait; False if it is over."""
-        deadline = self._clock.monotonic() + seconds
-        with self._changed:
-            while not self._stopping and (left := deadline - self._clock.monotonic()) > 0:
-                self._clock.wait(self._changed, left)
-            return not self._stopping
 
 
 def _build_documents(raw: bytes, etag: str) -> _Documents:

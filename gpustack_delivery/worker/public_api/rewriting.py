@@ -55,7 +55,7 @@ def stored_object(raw: bytes, content_type: str) -> Json:
     Raises:
         StatusError: the body is no object of the public version.
     """
-    if _media(content_type) not in {"application/json", "application/yaml", ""}:
+    if media_type(content_type) not in {"application/json", "application/yaml", ""}:
         raise _unsupported("application/json, application/yaml")
     body = decoded(raw)
     if not isinstance(body, dict):
@@ -75,7 +75,7 @@ def stored_patch(raw: bytes, content_type: str) -> Any:
     Raises:
         StatusError: the patch is malformed, or of a type that custom resources do not support.
     """
-    media = _media(content_type)
+    media = media_type(content_type)
     if media not in _PATCHES:
         raise _unsupported(", ".join(_PATCHES))
     body = decoded(raw)
@@ -98,7 +98,7 @@ def delete_options(raw: bytes, content_type: str) -> bytes:
     """
     if not raw:
         return raw
-    if _media(content_type) in _BINARY:
+    if media_type(content_type) in _BINARY:
         raise _unsupported("application/json, application/yaml")
     body = decoded(raw)
     if not isinstance(body, dict):
@@ -146,7 +146,8 @@ def _stored_managed_fields(value: Any) -> Any:
     return STORED if value == PUBLIC else value
 
 
-def _media(content_type: str) -> str:
+def media_type(content_type: str) -> str:
+    """Return a Content-Type in lower case, without its parameters."""
     return content_type.partition(";")[0].strip().lower()
 
 

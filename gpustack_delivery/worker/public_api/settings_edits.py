@@ -13,7 +13,7 @@ import msgspec
 from gpustack_delivery.httpd import Request
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.public_api import targets
-from gpustack_delivery.worker.public_api.rewriting import APPLY_PATCH, decoded
+from gpustack_delivery.worker.public_api.rewriting import APPLY_PATCH, decoded, media_type
 from gpustack_delivery.worker.public_api.settings_store import Edit
 from gpustack_delivery.worker.public_api.statuses import StatusError
 from gpustack_delivery.worker.public_api.targets import RequestTarget
@@ -34,7 +34,7 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]
         StatusError: the body is malformed, names another Setting, or has an unknown field under
             strict validation.
     """
-    media = (request.headers.get("Content-Type") or "").partition(";")[0].strip().lower()
+    media = media_type(request.headers.get("Content-Type") or "")
     accepted = _PATCHES if target.verb == "patch" else ("application/json",)
     if media not in accepted and (media or target.verb == "patch"):
         message = f"accepted media types for this edit: {', '.join(accepted)}"

@@ -40,11 +40,6 @@ class PublicResource:
     verbs: tuple[str, ...]
     short_name: str = ""
 
-    @property
-    def public_version(self) -> str:
-        """Return group and version as the public API writes them."""
-        return f"{self.resource.group}/{VERSION}"
-
 
 def _kind(plural: str, kind: str, short_name: str, *, namespaced: bool = True) -> PublicResource:
     return PublicResource(Resource(GROUP, VERSION, plural, kind, namespaced), _ALL, short_name)

@@ -1,0 +1,45 @@
+"""Waiting with a timeout on the injected clock."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+from gpustack_delivery.ports import Clock
+
+
+def wait_until(
+    clock: Clock, condition: threading.Condition, ready: Callable[[], bool], deadline: float
+) -> bool:
+    """Wait on a condition that the caller holds; False if the monotonic deadline came first."""
+    while not ready():
+        left = deadline - clock.monotonic()
+        if left <= 0:
+            return False
+        clock.wait(condition, left)
+    return True
+
+
+class ClockEvent:
+    """A `threading.Event` whose timeout runs on a `Clock`."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._changed = threading.Condition()
+        self._set = False
+
+    def is_set(self) -> bool:
+        """Return whether `set` was called."""
+        return self._set
+
+    def set(self) -> None:
+        """End every wait, now and from now on."""
+        with self._changed:
+            self._set = True
+            self._changed.notify_all()
+
+    def wait(self, seconds: float) -> bool:
+        """Wait for `set`; False on timeout."""
+        deadline = self._clock.monotonic() + seconds
+        with self._changed:
+            return wait_until(self._clock, self._changed, self.is_set, deadline)
