@@ -1,4 +1,4 @@
-"""An informer: a complete list, then every change, through hang-ups and forgotten versions."""
+"""The informer: list, watch, reconnects and relists."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def value_of(body: Json) -> str:
 
 
 class Stage:
-    """An informer under test with its world."""
+    """An informer with its API server and clock."""
 
     def __init__(self) -> None:
         self.kube = EmulatedKube(page_size=2)
@@ -70,8 +70,8 @@ def test_every_page_of_the_first_list_is_there_when_it_is_synced(stage: Stage) -
     assert stage.kube.calls.count("list configmaps") == 3
 
 
-def test_changes_reach_copy_and_listeners(stage: Stage) -> None:
-    """Added, modified and deleted, each told once with what was before."""
+def test_changes_reach_cache_and_listeners(stage: Stage) -> None:
+    """Each addition, change and deletion is reported once, with the old record."""
     stage.start()
     stage.kube.put(CONFIG_MAPS, config_map("a", "1"))
     stage.kube.put(CONFIG_MAPS, config_map("a", "2"))
@@ -83,7 +83,7 @@ def test_changes_reach_copy_and_listeners(stage: Stage) -> None:
     assert stage.values() == {}
 
 
-def test_a_watch_that_ends_is_taken_up_from_the_last_version(stage: Stage) -> None:
+def test_a_watch_resumes_from_the_last_version(stage: Stage) -> None:
     """Bookmarks move the version too, and nothing is listed again."""
     stage.start()
     bookmark = WatchEvent("BOOKMARK", {"metadata": {"resourceVersion": "777"}})
@@ -93,8 +93,8 @@ def test_a_watch_that_ends_is_taken_up_from_the_last_version(stage: Stage) -> No
 
 
 @pytest.mark.parametrize("as_event", [True, False])
-def test_a_forgotten_version_means_listing_again(stage: Stage, *, as_event: bool) -> None:
-    """As an event of the stream or as an answer: what vanished is told as deleted."""
+def test_410_gone_causes_a_relist(stage: Stage, *, as_event: bool) -> None:
+    """As an event or as a response; objects missing from the new list are deleted."""
     stage.kube.put(CONFIG_MAPS, config_map("old", "1"))
     stage.start()
     stage.kube.break_watches()
@@ -111,8 +111,8 @@ def test_a_forgotten_version_means_listing_again(stage: Stage, *, as_event: bool
     assert (("ns", "new"), None, "2") in stage.seen
 
 
-def test_failures_wait_and_keep_the_copy(stage: Stage) -> None:
-    """While the API is away the last copy answers; the pause is waited out on the clock."""
+def test_failures_back_off_and_keep_the_cache(stage: Stage) -> None:
+    """The cache keeps serving during an outage."""
     stage.kube.put(CONFIG_MAPS, config_map("a", "1"))
     stage.start()
     stage.kube.trouble = [Unreachable("away", code=503)]
@@ -128,7 +128,7 @@ def test_failures_wait_and_keep_the_copy(stage: Stage) -> None:
     eventually(advanced_and_watching, "another watch")
 
 
-def test_an_outage_is_told_when_it_begins_and_ends(
+def test_an_outage_is_logged_when_it_begins_and_ends(
     stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     """However often an informer tries, each kind of trouble has one line, and its end another."""
@@ -170,8 +170,8 @@ def test_an_object_that_cannot_be_read_is_absent_and_harms_no_other(stage: Stage
     eventually(lambda: stage.values() == {"last": "1"}, "the readable object")
 
 
-def test_waiting_for_the_first_list_ends_with_it_or_with_the_time(stage: Stage) -> None:
-    """A caller that waits hears False when the API stays away."""
+def test_wait_synced_times_out(stage: Stage) -> None:
+    """It returns False while the API server is unreachable."""
     assert not stage.informer.wait_synced(0)
     stage.start()
     assert stage.informer.wait_synced(60)
@@ -188,8 +188,8 @@ def test_an_informer_stops_before_it_started_and_twice() -> None:
     started.informer.stop()
 
 
-def test_a_silent_watch_is_taken_up_anew_when_somebody_misses_an_object(stage: Stage) -> None:
-    """A connection that died looks like one on which nothing happens; asked often, it is left."""
+def test_a_cache_miss_restarts_the_watch(stage: Stage) -> None:
+    """Restarts are rate-limited."""
     stage.start()
     stage.kube.watches[0].silent = True
     stage.kube.put(CONFIG_MAPS, config_map("a", "1"))

@@ -1,4 +1,4 @@
-"""Anchors, claims, images and unknown sources through their lives."""
+"""Resolution of expected digests (anchors), claims, images and unknown sources."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from gpustack_delivery.decisions.resolution import ResolutionAction, Step
 from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.vocabulary.artifact import RESOLVED, DigestSource, Resolved
 from gpustack_delivery.vocabulary.conditions import find
-from tests.unit.decisions.life import (
+from tests.unit.decisions.lifecycle import (
     CLAIM,
     DAY,
     DENIED,
@@ -70,7 +70,7 @@ def test_anchored_artifact_still_needs_its_secret() -> None:
     assert life.resolved == anchored.resolved
 
 
-def test_a_hub_that_asks_for_patience_was_reached() -> None:
+def test_a_rate_limit_is_not_an_outage() -> None:
     """A rate limit is no outage, before or between two; it is waited for, and said."""
     life = ArtifactLifecycle(expected=DIGEST).announce()
     limited = StepFailure(
@@ -94,7 +94,7 @@ def test_a_hub_that_asks_for_patience_was_reached() -> None:
     assert life.condition_summary == HEALTHY
 
 
-def test_an_absurd_wish_is_not_waited_for() -> None:
+def test_an_excessive_retry_after_is_capped() -> None:
     """Nor does it look like a clock that was set back, which would ask at once."""
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=1e9
@@ -163,7 +163,7 @@ def test_claim() -> None:
 
 
 def test_image() -> None:
-    """A pinned image is its own proof."""
+    """A pinned image resolves without a request."""
     life = ArtifactLifecycle(IMAGE).announce()
     assert life.plan() == Step(ResolutionAction.SETTLE, StepSuccess())
     assert life.conclude(StepSuccess()).requeue_seconds is None

@@ -1,4 +1,4 @@
-"""A prefetch's status: counts, the bar, and four conditions."""
+"""A prefetch's status: counts, minReady and four conditions."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_progressing(found: TargetSummary, progressing: tuple[str, str, str]) ->
     ],
 )
 def test_available(min_ready: int, standings: tuple[TargetState, ...], *, reached: bool) -> None:
-    """minReady is the bar, all targets for 0 or for more than there are; no targets never do."""
+    """A minReady of 0 or above the target count means all; without targets it is unavailable."""
     status, reason, _ = condition(
         describe(prefetch(minReady=min_ready), survey(*standings), NOW), "Available"
     )
@@ -98,7 +98,7 @@ def test_available(min_ready: int, standings: tuple[TargetState, ...], *, reache
     )
 
 
-def test_a_missing_artifact_is_said_three_times() -> None:
+def test_a_missing_artifact_shows_in_three_conditions() -> None:
     """And nothing counts as downloading."""
     missing = TargetSummary(None, {"n0": WAITING}, {})
     status = describe(prefetch(), missing, NOW)
@@ -157,15 +157,15 @@ def test_a_lapse_says_whether_pins_went() -> None:
     assert "pins" not in message(pinned=False)
 
 
-def test_counts_and_memory() -> None:
-    """Each standing has its place; the generation is the one that was looked at."""
+def test_counts_and_observed_generation() -> None:
+    """Each target state has its own field in the status."""
     status = describe(prefetch(), survey(READY, WAITING, WAITING, FAILED, LAPSED), NOW)
     assert (status.desired_nodes, status.ready_nodes, status.downloading_nodes) == (5, 1, 2)
     assert (status.lapsed_nodes, status.observed_generation) == (("n4",), 1)
     assert ModelPrefetch.from_wire({"status": status.to_wire()}).status == status
 
 
-def test_a_second_look_changes_nothing() -> None:
+def test_the_status_is_stable() -> None:
     """Transition times stay, so a prefetch at rest is not written."""
     wish = prefetch()
     status = describe(wish, survey(READY, FAILED), NOW)

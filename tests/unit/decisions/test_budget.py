@@ -57,7 +57,7 @@ def test_an_expected_identity_weighs_what_its_holders_learned() -> None:
     assert measure(both, held) == Footprint(14), "the hub's word about one tree holds for both"
 
 
-def test_the_projection_takes_the_widest_ask_of_each_digest() -> None:
+def test_the_projection_takes_the_most_nodes_per_digest() -> None:
     """And nothing for what has not resolved."""
     asks = [
         PrefetchDemand(DIGEST, 10, 2),

@@ -135,7 +135,7 @@ def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in()
 
 
 @pytest.mark.parametrize("name", ["", "team-a/tiny", "../secrets/hub", "Tiny", "tiny\n"])
-def test_what_is_no_name_is_never_looked_up(name: str) -> None:
+def test_an_invalid_name_is_never_looked_up(name: str) -> None:
     """A path or an empty text in place of a name has a fault of its own."""
     (gap,) = incomplete_volumes(pod({"artifact": name}))
     fault = name_fault(gap)

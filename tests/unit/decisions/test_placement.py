@@ -1,4 +1,4 @@
-"""Placement: flavors, selectors, what deployments say, and what means nothing."""
+"""Placement by flavor, selector or deployments, and invalid placements."""
 
 from __future__ import annotations
 
@@ -73,13 +73,13 @@ def test_every_form_expands_to_names_in_order() -> None:
         (Placement((), Selector((Requirement("a", "Near"),))), "operators are"),
     ],
 )
-def test_what_means_nothing_is_said_and_means_no_node(placement: Placement, words: str) -> None:
-    """Both kinds at once, and a selector that is none."""
+def test_an_invalid_placement_matches_no_node(placement: Placement, words: str) -> None:
+    """Both kinds at once, and an invalid selector."""
     assert words in fault_of(placement)
     assert expand(matcher(placement, {}, ()), NODES) == ()
 
 
-def test_what_means_something_has_no_fault() -> None:
+def test_a_valid_placement_has_no_fault() -> None:
     """Either kind alone, and neither."""
     for placement in (Placement(), Placement(("a",)), Placement((), Selector())):
         assert fault_of(placement) == ""

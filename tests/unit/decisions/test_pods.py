@@ -151,7 +151,7 @@ def test_an_injected_volume_hides_no_digest() -> None:
     assert read(body).digest == DIGEST
 
 
-def test_a_stranger_with_our_label_reads_as_nobodys() -> None:
+def test_a_foreign_pod_with_our_label_has_no_target() -> None:
     """A Pod that names no node, no digest and no attempt is none of ours."""
     body: Any = {
         "metadata": {"name": "x", "namespace": "team-a"},

@@ -103,7 +103,7 @@ def test_overlap_is_said_by_both_and_the_later_name_is_overridden() -> None:
     assert "s0, s1, s2 and 2 more" in message(describe(first, crowd, nodes, NOW), "SelectorOverlap")
 
 
-def test_a_selector_that_is_none_selects_nothing_and_says_so() -> None:
+def test_an_invalid_selector_is_reported() -> None:
     """It does not even overlap."""
     body = {
         "metadata": {"name": "p"},
@@ -123,7 +123,7 @@ def test_transition_times_stay_while_nothing_changes() -> None:
     assert isinstance(again.conditions[0], Condition)
 
 
-def test_a_bandwidth_that_nobody_means_is_said() -> None:
+def test_an_implausible_bandwidth_is_reported() -> None:
     """A hundred bytes a second is in force, and the store says what it is."""
     pool = store("p", GPU, download={"bytesPerSecond": 100, "concurrency": 8})
     found = node("p")

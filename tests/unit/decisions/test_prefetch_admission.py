@@ -1,4 +1,4 @@
-"""Verdicts on grants and prefetches: first fault first, and nothing is judged twice."""
+"""Admission rules for bindings and prefetches."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ def fields(denials: tuple[Denial, ...]) -> list[str]:
         ({"quota": {}}, ["spec.quota.bytes"]),
     ],
 )
-def test_the_shape_of_a_grant(change: dict[str, Any], wrong: list[str]) -> None:
-    """It names stores and is more than nothing."""
+def test_a_binding_needs_stores_and_a_quota(change: dict[str, Any], wrong: list[str]) -> None:
+    """It names at least one store, and its quota is positive."""
     assert fields(validate_binding({**GRANT, **change})) == wrong
 
 
@@ -68,7 +68,7 @@ def test_stores_must_exist() -> None:
         ({}, {"quota": {"bytes": 0}}, "must be more than 0"),
     ],
 )
-def test_a_grant_never_shrinks(old: dict[str, Any], new: dict[str, Any], beginning: str) -> None:
+def test_a_binding_never_shrinks(old: dict[str, Any], new: dict[str, Any], beginning: str) -> None:
     """Stores stay in their order, the budget does not fall, pinning is not taken back."""
     (denial,) = validate_binding_update({**GRANT, **old}, {**GRANT, **new})
     assert denial.message.startswith(beginning)
@@ -77,12 +77,12 @@ def test_a_grant_never_shrinks(old: dict[str, Any], new: dict[str, Any], beginni
 @pytest.mark.parametrize(
     "new", [{}, {"quota": {"bytes": "1024Mi"}}, {"quota": {"bytes": "2G"}}, {"allowPinned": True}]
 )
-def test_a_grant_may_grow(new: dict[str, Any]) -> None:
+def test_a_binding_may_grow(new: dict[str, Any]) -> None:
     """Another spelling of the same budget is no change."""
     assert validate_binding_update(GRANT, {**GRANT, **new}) == ()
 
 
-def test_a_spec_that_nobody_can_carry_out() -> None:
+def test_an_invalid_prefetch_spec() -> None:
     """Both kinds of placement, and a time to live that is too long to count."""
     wire: dict[str, Any] = {"artifactRef": {"name": "model"}, "bindingRef": {"name": "grant"}}
     assert read_prefetch(wire) == SPEC
@@ -118,8 +118,8 @@ def test_targets_stay_inside_the_grant() -> None:
     assert denial.message.endswith("cpu, n0, n1 and 3 more")
 
 
-def test_the_bar_is_within_the_targets() -> None:
-    """As many as there are, and not one more; no targets and no bar are fine."""
+def test_min_ready_is_at_most_the_target_count() -> None:
+    """Zero of zero targets is valid too."""
     assert validate_targets(PrefetchSpec("m", "g", min_ready=2), ["n0", "n1"], NODES, [GPU]) == ()
     (denial,) = validate_targets(PrefetchSpec("m", "g", min_ready=3), ["n0", "n1"], NODES, [GPU])
     assert denial.message.startswith("asks for more ready nodes than")

@@ -134,7 +134,7 @@ def test_an_ended_pod_without_a_time_begins_its_pause_now() -> None:
     assert planned.requeue_seconds == INITIAL_BACKOFF_SECONDS
 
 
-def test_a_failed_entry_is_not_hurried() -> None:
+def test_a_failed_nodes_retry_time_is_respected() -> None:
     """No Pod comes before the node would try again; then one does."""
     entries = {"node-a": entry(FAILED, retry_time=NOW + 60.0)}
     planned = plan(facts(entries), NOW)
@@ -227,7 +227,7 @@ def test_pins_come_before_the_copy() -> None:
         {"artifact": None},
     ],
 )
-def test_no_pin_without_wish_right_and_digest(change: dict[str, Any]) -> None:
+def test_a_pin_needs_retention_permission_and_digest(change: dict[str, Any]) -> None:
     """All three are needed."""
     usual: dict[str, Any] = {"prefetch": prefetch(retention=PINNED)}
     assert pins(facts(**{**usual, **change}), NOW) == frozenset()

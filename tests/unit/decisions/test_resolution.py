@@ -10,7 +10,7 @@ from gpustack_delivery.decisions.outcomes import Outcome, SecretLookup, StepFail
 from gpustack_delivery.decisions.resolution import ResolutionAction, Schedule, Step
 from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.vocabulary.artifact import ArtifactStatus, DigestSource, Resolved
-from tests.unit.decisions.life import (
+from tests.unit.decisions.lifecycle import (
     COMMIT,
     DAY,
     DENIED,
@@ -217,7 +217,7 @@ def test_unreadable_secret_before_the_first_resolution() -> None:
     assert life.condition_summary == "Unknown/Resolving True/SourceUnavailable"
 
 
-def test_changed_secret_is_asked_with_at_once() -> None:
+def test_a_changed_secret_is_used_at_once() -> None:
     """A new Secret version does not wait for the interval, nor for a pause after a refusal."""
     life = settled(credential=SecretLookup("7"))
     assert life.plan().action is ResolutionAction.REST
@@ -239,7 +239,7 @@ def test_after_a_restart() -> None:
 
 
 def test_a_rested_artifact_without_due_time_waits_for_a_change() -> None:
-    """A pace without a time is only broken by a change."""
+    """A schedule without a due time causes no request."""
     life = ArtifactLifecycle().announce()
     life.schedule = Schedule(None, "")
     assert life.plan() == Step(ResolutionAction.REST)
@@ -283,7 +283,7 @@ def test_a_status_that_was_taken_away_is_made_again_at_once(
 
 
 def test_a_refusal_noted_ahead_of_the_clock_is_confirmed() -> None:
-    """A refusal of a time that never was counts as one of before; a little ahead is waited for."""
+    """A transition time far in the future counts as past; a small skew is waited out."""
     life = ArtifactLifecycle(now=400 * DAY).announce()
     life.conclude(LISTING)
     life.conclude(DENIED)

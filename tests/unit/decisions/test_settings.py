@@ -125,8 +125,8 @@ def test_checks(setting: settings.Setting, good: list[str], bad: list[str]) -> N
         (settings.HTTPS_PROXY, ["http://wpad/proxy.pac", "http://proxy:1?a"], "the proxy alone"),
     ],
 )
-def test_doubts(setting: settings.Setting, wrong: list[str], said: str) -> None:
-    """What nobody means is refused in an edit; stored before, it stays in force and is reported."""
+def test_implausible_values(setting: settings.Setting, wrong: list[str], said: str) -> None:
+    """They are rejected in an edit; stored ones stay in force and are reported."""
     for value in wrong:
         values = effective({setting.name: value}, {})
         assert check(values) == {}, value

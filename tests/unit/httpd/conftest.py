@@ -1,4 +1,4 @@
-"""A server per test, and a client that says exactly the bytes it is told to."""
+"""A server per test, and a client that sends raw bytes."""
 
 from __future__ import annotations
 

@@ -109,7 +109,7 @@ def test_every_context_reads_alike() -> None:
         Http(ca_pem=COMMENT + ONE[:200], environment={})
 
 
-def test_a_keys_text_is_freed_of_marks() -> None:
+def test_a_keys_byte_order_mark_is_removed() -> None:
     """OpenSSL finds no key behind a byte order mark."""
     assert read_text((BOM + KEY).encode()) == KEY
     assert read_text(KEY.encode("utf-16")).endswith(KEY)

@@ -1,4 +1,4 @@
-"""What the server reads, what it refuses, and that refusing is all that hostile bytes achieve."""
+"""Request parsing: valid, malformed, slow and hostile input."""
 
 from __future__ import annotations
 
@@ -242,8 +242,8 @@ def test_slow_body_is_answered_408(serve: Serve) -> None:
         assert statuses(read_all(sock)) == [408]
 
 
-def test_silent_clients_are_let_go_without_a_word(serve: Serve) -> None:
-    """A client that never speaks, or has nothing more to say, is disconnected silently."""
+def test_idle_connections_are_closed_without_a_response(serve: Serve) -> None:
+    """This holds before the first request and between requests."""
     server = serve(limits=ServerLimits(header_seconds=0.1, idle_seconds=0.1))
     with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
         assert read_all(sock) == b""

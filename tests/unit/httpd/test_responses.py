@@ -1,4 +1,4 @@
-"""How answers leave: framing, files, streams, failures, and who hears of them."""
+"""Responses: framing, files, streams and failures."""
 
 from __future__ import annotations
 
@@ -168,7 +168,7 @@ def test_iterator_that_fails_is_cut_and_closed(
 def test_handler_failure_is_500_and_the_connection_lives_on(
     serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A handler's exception is an answer and a log line, and says nothing to the client."""
+    """A handler's exception is logged, and its text does not reach the client."""
 
     def handler(request: Request) -> Response:
         if request.path == "/fail":
@@ -195,9 +195,7 @@ def test_handler_failure_is_500_and_the_connection_lives_on(
         Response(200, [("Content-Length", "many")], b"four"),
     ],
 )
-def test_impossible_answers_become_500(
-    serve: Serve, exchange: Exchange, response: Response
-) -> None:
+def test_invalid_responses_become_500(serve: Serve, exchange: Exchange, response: Response) -> None:
     """A header that would break the framing never reaches the wire."""
     answer = exchange(serve(lambda _: response), GET)
     assert answer.startswith(b"HTTP/1.1 500 ")

@@ -155,7 +155,7 @@ def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> No
         assert secure.selected_alpn_protocol() == "http/1.1"
 
 
-def test_plain_http_to_a_tls_port_is_told(server: Server) -> None:
+def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
     """A client that forgot the s in https reads why it fails."""
     with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")

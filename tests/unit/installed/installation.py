@@ -1,4 +1,4 @@
-"""The chart's objects and our processes on an emulated cluster, for what no rule speaks of."""
+"""The chart and our processes on an emulated cluster, for behaviour outside the contract."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ def works(installation: Installation) -> bool:
     return admin.ask("POST", path, {**body, "spec": {"source": source}})[0] == 422
 
 
-def test_one_from_before_is_made_anew_and_a_replaced_one_is_taken_up() -> None:
+def test_an_old_certificate_is_reissued_and_a_new_one_reloaded() -> None:
     """Both ports show what the Secret holds, the API server trusts it, and no worker restarts."""
     with installed(before_start=keep_from_before) as installation:
         eventually(lambda: works(installation), "the API server reaches both ports")

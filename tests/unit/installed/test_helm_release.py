@@ -1,4 +1,4 @@
-"""A release in the hands of Helm: upgrades keep what the worker wrote, its end blocks nothing."""
+"""Helm releases: upgrades keep what the worker wrote, and an uninstall blocks nothing."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def _bundles(kube: KubeClient) -> set[str]:
     return {*hooks, *services}
 
 
-def test_upgrade_keeps_the_trust(kube: KubeClient, release: Release) -> None:
+def test_upgrade_keeps_the_ca_bundles(kube: KubeClient, release: Release) -> None:
     """Helm knows nothing of the CA bundles and takes none away; nothing that changes is immutable.
 
     A guard that loses its bundle refuses every write until the worker looks again.
@@ -142,7 +142,7 @@ def _jobs(cluster: Cluster, kube: KubeClient) -> Iterator[None]:
         thread.join()
 
 
-def test_nothing_stands_in_the_way_of_what_comes_after(
+def test_uninstall_leaves_nothing_blocking(
     cluster: Cluster, kube: KubeClient, release: Release
 ) -> None:
     """An uninstall leaves no webhook, no APIService, and no artifact that holds its namespace."""

@@ -174,10 +174,10 @@ def test_kubectl_applies_and_patches_a_setting(kubectl: Kubectl) -> None:
 
 
 @pytest.mark.needs("kubectl")
-def test_kubectl_watches_a_kind_at_rest(
+def test_kubectl_watches_an_idle_kind(
     installation: Installation, kubectl: Kubectl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While nothing happens the stored watch ends in silence again and again; kubectl's goes on."""
+    """kubectl's watch survives repeated read timeouts of the upstream watch."""
     monkeypatch.setattr(watching, "_READ_TIMEOUT_SECONDS", 0.2)
     worker = f"system:serviceaccount:{NAMESPACE}:gpustack-delivery-worker"
     mine = {"resource": "modelartifacts", "namespace": "team-b", "user": worker}
@@ -221,7 +221,7 @@ ADMIN = {"X-Remote-User": "admin", "X-Remote-Group": "system:masters"}
 def test_headers_without_the_front_proxys_certificate_are_refused(
     installation: Installation,
 ) -> None:
-    """Whoever claims to be somebody and did not come through the aggregator is nobody."""
+    """Identity headers count only on requests from the aggregator."""
     status, body = ask(installation, None, ADMIN)
     assert (status, body["reason"]) == (401, "Unauthorized")
     stranger = Authority("front-proxy-ca").issue("front-proxy-client", client=True)
@@ -229,7 +229,7 @@ def test_headers_without_the_front_proxys_certificate_are_refused(
         ask(installation, stranger, ADMIN)
 
 
-def test_settings_have_metadata_for_whoever_reads_that_alone(installation: Installation) -> None:
+def test_settings_support_metadata_only_requests(installation: Installation) -> None:
     """Programs that look at every kind of a cluster, such as backups, ask in this form."""
     path = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings"
     form = "application/json;as=PartialObjectMetadata{};g=meta.k8s.io;v=v1"

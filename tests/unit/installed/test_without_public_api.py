@@ -28,8 +28,8 @@ def status(installation: Installation, path: str) -> int:
     return ApiAs(installation.cluster.kubeconfig(), "", {}).ask("GET", path)[0]
 
 
-def test_all_else_goes_on_while_it_cannot_be_served_and_it_comes_by_itself() -> None:
-    """Without a front proxy to believe, v1 alone is unavailable, for a minute more at most."""
+def test_a_missing_front_proxy_affects_only_the_public_api() -> None:
+    """Only v1 is unavailable, and it recovers within a minute of the repair."""
     held: list[Json] = []
 
     def without_front_proxy(cluster: Cluster) -> None:

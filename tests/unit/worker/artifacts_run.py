@@ -1,4 +1,4 @@
-"""The artifacts' controller on a small cluster, held by the tests of its sides."""
+"""Runs the artifact controller on a small cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The node stores' controller on a small cluster, held by the tests of its sides."""
+"""Runs the NodeModelStore controller on a small cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ModelArtifacts: what their authors are told, the way to the hub, counts and finalizers."""
+"""The artifact controller: Events, hub Settings, node counts and finalizers."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_pattern_without_a_file_is_named(run: Run) -> None:
     assert said in message()
 
 
-def test_token_the_hub_rejects_is_told(run: Run) -> None:
+def test_a_rejected_token_is_an_event(run: Run) -> None:
     """A public repository resolves whatever the token; the bad token is an Event of its own."""
     run.hub.accepted = False
     run.put_secret("hf_expired")
@@ -111,7 +111,7 @@ def test_unknown_status_members_survive(run: Run) -> None:
 
 
 def test_images_and_unknown_sources(run: Run) -> None:
-    """An image is its own proof; a source of a newer version is reported."""
+    """An image needs no request; a source of a newer version is reported."""
     run.create({"image": {"reference": "x@sha256:" + "0" * 64}})
     assert run.condition_summary == HEALTHY
     run.kube.remove(MODEL_ARTIFACTS, "model", "team")
@@ -132,7 +132,7 @@ def set_bundle(kube: EmulatedKube, value: str) -> None:
     put_setting(kube, settings.CA_BUNDLE, value)
 
 
-def test_bad_way_to_the_hub_is_said(run: Run) -> None:
+def test_a_bad_ca_bundle_is_reported(run: Run) -> None:
     """A missing CA bundle, or one without its key, is named; once mended the artifact resolves."""
     set_bundle(run.kube, "corp-ca")
     run.rest()
@@ -153,8 +153,8 @@ def test_bad_way_to_the_hub_is_said(run: Run) -> None:
     assert run.hub.opened[-1][2] == "MIIB"
 
 
-def test_a_corrected_way_to_the_hub_is_tried_at_once(run: Run) -> None:
-    """Whoever corrects a Setting does not wait for the next turn of what had failed by it."""
+def test_corrected_hub_settings_apply_at_once(run: Run) -> None:
+    """A failed artifact is retried without waiting for its next due time."""
     set_bundle(run.kube, "corp-ca")
     run.rest()
     run.create()
@@ -164,8 +164,8 @@ def test_a_corrected_way_to_the_hub_is_tried_at_once(run: Run) -> None:
     assert run.condition_summary == HEALTHY
 
 
-def test_a_mistake_on_the_way_to_the_hub_is_said(run: Run) -> None:
-    """An artifact never waits without a word, whatever error comes; the text may be a secret."""
+def test_an_unexpected_hub_client_error_is_reported(run: Run) -> None:
+    """The status shows the error without its text, which may hold a secret."""
     run.hub.fault = TypeError("secret")  # type: ignore[assignment]
     run.create()
     assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
@@ -185,7 +185,7 @@ def test_bad_setting_from_the_start_is_named() -> None:
         assert run.hub.calls == []
 
 
-def test_a_lost_write_asks_again(run: Run) -> None:
+def test_a_failed_status_write_repeats_the_query(run: Run) -> None:
     """A verdict that could not be stored is not remembered as if it had been."""
     update = run.kube.update
     refused: list[Json] = []
@@ -213,8 +213,8 @@ def put_report(run: Run, node: str, *entries: Json) -> None:
 
 
 @pytest.mark.parametrize(("chosen", "said"), [("Keep", "SourceRefused"), ("Revoke", "Healthy")])
-def test_a_node_that_is_refused_has_the_hub_asked(run: Run, chosen: str, said: str) -> None:
-    """Others may give it what they keep, and it does not wait a day for that."""
+def test_a_denied_node_triggers_revalidation(run: Run, chosen: str, said: str) -> None:
+    """The node need not wait a day until it may download from its peers."""
     put_setting(run.kube, settings.REFUSED_SOURCE, chosen)
     run.create()
     run.hub.fault = DENIED

@@ -86,7 +86,7 @@ def test_broken_secret_says_what_to_do(data: dict[str, str] | None) -> None:
         shared(kube).read()
 
 
-def test_a_right_that_was_taken_away_is_named(
+def test_a_revoked_permission_is_logged(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The certificate stays in service, and the log says what the worker may not."""
@@ -128,7 +128,7 @@ def test_replicas_that_serve_different_hosts_agree_after_one_round() -> None:
     assert [call for call in kube.calls if call.startswith(("create", "update"))] == writes
 
 
-def test_the_slower_of_two_that_make_it_anew_serves_what_the_faster_made() -> None:
+def test_concurrent_reissues_converge() -> None:
     """A conflict is answered by reading again."""
     kube = EmulatedKube()
     shared(kube).read()
@@ -164,7 +164,7 @@ def test_a_certificate_of_somebody_elses_is_served_as_it_is(
 
 @pytest.mark.parametrize("refusal", [Forbidden("no right", code=403), Invalid("fixed", code=422)])
 def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: ApiFault) -> None:
-    """An image that is newer than its chart goes on, and so does one with a Secret made fast."""
+    """This covers the RBAC rules of an older chart and an immutable Secret."""
     kube = EmulatedKube()
     held = shared(kube).read()
     update = kube.update
@@ -246,8 +246,8 @@ def test_replaced_without_a_restart(tmp_path: Path) -> None:
         assert shown(server, certificate.ca_pem) != first
 
 
-def test_trusted_before_it_is_shown(tmp_path: Path) -> None:
-    """A certificate is served from the look on that comes after its authority was trusted."""
+def test_the_ca_is_published_before_the_certificate_is_served(tmp_path: Path) -> None:
+    """One refresh publishes the CA, and the next one serves the certificate."""
     write(tmp_path, generate_identity(HOSTS))
     trusted: list[str] = []
     down = [False, True, False, False]
@@ -312,6 +312,6 @@ def test_an_outage_keeps_the_certificate() -> None:
 
 
 def test_in_memory() -> None:
-    """Without any source the process vouches for itself, with one certificate."""
+    """Without a source the process generates one certificate."""
     source = InMemory(HOSTS)
     assert source.read() == source.read()

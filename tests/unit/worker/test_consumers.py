@@ -1,4 +1,4 @@
-"""What the author of a ModelDeployment hears when it makes no Pods."""
+"""The Events of a ModelDeployment that creates no Pods."""
 
 from __future__ import annotations
 

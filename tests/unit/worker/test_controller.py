@@ -1,4 +1,4 @@
-"""The keyed queue: one pass at a time for a key, delays, retries, and the end."""
+"""The work queue: one reconcile per key at a time, delays, retries and shutdown."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ B: Key = ("ns", "b")
 
 
 class Log:
-    """Hears of passes."""
+    """Records reconciles."""
 
     def __init__(self) -> None:
         self.passes: list[tuple[str, bool]] = []
@@ -43,7 +43,7 @@ def running(reconcile: Reconcile, clock: ManualClock, threads: int = 2) -> Itera
 
 
 def test_every_key_is_worked_on_and_observed() -> None:
-    """Each key asked for has its pass, and each pass is heard of."""
+    """Each enqueued key is reconciled and reported to the observer."""
     seen: list[Key] = []
     log = Log()
     controller = Controller("test", seen.append, ManualClock(), log, threads=2)
@@ -55,8 +55,8 @@ def test_every_key_is_worked_on_and_observed() -> None:
     assert log.passes == [("test", False), ("test", False)]
 
 
-def test_never_two_passes_of_one_key_at_once() -> None:
-    """A key asked for during its pass is worked on once more afterwards, and only once."""
+def test_a_key_is_never_reconciled_concurrently() -> None:
+    """A key enqueued during its reconcile is reconciled exactly once more."""
     inside, free = threading.Event(), threading.Event()
     lock = threading.Lock()
     active = [0, 0]  # now, most
@@ -86,7 +86,7 @@ def test_never_two_passes_of_one_key_at_once() -> None:
 
 
 def test_delays_and_the_earliest_of_them() -> None:
-    """A key waits for its time; an earlier wish moves it forward, a later one does not back."""
+    """Of several delays for one key, the shortest wins."""
     seen: list[Key] = []
     clock = ManualClock()
     with running(seen.append, clock) as controller:
@@ -104,8 +104,8 @@ def test_delays_and_the_earliest_of_them() -> None:
     assert seen == [B, A, B]
 
 
-def test_a_pass_names_its_next_time() -> None:
-    """What a pass returns is when it is called again."""
+def test_reconcile_returns_its_requeue_delay() -> None:
+    """The key is reconciled again after that delay."""
     seen: list[Key] = []
     clock = ManualClock()
 
@@ -145,7 +145,7 @@ def test_failures_are_retried_with_growing_pauses() -> None:
         eventually(lambda: B in seen)
 
 
-def test_the_servers_wish_is_respected() -> None:
+def test_retry_after_is_respected() -> None:
     """A failure that says when to come again is not retried before."""
     times: list[float] = []
     clock = ManualClock()
@@ -163,10 +163,10 @@ def test_the_servers_wish_is_respected() -> None:
 
 
 @pytest.mark.parametrize("fault", [NotFound("gone", code=404), Conflict("moved on", code=409)])
-def test_what_a_copy_behind_meets_is_told_when_it_meets_it_again(
+def test_a_stale_cache_is_a_failure_only_when_repeated(
     fault: DeliveryError, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """An object gone or moved on is a failure, and said aloud, from the second time in a row on."""
+    """NotFound and Conflict count as failures from the second in a row."""
     clock, log = SteppedClock(), Log()
     faults: list[DeliveryError | None] = [fault, None, fault, fault, None]
 
@@ -189,7 +189,7 @@ def test_what_a_copy_behind_meets_is_told_when_it_meets_it_again(
     assert [record.levelname for record in told] == ["WARNING"]
 
 
-def test_stop_lets_a_pass_end_and_begins_no_other() -> None:
+def test_stop_waits_for_running_reconciles() -> None:
     """After stop nothing runs, and what ran has ended."""
     inside, free = threading.Event(), threading.Event()
     ended: list[Key] = []

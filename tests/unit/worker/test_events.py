@@ -54,7 +54,7 @@ def test_an_expired_event_is_written_anew() -> None:
 
 
 def test_a_failure_costs_nothing_else() -> None:
-    """What cannot be written is left out, and told the next time."""
+    """An Event that cannot be written is dropped, and written when it recurs."""
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
     kube.trouble = [Forbidden("no", code=403)]

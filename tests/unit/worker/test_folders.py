@@ -1,4 +1,4 @@
-"""A folder as a repository: digests as a hub gives them, links, and everything that is none."""
+"""Hashing a folder as a hub would, including links and special files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The time that a question has, against a hub that accepts requests and then says nothing."""
+"""The timeout of hub queries, against a hub that never responds."""
 
 from __future__ import annotations
 
@@ -112,8 +112,8 @@ def test_the_artifact_says_that_the_hub_was_too_slow() -> None:
         assert message == "the hub did not answer in full within 5 minutes"
 
 
-def test_a_term_that_ends_does_not_wait_for_hubs_and_says_nothing_of_them() -> None:
-    """The question under way has no outcome: an outage that is none is not written down."""
+def test_losing_leadership_cancels_hub_requests() -> None:
+    """A cancelled request is not written to the status as an outage."""
     with silence() as hub:
         with started(hub=hub) as run:
             run.create()

@@ -21,8 +21,8 @@ def test_with_neither_it_does_not_start(answer: dict[str, object] | Forbidden) -
         assert "own'" not in str(fault.value)
 
 
-def test_an_api_server_that_is_away_is_no_answer() -> None:
-    """An outage is the caller's to wait for."""
+def test_an_unreachable_api_server_raises() -> None:
+    """The caller retries it."""
     kube = EmulatedKube()
     kube.reviews["selfsubjectreviews"] = Unreachable("away")
     with pytest.raises(Unreachable):

@@ -7,7 +7,7 @@ from gpustack_delivery.vocabulary.resources import NODES
 from tests.unit.worker.node_stores_run import PATH, cluster, running, spec
 
 
-def test_a_kubelet_that_knows_the_right_is_asked_itself() -> None:
+def test_a_kubelet_with_configz_permission_is_called_directly() -> None:
     """Nothing goes through the API server's node proxy while its own port answers."""
     kube = cluster()
     status = {

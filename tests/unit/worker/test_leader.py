@@ -17,7 +17,7 @@ LONGEST_RETRY = 2.4
 
 
 class Replica:
-    """One elector, and what it was told."""
+    """One elector and its leadership transitions."""
 
     def __init__(self, kube: EmulatedKube, clock: Clock, name: str) -> None:
         self.kube = FragileKube(kube)
@@ -53,7 +53,7 @@ def holder(kube: EmulatedKube) -> str:
     return str(lease["spec"]["holderIdentity"]) if lease else "nobody"
 
 
-def test_first_come_first_leads_and_gives_back() -> None:
+def test_the_first_replica_leads_and_releases_the_lease() -> None:
     """One replica leads; when it stops in order the other starts without waiting for the end."""
     kube, clock = EmulatedKube(), SteppedClock()
     first, second = Replica(kube, clock, "first"), Replica(kube, clock, "second")
@@ -119,7 +119,7 @@ def test_a_leader_survives_a_short_outage() -> None:
     only.elector.stop()
 
 
-def test_another_clock_in_the_lease_proves_nothing() -> None:
+def test_clock_skew_does_not_expire_a_lease() -> None:
     """A Lease whose times lie far in the past is its holder's as long as it is being renewed."""
     kube, clock = EmulatedKube(), SteppedClock()
     only = Replica(kube, clock, "only")
@@ -140,8 +140,8 @@ def test_another_clock_in_the_lease_proves_nothing() -> None:
     assert holder(kube) == "old"
 
 
-def test_a_lease_of_a_lifetime_is_taken_after_an_hour() -> None:
-    """Somebody wrote himself in for decades and never renews: no candidate asks for as much."""
+def test_lease_duration_is_capped_at_an_hour() -> None:
+    """A Lease written for decades and never renewed is taken over."""
     kube, clock = EmulatedKube(), SteppedClock()
     spec = {"holderIdentity": "stranger", "leaseDurationSeconds": 2**31 - 1, "renewTime": "2099"}
     kube.put(LEASES, {"metadata": {"name": "worker", "namespace": NAMESPACE}, "spec": spec})

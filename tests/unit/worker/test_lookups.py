@@ -1,4 +1,4 @@
-"""Look-ups under a deadline: all at once, never later than the caller waits, and only so many."""
+"""Admission lookups: concurrency, deadline and thread limit."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class SlowKube(EmulatedKube):
 
 
 class BackgroundCall(threading.Thread):
-    """Somebody who waits for an answer, on a thread of its own."""
+    """A call on its own thread."""
 
     def __init__(self, ask: Callable[[], object]) -> None:
         super().__init__(daemon=True)
@@ -111,7 +111,7 @@ def prefetch_review(kube: EmulatedKube, clock: SteppedClock, timeout: str) -> Ca
 
 
 class NullObserver:
-    """Hears of reviews and forgets them."""
+    """Ignores reviews."""
 
     def reviewed(self, resource: str, result: str) -> None:
         """Forget."""
@@ -132,8 +132,8 @@ def slow(clock: SteppedClock, seconds: float) -> SlowKube:
     return kube
 
 
-def test_what_is_looked_up_takes_as_long_as_its_slowest_parts(clock: SteppedClock) -> None:
-    """Seven look-ups of three seconds each: what does not hang on each other is asked at once."""
+def test_independent_lookups_run_concurrently(clock: SteppedClock) -> None:
+    """Seven lookups of three seconds take only as long as their longest chain."""
     kube = slow(clock, 3)
     asked = BackgroundCall(prefetch_review(kube, clock, "10s"))
     eventually(lambda: kube.reading == 5, "the first look-ups, the nodes among them")
@@ -146,7 +146,7 @@ def test_what_is_looked_up_takes_as_long_as_its_slowest_parts(clock: SteppedCloc
 
 
 @pytest.mark.parametrize(("timeout", "seconds"), [("10s", 8), ("5s", 4), ("", 8), ("soon", 8)])
-def test_a_verdict_comes_before_its_caller_has_gone(
+def test_the_response_comes_before_the_webhook_timeout(
     clock: SteppedClock, timeout: str, seconds: float
 ) -> None:
     """However slow the API server is, the caller reads why, while it still waits."""
@@ -166,8 +166,8 @@ def test_a_verdict_comes_before_its_caller_has_gone(
     eventually(lambda: kube.reading == 0, "the end of the look-ups that nobody waits for")
 
 
-def test_a_slow_server_gets_so_many_questions_and_no_more(clock: SteppedClock) -> None:
-    """Whoever comes later waits for a free thread, and hears when there was none in time."""
+def test_concurrent_lookups_are_limited(clock: SteppedClock) -> None:
+    """A further lookup waits for a free thread, and fails at its deadline."""
     kube = slow(clock, 6)
     lookups = Lookups(kube, clock, at_once=1)
 
@@ -193,7 +193,7 @@ def test_a_slow_server_gets_so_many_questions_and_no_more(clock: SteppedClock) -
     assert (first.condition_summary, second.condition_summary) == (["node-a"], ["node-a"])
 
 
-def test_a_mistake_in_a_look_up_is_its_askers(clock: SteppedClock) -> None:
+def test_a_lookups_exception_reaches_the_caller(clock: SteppedClock) -> None:
     """It is raised where the answer is wanted, and its thread is free again."""
     lookups = Lookups(EmulatedKube(), clock, at_once=1)
     for _ in range(2):
@@ -202,10 +202,10 @@ def test_a_mistake_in_a_look_up_is_its_askers(clock: SteppedClock) -> None:
             answer()
 
 
-def test_a_machine_without_threads_is_said(
+def test_thread_exhaustion_fails_one_lookup(
     clock: SteppedClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A look-up that cannot begin is one that could not be made, and the next one can."""
+    """The next lookup works again."""
     lookups = Lookups(EmulatedKube(), clock, at_once=1)
 
     def fail(_: threading.Thread) -> None:

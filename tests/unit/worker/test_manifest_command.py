@@ -126,7 +126,7 @@ def test_repository(
 
 
 @pytest.mark.parametrize("value", ["a\nb", "\N{SNOWMAN}", "a\x1b"])
-def test_a_token_that_is_none(
+def test_an_invalid_token(
     hub: FakeHub, value: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The variable is named, and its value is not shown."""
@@ -148,7 +148,7 @@ def test_a_hub_that_does_not_answer(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_repository_defaults(hub: FakeHub, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a revision the hub's default branch is meant, and without a token nobody is."""
+    """The defaults are the hub's default branch and anonymous access."""
     monkeypatch.delenv("HF_TOKEN", raising=False)
     assert run(["org/model"]) == 0
     assert hub.calls[0] == "resolve org/model@main"
@@ -201,7 +201,7 @@ def test_bad_repositories(
 
 
 def test_hub_faults_are_one_line(hub: FakeHub, capsys: pytest.CaptureFixture[str]) -> None:
-    """Which hub was asked for what, and its verdict's words."""
+    """The message names the hub, the repository and the error."""
     hub.down()
     assert run(["org/model"]) == 1
     said = "https://huggingface.co org/model: HTTP 503"

@@ -11,7 +11,7 @@ STEPS = 25
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_no_update_is_lost(seed: int) -> None:
-    """After every act the cluster comes to what its objects ask for, with nobody's help."""
+    """After every step the cluster converges to its desired state."""
     with Walk(seed) as walk:
         for _ in range(STEPS):
             walk.step()

@@ -19,7 +19,7 @@ def owners(kube: EmulatedKube) -> list[str]:
     return [owner["uid"] for owner in found["metadata"]["ownerReferences"]]
 
 
-def test_a_strangers_edit_is_mended() -> None:
+def test_a_foreign_edit_is_reverted() -> None:
     """What somebody wrote into the spec, or took from its owners, is put right again."""
     kube = cluster()
     with running(kube) as run:
@@ -30,7 +30,7 @@ def test_a_strangers_edit_is_mended() -> None:
         eventually(lambda: kube.all(NODE_MODEL_STORES)[0]["metadata"].get("ownerReferences"))
 
 
-def test_bad_setting_is_said_and_changes_nothing() -> None:
+def test_a_bad_setting_is_reported_and_changes_nothing() -> None:
     """The last valid value stays, an Event names the check, and the mended value holds at once."""
     kube = cluster()
     with running(kube) as run:
@@ -45,7 +45,7 @@ def test_bad_setting_is_said_and_changes_nothing() -> None:
         eventually(lambda: spec(kube)["download"]["concurrency"] == 5)
 
 
-def test_setting_that_misses_its_name_is_said() -> None:
+def test_a_misspelled_setting_is_reported() -> None:
     """A key that is nearly a Setting's is named with the right one; another program's is not."""
     kube = cluster()
     with running(kube) as run:

@@ -102,7 +102,7 @@ def test_lost_lead_ends_the_term() -> None:
         eventually(lambda: kube.find(NODE_MODEL_STORES, "node-a"))
 
 
-def test_stop_while_the_copies_are_still_being_read() -> None:
+def test_stop_before_the_informers_have_synced() -> None:
     """A term whose API has gone away ends at once."""
     kube, clock = cluster(), SteppedClock()
 
@@ -161,7 +161,7 @@ def test_mounted_certificate(tmp_path: Path) -> None:
     worker.stop()
 
 
-def test_a_misspelled_seed_is_told_at_the_start(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_misspelled_seed_is_logged_at_startup(caplog: pytest.LogCaptureFixture) -> None:
     """The log names the variable and the nearest one that would do something."""
     with running(cluster(), SteppedClock(), environment={"GPUSTACK_HIGH_WATERMARK": "85"}):
         assert (

@@ -1,4 +1,4 @@
-"""Kinds that may be missing: an empty copy that fills when somebody installs them."""
+"""Optional CRDs: an empty cache that fills when they are installed."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def followed(kube: EmulatedKube, clock: SteppedClock) -> Iterator[Informer[Insta
         informer.stop()
 
 
-def test_a_missing_kind_is_an_empty_copy() -> None:
+def test_a_missing_kind_is_an_empty_cache() -> None:
     """It is synced at once, and asks again only now and then."""
     kube, clock = EmulatedKube(), SteppedClock()
     kube.missing = {"instancetypes"}
@@ -42,7 +42,7 @@ def test_a_missing_kind_is_an_empty_copy() -> None:
         eventually(informer.items)
 
 
-def test_a_kind_that_goes_is_an_empty_copy_again() -> None:
+def test_a_removed_kind_empties_the_cache() -> None:
     """A definition that is removed takes its objects along, and the watch says so at last."""
     kube, clock = EmulatedKube(), SteppedClock()
     kube.put(INSTANCE_TYPES, {"metadata": {"name": "a100"}, "spec": {}})

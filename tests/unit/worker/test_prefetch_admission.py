@@ -1,4 +1,4 @@
-"""Grants and prefetches at the webhooks: what is looked up, where, and what comes of it."""
+"""Admission of bindings and prefetches: lookups and concurrent requests."""
 
 from __future__ import annotations
 
@@ -90,15 +90,15 @@ def test_the_namespaces_other_prefetches_count(kube: EmulatedKube) -> None:
     assert validated(kube, prefetch_spec()) == ""
 
 
-def test_what_nobody_can_carry_out_weighs_nothing(kube: EmulatedKube) -> None:
+def test_invalid_prefetches_use_no_budget(kube: EmulatedKube) -> None:
     """A broken prefetch, or one of an artifact that is missing, does not lock its namespace."""
     add_prefetch(kube, "broken", retention={"ttlAfterLastUse": "9" * 30 + "h"})
     add_prefetch(kube, "orphan", artifactRef={"name": "gone"})
     assert validated(kube, prefetch_spec()) == ""
 
 
-def test_an_unchanged_spec_is_not_judged_again(kube: EmulatedKube) -> None:
-    """So that an old prefetch can still be labelled, and let go."""
+def test_an_unchanged_spec_is_not_validated_again(kube: EmulatedKube) -> None:
+    """An old prefetch can still be labelled and deleted."""
     spec = prefetch_spec(artifactRef={"name": "gone"})
     assert validated(kube, spec, old=spec) == ""
     assert kube.calls == []
@@ -120,7 +120,7 @@ def test_derived_targets_come_from_deployments_and_kinds(kube: EmulatedKube) -> 
     assert validated(kube, derived) == ""
 
 
-def test_nodes_come_from_the_copy_once_there_is_one(kube: EmulatedKube) -> None:
+def test_nodes_come_from_the_informer_once_synced(kube: EmulatedKube) -> None:
     """Before, they are listed for each review."""
     admission = PrefetchAdmission(kube, SteppedClock())
     assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
@@ -134,7 +134,7 @@ def test_nodes_come_from_the_copy_once_there_is_one(kube: EmulatedKube) -> None:
         admission.stop()
 
 
-def test_a_failed_look_up_is_no_verdict(kube: EmulatedKube) -> None:
+def test_a_failed_lookup_is_an_error_not_a_denial(kube: EmulatedKube) -> None:
     """It is an error of ours, for the webhook to answer as one."""
     kube.trouble.append(Unreachable("no answer", code=0))
     with pytest.raises(Unreachable):
@@ -142,7 +142,7 @@ def test_a_failed_look_up_is_no_verdict(kube: EmulatedKube) -> None:
 
 
 class Author(threading.Thread):
-    """Somebody who creates a prefetch: judged, and stored if it is let pass."""
+    """A client that creates a prefetch, which is stored if it is admitted."""
 
     def __init__(
         self, kube: EmulatedKube, admission: PrefetchAdmission, asking: LookupGroup, name: str
@@ -182,7 +182,7 @@ def clock() -> SteppedClock:
     return SteppedClock()
 
 
-def test_prefetches_that_come_at_once_do_not_pass_the_budget_together(
+def test_concurrent_prefetches_cannot_exceed_the_budget(
     kube: EmulatedKube, clock: SteppedClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Of six that each fit alone one is stored, and the others are refused by what it takes."""
@@ -211,10 +211,10 @@ def test_prefetches_that_come_at_once_do_not_pass_the_budget_together(
 
 
 @pytest.mark.parametrize("stored", [True, False])
-def test_one_that_was_let_pass_is_waited_for(
+def test_an_admitted_prefetch_is_waited_for(
     kube: EmulatedKube, clock: SteppedClock, *, stored: bool
 ) -> None:
-    """Until it is stored, and counts, or until it is forgotten, as one that nobody stored."""
+    """The wait ends when it is stored or its admission expires."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     assert field(admission.validate_prefetch(review(prefetch_spec()), lookups(kube))) == ""
@@ -231,8 +231,8 @@ def test_one_that_was_let_pass_is_waited_for(
     assert author.refused == ("spec" if stored else "")
 
 
-def test_news_of_a_stored_prefetch_end_the_wait(kube: EmulatedKube, clock: SteppedClock) -> None:
-    """No time passes: what the leader's copy hears is looked at, at once."""
+def test_a_change_notification_ends_the_wait(kube: EmulatedKube, clock: SteppedClock) -> None:
+    """The review is validated again without the clock advancing."""
     admission, shared = PrefetchAdmission(kube, clock), Lookups(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     assert admission.validate_prefetch(review(prefetch_spec()), shared.open(8)) == ()
@@ -245,8 +245,8 @@ def test_news_of_a_stored_prefetch_end_the_wait(kube: EmulatedKube, clock: Stepp
     assert author.refused == "spec"
 
 
-def test_nobody_waits_for_longer_than_the_caller(kube: EmulatedKube, clock: SteppedClock) -> None:
-    """Near the end of its time a review that still hangs on another is one to be sent again."""
+def test_the_wait_ends_at_the_reviews_deadline(kube: EmulatedKube, clock: SteppedClock) -> None:
+    """A review that still depends on another one fails with a retryable error."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
@@ -258,9 +258,7 @@ def test_nobody_waits_for_longer_than_the_caller(kube: EmulatedKube, clock: Step
     assert author.refused == "other prefetches of this namespace are being stored"
 
 
-def test_what_is_let_pass_is_forgotten_when_it_is_seen_and_goes(
-    kube: EmulatedKube, clock: SteppedClock
-) -> None:
+def test_an_admission_stops_counting_once_listed(kube: EmulatedKube, clock: SteppedClock) -> None:
     """A stored one counts as long as it is stored; another namespace's, and a dry run, never."""
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)

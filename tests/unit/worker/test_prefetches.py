@@ -68,8 +68,8 @@ def test_an_unfinished_creation_is_not_repeated() -> None:
         assert kube.all(EVENTS) == []
 
 
-def test_a_refused_pod_is_told_and_the_rest_goes_on() -> None:
-    """A quota's no becomes an Event; the status is written, and the Pod comes later."""
+def test_a_rejected_pod_is_an_event_and_the_plan_continues() -> None:
+    """After a quota error the status is still written, and the Pod is retried."""
     kube = cluster("node-a")
 
     refused = Forbidden("exceeded quota", code=403)
@@ -94,7 +94,7 @@ def test_a_refused_pod_is_told_and_the_rest_goes_on() -> None:
         assert pods(kube) == ["node-a"]
 
 
-def test_a_faulty_placement_is_said_and_warms_nothing() -> None:
+def test_an_invalid_placement_is_reported_and_warms_nothing() -> None:
     """One that slipped past admission does no harm."""
     kube = cluster("node-a")
     with running(kube) as run:

@@ -1,4 +1,4 @@
-"""Pools and grants at work: their statuses follow the cluster, and nothing else is written."""
+"""The statuses of ModelStores and ModelStoreBindings follow the cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.unit.worker.warming_run import (
 
 
 def test_capacities_are_added_up_twice_a_minute_at_most() -> None:
-    """A report that moves only them is not hurried."""
+    """Reports that change only the capacity are batched."""
     kube = cluster("node-a")
     with running(kube) as run:
         assert status(kube, MODEL_STORES, "pool")["capacity"]["totalBytes"] == 100
@@ -32,8 +32,8 @@ def test_capacities_are_added_up_twice_a_minute_at_most() -> None:
         assert status(kube, MODEL_STORES, "pool")["capacity"]["totalBytes"] == 300
 
 
-def test_the_changes_of_a_large_pools_nodes_are_gathered() -> None:
-    """Thirty nodes that come to follow one after the other cost three passes, not thirty."""
+def test_node_changes_of_a_large_pool_are_batched() -> None:
+    """Thirty node changes in a row cost about three reconciles."""
     names = [f"node-{number}" for number in range(30)]
     kube = cluster(*names)
     with running(kube) as run:
@@ -48,8 +48,8 @@ def test_the_changes_of_a_large_pools_nodes_are_gathered() -> None:
         assert run.passes["stores"] - before <= 4
 
 
-def test_a_spec_that_is_none_of_its_business_causes_no_pass() -> None:
-    """Pins and Settings that a store does not override come to a pool without a look at it."""
+def test_unrelated_spec_changes_cause_no_reconcile() -> None:
+    """Pins, and Settings that the store does not override, do not requeue it."""
     kube = cluster("node-a")
     with running(kube) as run:
         passes = run.passes["stores"]
@@ -64,8 +64,8 @@ def test_a_spec_that_is_none_of_its_business_causes_no_pass() -> None:
         assert reason(kube, MODEL_STORES, "pool", "Ready") == "Applying"
 
 
-def test_a_grant_says_that_its_store_is_gone() -> None:
-    """And that it is back, and what a larger grant makes of it."""
+def test_a_binding_reports_a_missing_store() -> None:
+    """Its status also follows the store's return and a changed quota."""
     kube = cluster("node-a")
     with running(kube) as run:
         assert status(kube, MODEL_STORE_BINDINGS, "grant")["phase"] == "Ready"

@@ -69,7 +69,7 @@ def test_says_why_there_is_none() -> None:
         find_mountable(kube, "team-a", "other")
 
 
-def test_a_name_that_is_none_is_wrong_input(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_invalid_name_is_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     """A path in place of a name reaches no API server."""
     assert main(["volume", "../secrets/hub"]) == 2
     assert "ARTIFACT" in capsys.readouterr().err

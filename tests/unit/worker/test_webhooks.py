@@ -29,7 +29,7 @@ BOUND = {
 
 
 class Log:
-    """Hears of reviews."""
+    """Records reviews."""
 
     def __init__(self) -> None:
         self.reviews: list[tuple[str, str]] = []
@@ -203,7 +203,7 @@ def test_a_deletion_names_who_holds_the_artifact(caller: Caller) -> None:
     assert len(warnings_of_deletion(caller)) == 2
 
 
-def test_failed_lookup_is_no_pass(caller: Caller) -> None:
+def test_a_failed_lookup_denies(caller: Caller) -> None:
     """An API that does not answer refuses with an internal error, so that kubelet tries again."""
     caller.kube.trouble = [Unreachable("etcd is away", code=503)]
     response = caller.ask(
@@ -217,7 +217,7 @@ def test_failed_lookup_is_no_pass(caller: Caller) -> None:
     ("target", "operation"),
     [("nodemodelstores", "UPDATE"), ("modelprefetches", "DELETE"), ("widgets", "CREATE")],
 )
-def test_no_rule_is_no_pass(caller: Caller, target: str, operation: str) -> None:
+def test_a_review_without_a_rule_is_denied(caller: Caller, target: str, operation: str) -> None:
     """A review nobody has a rule for is refused with what to change in the configuration."""
     response = caller.ask(target, operation=operation)
     assert not response["allowed"]
@@ -252,7 +252,7 @@ def test_only_post(caller: Caller) -> None:
 VOLUME = {"csi": {"driver": "model.csi.gpustack.ai", "volumeAttributes": {"artifact": "tiny"}}}
 
 
-def test_a_pod_is_not_judged_while_the_api_server_is_silent() -> None:
+def test_a_pod_review_fails_during_an_api_outage() -> None:
     """An outage is no missing artifact: the Pod is to be tried again."""
     caller = Caller(completes_volumes=True)
     caller.kube.trouble = [Unreachable("the API server does not answer")]

@@ -1,4 +1,4 @@
-"""The controllers of pools, grants, prefetches and pins on a small cluster, held by their tests."""
+"""Runs the controllers of stores, bindings, prefetches and pins on a small cluster."""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ class SteppedClock(ManualClock):
 
 
 class ControllerRun:
-    """Some controllers and what they share, from `with` to its end; it hears of their passes."""
+    """A context manager that runs controllers and counts their reconciles."""
 
     def __init__(self, kube: EmulatedKube) -> None:
         self.kube, self.clock = kube, SteppedClock()

@@ -1,4 +1,4 @@
-"""What the API server answers to a forwarded request, told beforehand."""
+"""Canned responses to forwarded requests."""
 
 from __future__ import annotations
 

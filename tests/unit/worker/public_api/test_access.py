@@ -1,4 +1,4 @@
-"""Whether somebody may: what is asked, and that silence is no yes."""
+"""Authorization by SubjectAccessReview, which fails closed."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class UnreachableApi:
         raise Unreachable("the Kubernetes API does not answer")
 
 
-def test_asks_in_the_callers_own_words() -> None:
+def test_the_review_has_the_callers_identity() -> None:
     """User, groups, uid and extras are handed on, with the verb on the subresource."""
     reviewer = Reviewer(201, {"status": {"allowed": True}})
     AccessReviewer(reviewer).authorize(CALLER, ACTION)
@@ -74,8 +74,8 @@ def test_asks_in_the_callers_own_words() -> None:
         (UnreachableApi(), 500),
     ],
 )
-def test_only_a_yes_is_a_yes(forwarder: Any, code: int) -> None:
-    """A no, a denial, an empty answer, a refused review and silence all keep the door shut."""
+def test_authorization_fails_closed(forwarder: Any, code: int) -> None:
+    """Not allowed, denied, an empty status, an error and no response all reject the request."""
     with pytest.raises(StatusError) as refused:
         AccessReviewer(forwarder).authorize(CALLER, ACTION)
     assert refused.value.code == code

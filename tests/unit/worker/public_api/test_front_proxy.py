@@ -1,4 +1,4 @@
-"""Whom the public API believes: the front proxy's certificate, and nobody else."""
+"""Request-header authentication with the front proxy's certificate."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def request(name: str | None, headers: tuple[tuple[str, str], ...] = HEADERS) ->
     return Request("GET", "/", "/", "", Headers(headers), client_certificate=certificate)
 
 
-def test_reads_who_asked() -> None:
+def test_reads_the_user() -> None:
     """User, groups and extras come from the headers, an extra's key unescaped and in lower case."""
     caller = FrontProxy.from_wire(config_map()).caller(request("front-proxy-client"))
     assert caller == AuthenticatedUser(
@@ -53,7 +53,7 @@ def test_reads_who_asked() -> None:
 
 
 @pytest.mark.parametrize("name", [None, "somebody", ""])
-def test_headers_alone_are_nobody(name: str | None) -> None:
+def test_headers_alone_do_not_authenticate(name: str | None) -> None:
     """Without the certificate, or with another name in it, the headers count for nothing."""
     with pytest.raises(StatusError) as refused:
         FrontProxy.from_wire(config_map()).caller(request(name))
@@ -77,7 +77,7 @@ def test_no_names_allow_every_certificate_of_the_ca() -> None:
         {"requestheader-allowed-names": json.dumps([1])},
     ],
 )
-def test_a_cluster_without_front_proxy_is_said(changes: dict[str, str]) -> None:
-    """What cannot be believed is a fault of the configuration, never an open door."""
+def test_a_missing_front_proxy_is_a_configuration_fault(changes: dict[str, str]) -> None:
+    """An unusable ConfigMap never disables authentication."""
     with pytest.raises(ConfigurationFault):
         FrontProxy.from_wire(config_map(**changes))

@@ -247,7 +247,7 @@ def test_the_index_leads_to_documents_by_their_hash() -> None:
 
 
 @pytest.mark.parametrize("fails", ["silent", "refused", "broken"])
-def test_it_is_unavailable_until_the_api_server_has_said(fails: str) -> None:
+def test_it_is_unavailable_until_the_first_fetch(fails: str) -> None:
     """A client is told to try again at once; what was read stays when the next reading fails."""
     front = FakeApiServer()
     answer = front.pass_on

@@ -123,7 +123,7 @@ def test_at_most_64_nodes_are_asked_16_at_once() -> None:
     assert answer["downloadingPercent"] == 1
 
 
-def test_a_reading_only_raises_and_oddities_count_as_silence() -> None:
+def test_stale_or_invalid_readings_are_ignored() -> None:
     """An older reading, another digest, nonsense, and a Pod that is not Ready change nothing."""
     kube = EmulatedKube()
     for number in range(5):
@@ -143,7 +143,7 @@ def test_a_reading_only_raises_and_oddities_count_as_silence() -> None:
 
 
 def test_an_artifact_that_is_not_there_is_not_found() -> None:
-    """What the API server says of the artifact is what the caller hears."""
+    """The API server's 404 reaches the client."""
     with deliveries(EmulatedKube(), Plugins({}), status=404) as found:
         with pytest.raises(StatusError) as refused:
             found.progress("team-a", "model")
@@ -151,7 +151,7 @@ def test_an_artifact_that_is_not_there_is_not_found() -> None:
 
 
 def test_before_the_reports_are_read_nothing_is_counted() -> None:
-    """Zeros would be a lie: the caller is told to come again."""
+    """The client gets a 503 instead of wrong zeros."""
     found = Deliveries(
         EmulatedKube(), OneArtifact(200, artifact()), ManualClock(), Plugins({}), "ns"
     )

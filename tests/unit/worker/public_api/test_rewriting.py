@@ -87,7 +87,7 @@ def test_objects_must_say_the_public_version() -> None:
         ({"path": "/metadata/managedFields/0"}, {"path": "/metadata/managedFields/0"}),
     ],
 )
-def test_json_patches_speak_of_the_stored_object(step: Any, expected: Any) -> None:
+def test_json_patches_are_converted(step: Any, expected: Any) -> None:
     """Only what names the version is changed, wherever an operation can name it."""
     op = {"op": "test"}
     assert stored_patch(encoded([op | step]), JSON_PATCH) == [op | expected]

@@ -1,4 +1,4 @@
-"""A watch that is passed on outlives the silence of a kind at rest, and ends when it should."""
+"""A proxied watch survives upstream read timeouts, and ends at its own timeout."""
 
 from __future__ import annotations
 
@@ -85,8 +85,8 @@ def silent(*lines: bytes) -> WatchReply:
     return WatchReply(*lines, then=ReadTimeout("silent"))
 
 
-def test_a_watch_goes_on_after_a_silence_from_the_newest_version() -> None:
-    """It is taken up where it was; the beginning comes in the order of names, not of versions."""
+def test_a_watch_resumes_from_the_newest_version() -> None:
+    """Initial events are ordered by name, so the last version is not the newest."""
     begin = (event("ADDED", "a", "900"), event("ADDED", "b", "500"))
     server = Server(silent(*begin), silent(), WatchReply(event("MODIFIED", "a", "910")))
     query = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&resourceVersion=400"
@@ -101,7 +101,7 @@ def test_a_watch_goes_on_after_a_silence_from_the_newest_version() -> None:
     ]
 
 
-def test_a_watch_that_was_told_nothing_asks_again_as_it_did() -> None:
+def test_a_watch_without_events_repeats_its_request() -> None:
     """Whoever starts from a version, or from whatever there is, misses nothing."""
     for begin in ({}, {"resourceVersion": "0"}, {"resourceVersion": "400"}):
         server = Server(silent(), WatchReply(event("ADDED", "a", "500")))
@@ -110,7 +110,7 @@ def test_a_watch_that_was_told_nothing_asks_again_as_it_did() -> None:
         assert asked == begin
 
 
-def test_a_bookmark_that_nobody_wants_moves_the_version_all_the_same() -> None:
+def test_filtered_bookmarks_advance_the_version() -> None:
     """The stored version's bookmarks say where to go on."""
     bookmark = event("BOOKMARK", "", "700")
     server = Server(silent(bookmark), WatchReply())
@@ -120,7 +120,7 @@ def test_a_bookmark_that_nobody_wants_moves_the_version_all_the_same() -> None:
 
 @pytest.mark.parametrize(("asked", "seconds"), [("300", 300), ("", 1800), ("x", 1800)])
 def test_a_watch_ends_when_its_time_is_over(asked: str, seconds: int) -> None:
-    """As long as it was asked for, and half an hour if for nothing: rights are asked anew then."""
+    """It lasts for timeoutSeconds, by default 30 minutes; the next one is authorized again."""
     server = Server(*(silent() for _ in range(seconds)))
     assert received(server.watch(f"timeoutSeconds={asked}")) == []
     assert (server.clock.monotonic(), len(server.asked)) == (seconds, seconds / 150)
@@ -136,14 +136,14 @@ def test_a_watch_ends_when_its_time_is_over(asked: str, seconds: int) -> None:
     ],
     ids=["ended", "broke", "forbidden", "unavailable"],
 )
-def test_whatever_else_ends_the_stored_watch_ends_the_clients(answer: WatchReply) -> None:
-    """Only silence is bridged; the rest is the client's to hear and to take up again."""
+def test_other_upstream_errors_end_the_watch(answer: WatchReply) -> None:
+    """Only read timeouts are retried."""
     server = Server(silent(event("ADDED", "a", "1")), answer)
     assert received(server.watch("")) == ["ADDED a"]
     assert len(server.asked) == 2
 
 
-def test_a_close_that_meets_a_new_beginning_ends_that_too() -> None:
+def test_close_during_a_reconnect_closes_the_new_watch() -> None:
     """A client that hangs up while the watch is taken up again leaves no connection behind."""
     late = WatchReply()
     server = Server(silent(), late)

@@ -1,4 +1,4 @@
-"""What happens when the machine runs out of something, and when handlers are at fault."""
+"""Running out of descriptors or threads, and failing handlers."""
 
 from __future__ import annotations
 
@@ -127,7 +127,7 @@ class UnclosableBody:
 def test_body_that_fails_to_close(
     serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The answer is whole, the failure is told, and the connection lives on."""
+    """The response is complete, the failure is logged, and the connection stays open."""
     answer = exchange(serve(lambda _: Response(200, [], UnclosableBody())), GET + GET)
     assert answer.count(b"5\r\npiece\r\n0\r\n\r\n") == 2
     assert "failed to close" in caplog.text
@@ -136,7 +136,7 @@ def test_body_that_fails_to_close(
 def test_done_that_fails(
     serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A fault in what a handler left behind ends that connection alone, and is told."""
+    """An exception in `done` is logged and ends only that connection."""
 
     def fail() -> None:
         raise RuntimeError("afterwards")

@@ -1,4 +1,4 @@
-"""Every write that meets an object already gone, or another of its name: no failure, not a word."""
+"""Writes to deleted or recreated objects are neither failures nor logged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A server whose every connection is taken: who only waits makes room, who is answered does not."""
+"""At the connection limit, waiting connections are evicted and busy ones are not."""
 
 from __future__ import annotations
 
@@ -46,17 +46,17 @@ def connect(stack: ExitStack, server: Server, data: bytes = b"") -> socket.socke
 
 
 @pytest.mark.parametrize("sent", STALLED_REQUESTS.values(), ids=STALLED_REQUESTS.keys())
-def test_newcomers_are_served_whatever_others_wait_for(
+def test_stalled_clients_do_not_block_new_ones(
     serve: Serve, exchange: Exchange, stack: ExitStack, sent: bytes
 ) -> None:
-    """However many stay and say no more, each newcomer is let in at once, and answered."""
+    """A new client is served at once, however many others have stalled."""
     server = serve(answer, limits=ServerLimits(connections=MAX_CONNECTIONS))
     for _ in range(3 * MAX_CONNECTIONS):
         connect(stack, server, sent)
         assert exchange(server, GET).endswith(b"ok")
 
 
-def test_the_longest_waited_for_goes_first(serve: Serve, stack: ExitStack) -> None:
+def test_the_longest_idle_connection_is_evicted_first(serve: Serve, stack: ExitStack) -> None:
     """A client that was answered a moment ago outlives those that have been silent for longer."""
     server = serve(answer, limits=ServerLimits(connections=3))
     clients = []
@@ -75,8 +75,8 @@ def test_the_longest_waited_for_goes_first(serve: Serve, stack: ExitStack) -> No
         assert client.recv(1000)
 
 
-def test_nobody_is_cut_who_is_being_answered(serve: Serve, stack: ExitStack) -> None:
-    """A newcomer waits while all others are being answered, and each of them gets its answer."""
+def test_busy_connections_are_not_evicted(serve: Serve, stack: ExitStack) -> None:
+    """A new client waits while all connections are busy, and each gets its response."""
     go, busy = threading.Event(), threading.Semaphore(0)
 
     def handler(_: Request) -> Response:
@@ -95,8 +95,8 @@ def test_nobody_is_cut_who_is_being_answered(serve: Serve, stack: ExitStack) -> 
         assert client.recv(1000).endswith(b"whole")
 
 
-def test_no_thread_stays_of_those_that_left(serve: Serve, stack: ExitStack) -> None:
-    """Who gives way takes its thread along: there are never more than places, for long."""
+def test_eviction_leaks_no_threads(serve: Serve, stack: ExitStack) -> None:
+    """An evicted connection's thread ends."""
     server = serve(answer, limits=ServerLimits(connections=MAX_CONNECTIONS))
     for _ in range(10 * MAX_CONNECTIONS):
         connect(stack, server)

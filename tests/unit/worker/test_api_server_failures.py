@@ -1,4 +1,4 @@
-"""The worker and the plugin as they are, on an API server that restarts, falls silent and forgets.
+"""Worker and plugin against API server restarts, dead connections and compaction.
 
 Both run on an emulated cluster, over its wire. After every trouble a change made meanwhile has
 arrived, nothing was done twice, and nothing has grown: no thread, no connection, no open watch.
@@ -146,7 +146,7 @@ def test_restarts_lose_nothing_and_leave_nothing(site: Site) -> None:
 
 
 @pytest.mark.parametrize("effect", [Gone(), Refuse(410, "Expired")], ids=["event", "answer"])
-def test_forgotten_versions_are_listed_again(site: Site, effect: Effect) -> None:
+def test_compacted_versions_cause_a_relist(site: Site, effect: Effect) -> None:
     """410 as an event and as an answer: the change that no watch told of is found all the same."""
     faults = site.cluster.faults
     open_before, threads_before = faults.open_watches(), threads()
@@ -162,10 +162,10 @@ def test_forgotten_versions_are_listed_again(site: Site, effect: Effect) -> None
     site.until(lambda: threads() == threads_before, "the threads of before")
 
 
-def test_watches_of_kinds_at_rest_end_and_go_on(
+def test_idle_watches_are_restarted(
     site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Where no bookmark ever comes, watches end and begin again; nobody is told of a fault."""
+    """Watches without bookmarks time out and resume, and no fault is reported."""
     faults = site.cluster.faults
     open_before = faults.open_watches()
     with monkeypatch.context() as patch:
@@ -218,7 +218,7 @@ def add_node(cluster: Cluster, name: str) -> None:
     eventually(made, f"the object of {name}")
 
 
-def test_the_lead_is_handed_over_and_a_token_is_no_reason_to(bare: Cluster) -> None:
+def test_leadership_survives_token_rotation_and_is_handed_over(bare: Cluster) -> None:
     """A leader whose token expires goes on with the next; at its orderly end another goes on."""
     with Replica(bare, "one") as one:
         eventually(lambda: one.worker.leading)

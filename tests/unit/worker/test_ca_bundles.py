@@ -1,4 +1,4 @@
-"""The webhook configurations trust the certificate in service, and nothing else of them moves."""
+"""The worker maintains the webhook configurations' `caBundle` and no other field."""
 
 from __future__ import annotations
 
@@ -104,8 +104,8 @@ def test_what_was_trusted_long_ago_is_dropped() -> None:
     assert bundles(kube, VALIDATING) == ["".join(reversed(made[-4:]))] * 2
 
 
-def test_a_race_between_replicas_is_lost_and_run_again() -> None:
-    """Whoever was slower looks again; only one who always is gives up."""
+def test_conflicts_are_retried() -> None:
+    """The number of retries is bounded."""
     kube, late = EmulatedKube(), Conflict("moved on", code=409)
     kube.put(VALIDATING, configuration())
     kube.trouble = [None, None, late]

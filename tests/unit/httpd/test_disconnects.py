@@ -38,7 +38,7 @@ def test_live_body_is_closed_when_the_client_leaves(serve: Serve) -> None:
 
 
 def test_live_body_is_closed_when_the_client_resets(serve: Serve) -> None:
-    """A reset is noticed like a farewell."""
+    """A reset is detected like a normal close."""
     feed = Feed()
     server = serve(lambda _: Response(200, [], feed, live=True))
     sock = socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS)
@@ -50,7 +50,7 @@ def test_live_body_is_closed_when_the_client_resets(serve: Serve) -> None:
 
 
 def test_generator_is_closed_when_the_client_is_gone(serve: Serve) -> None:
-    """An endless generator is closed at the write that finds nobody."""
+    """An endless generator is closed when a write fails."""
     closed = threading.Event()
 
     def source() -> Iterator[bytes]:
@@ -123,7 +123,7 @@ def test_stop_lets_a_busy_request_finish(serve: Serve) -> None:
 
 
 def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> None:
-    """Nobody who is not being answered holds a stop up."""
+    """Only requests in progress delay a shutdown."""
     feed = Feed()
     server = serve(
         lambda request: (
@@ -147,8 +147,10 @@ def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> Non
         assert read_all(watching).endswith(b"0\r\n\r\n")
 
 
-def test_stop_cuts_what_does_not_end(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
-    """After the drain time a transfer is cut, and a handler that never returns is named."""
+def test_stop_aborts_after_the_drain_timeout(
+    serve: Serve, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A transfer is aborted, and a handler that never returns is logged."""
     caplog.set_level(logging.WARNING)
     arrived, go = threading.Event(), threading.Event()
 

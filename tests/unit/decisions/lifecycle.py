@@ -48,7 +48,7 @@ IMAGE = {"image": {"reference": "x@" + DIGEST}}
 
 @dataclass
 class ArtifactLifecycle:
-    """One artifact and its worker's note, driven by hand.
+    """One artifact and its schedule, driven by hand.
 
     `now` moves only when a test moves it.
     """
@@ -76,7 +76,7 @@ class ArtifactLifecycle:
         return self
 
     def conclude(self, outcome: Outcome) -> Conclusion:
-        """Store a conclusion and note its pace."""
+        """Store a conclusion and save its schedule."""
         conclusion = conclude(
             self.artifact, outcome, self.now, self.interval, keeps_refused=self.keeps_refused
         )

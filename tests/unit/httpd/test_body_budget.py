@@ -1,4 +1,4 @@
-"""What large bodies hold together: bounded, given back, and not kept by clients that are slow."""
+"""The memory budget for large request bodies: its limit, release and eviction."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ASKING = (ANNOUNCED % BODY).replace(b"Host", b"Expect: 100-continue\r\nHost")
 
 
 class Busy:
-    """A handler that answers a body when it is let, and anything else at once."""
+    """A handler that blocks on large bodies until it is released."""
 
     def __init__(self) -> None:
         self.asked = threading.Semaphore(0)
@@ -67,10 +67,10 @@ Connect = Callable[[int, bytes], socket.socket]
 @pytest.mark.parametrize(
     "sent", [LARGE, CHUNKED + b"%x\r\n" % BODY], ids=["with a length", "chunked"]
 )
-def test_what_has_no_room_is_told_to_come_back(
+def test_an_exhausted_budget_is_a_503(
     serve: Serve, exchange: Exchange, connect: Connect, busy: Busy, sent: bytes
 ) -> None:
-    """Beside bodies that are being answered there is a 503 with its Retry-After, and no cut."""
+    """The response has Retry-After, and requests in progress are not evicted."""
     server = serve(busy, limits=TIGHT)
     clients = [connect(server.port, LARGE) for _ in range(2)]
     for _ in clients:
@@ -83,10 +83,10 @@ def test_what_has_no_room_is_told_to_come_back(
         assert client.recv(1000).endswith(b"whole")
 
 
-def test_small_bodies_and_none_need_no_room(
+def test_small_bodies_need_no_budget(
     serve: Serve, exchange: Exchange, connect: Connect, busy: Busy
 ) -> None:
-    """While large bodies hold all there is, a probe is answered and a small review is judged."""
+    """Probes and small reviews are served while the budget is exhausted."""
     server = serve(busy, limits=LONG_WAIT)
     for _ in range(2):
         connect(server.port, LARGE)
@@ -96,10 +96,8 @@ def test_small_bodies_and_none_need_no_room(
     assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
 
 
-def test_a_newcomer_waits_for_those_that_are_nearly_done(
-    serve: Serve, connect: Connect, busy: Busy
-) -> None:
-    """One more large body than there is room for is answered when another one is done."""
+def test_a_request_waits_for_budget(serve: Serve, connect: Connect, busy: Busy) -> None:
+    """A large request is served once another one releases its share."""
     server = serve(busy, limits=LONG_WAIT)
     clients = [connect(server.port, LARGE) for _ in range(2)]
     for _ in clients:
@@ -110,8 +108,8 @@ def test_a_newcomer_waits_for_those_that_are_nearly_done(
         assert client.recv(1000).endswith(b"whole")
 
 
-def test_who_is_slow_makes_room(serve: Serve, exchange: Exchange, connect: Connect) -> None:
-    """Clients that announce much and send nothing keep nobody out: the oldest leaves, no more."""
+def test_a_slow_upload_is_evicted(serve: Serve, exchange: Exchange, connect: Connect) -> None:
+    """Only the oldest stalled upload is closed for a new request."""
     server = serve(limits=TIGHT)
     slow = []
     for _ in range(2):
@@ -133,7 +131,7 @@ ENDINGS = {
 
 
 @pytest.mark.parametrize("sent", ENDINGS.values(), ids=ENDINGS.keys())
-def test_room_comes_back_however_a_request_ends(
+def test_budget_is_released_however_a_request_ends(
     serve: Serve, exchange: Exchange, sent: bytes
 ) -> None:
     """After more such requests than there is room for, a large one is still served."""
@@ -143,10 +141,8 @@ def test_room_comes_back_however_a_request_ends(
     assert exchange(server, LARGE).startswith(b"HTTP/1.1 200 ")
 
 
-def test_permission_to_send_comes_when_there_is_room(
-    serve: Serve, connect: Connect, busy: Busy
-) -> None:
-    """Who asks before it sends hears the refusal instead of a 100."""
+def test_no_100_continue_without_budget(serve: Serve, connect: Connect, busy: Busy) -> None:
+    """A client that sends Expect gets the 503 instead."""
     server = serve(busy, limits=TIGHT)
     for _ in range(2):
         connect(server.port, LARGE)
