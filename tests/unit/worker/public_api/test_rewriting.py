@@ -101,6 +101,7 @@ def test_other_patches() -> None:
     for raw, media, code in (
         (encoded({}), APPLY_PATCH, 400),
         (encoded({}), JSON_PATCH, 400),
+        (encoded([{"op": "remove", "path": None}]), JSON_PATCH, 400),
         (encoded([]), MERGE, 400),
         (encoded({}), "application/strategic-merge-patch+json", 415),
     ):
