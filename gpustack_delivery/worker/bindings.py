@@ -68,7 +68,12 @@ class Bindings:
     def _binding_changed(
         self, key: Key, old: ModelStoreBinding | None, new: ModelStoreBinding | None
     ) -> None:
-        if old is None or new is None or old.spec != new.spec:
+        if (
+            old is None
+            or new is None
+            or old.metadata.uid != new.metadata.uid
+            or old.spec != new.spec
+        ):
             self._controller.enqueue(key)
 
     def _prefetch_changed(

@@ -60,7 +60,12 @@ class Stores:
 
     def _store_changed(self, _key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
         """Requeue all stores, since any of them may overlap with the changed one."""
-        if old is None or new is None or old.spec != new.spec:
+        if (
+            old is None
+            or new is None
+            or old.metadata.uid != new.metadata.uid
+            or old.spec != new.spec
+        ):
             self._enqueue_all()
 
     def _node_changed(self, key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
+
 from gpustack_delivery.vocabulary.resources import (
     MODEL_STORE_BINDINGS,
     MODEL_STORES,
     NODE_MODEL_STORES,
+    Resource,
 )
 from tests.unit.decisions.warm import OTHER, SIZE
+from tests.unit.emulated_kube import gone
 from tests.unit.worker.warming_run import (
     add,
     add_prefetch,
@@ -80,3 +84,20 @@ def test_a_binding_reports_a_missing_store() -> None:
         small = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": SIZE - 1}}
         add(kube, MODEL_STORE_BINDINGS, "grant", small, generation=2)
         run.until(lambda: status(kube, MODEL_STORE_BINDINGS, "grant")["phase"] == "OverQuota")
+
+
+@pytest.mark.parametrize("resource", [MODEL_STORES, MODEL_STORE_BINDINGS], ids=lambda r: r.kind)
+def test_an_object_recreated_during_a_watch_outage_gets_its_status(resource: Resource) -> None:
+    """The relist shows deletion and creation as one update with an unchanged spec."""
+    kube = cluster("node-a")
+    with running(kube) as run:
+        run.advance(60)
+        (old,) = kube.all(resource)
+        key = {field: old["metadata"].get(field, "") for field in ("name", "namespace")}
+        for watch in kube.watches:
+            watch.silent = True
+        kube.remove(resource, **key)
+        kube.put(resource, {"metadata": key | {"uid": "recreated"}, "spec": old["spec"]})
+        kube.break_watches(gone())
+        run.advance(60)
+        assert status(kube, resource, key["name"])
