@@ -26,7 +26,7 @@ _LINK: Final = re.compile(r"\]\(([^)\s]+)\)")
 _METRIC: Final = re.compile(r"gpustack_(?:model_manager|worker)_\w+")
 _REASON: Final = re.compile(r"[A-Z][A-Za-z]+")
 # Calls by the name of what is called, and which argument is the reason.
-_SAYING: Final = {"Condition": 2, "say_resolved": 2, "say_degraded": 2, "tell": 3}
+_SAYING: Final = {"Condition": 2, "with_resolved": 2, "with_degraded": 2, "record": 3}
 # What a mount is answered, in words of its own; kubelet makes events of them.
 _ANSWERS: Final = frozenset({"Refused", "NotReady"})
 # Where a mount meets the node: what fails there is answered as it is.
