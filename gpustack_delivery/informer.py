@@ -1,10 +1,9 @@
-"""A local copy of one kind, kept by listing it once and watching it from there.
+"""An informer: a local cache of one kind, kept current by list and watch.
 
-The copy answers at once and never asks the network, which is what a mount call needs. It is
-`synced` from its first complete list on, and stays so through every disconnection: an old copy
-beats none. A watch that ends is taken up from the last version seen, bookmarks included; a version
-that the server has forgotten (410, as an answer or as an event) means listing again, and what
-vanished meanwhile is told as a deletion. Failures are retried with a jittered, doubling pause.
+Reads never touch the network, as mount calls require. The cache is `synced` after the first
+complete list and keeps serving through disconnections. A watch resumes from the last
+resourceVersion, bookmarks included. 410 Gone causes a relist, and objects missing from it are
+reported as deleted. Failures are retried with jittered exponential backoff.
 
 Objects are decoded once on entry. One that cannot be decoded is logged and treated as absent, so
 that a single odd object never stops the others.
@@ -24,17 +23,17 @@ from gpustack_delivery.errors import ApiFault, Gone
 from gpustack_delivery.ports import Clock, ListPage, ListSelection, Watch, WatchEvent
 from gpustack_delivery.vocabulary.resources import Json
 
-FIRST_PAUSE_SECONDS: Final = 1.0
-LONGEST_PAUSE_SECONDS: Final = 30.0
+INITIAL_BACKOFF_SECONDS: Final = 1.0
+MAX_BACKOFF_SECONDS: Final = 30.0
 
 Key: TypeAlias = tuple[str, str]
 """Namespace and name; the namespace is empty for a cluster-scoped object."""
 
 Record = TypeVar("Record")
 Listener: TypeAlias = Callable[[Key, Record | None, Record | None], None]
-"""Hears of a change on the informer's own thread: key, old record, new record.
+"""Called on the informer's thread with key, old record and new record.
 
-There is no old one when it was added, no new one when it was deleted. It is quick and never raises.
+The old one is None for an addition, the new one for a deletion. It must not block or raise.
 """
 
 _log = logging.getLogger(__name__)
@@ -51,7 +50,7 @@ class ListWatcher(Protocol):
 
 
 class Informer(Generic[Record]):
-    """The copy of one selection, followed from `start` to `stop`; read it from any thread."""
+    """The cache of one selection; readable from any thread."""
 
     def __init__(
         self,
@@ -71,9 +70,9 @@ class Informer(Generic[Record]):
         self._synced = False
         self._stopping = False
         self._watch: Watch | None = None
-        self._looked_at = -inf
-        self._version = ""  # touched by the informer's own thread alone, like the trouble told of
-        self._trouble: type[ApiFault] | None = None
+        self._restarted_at = -inf
+        self._version = ""  # only the informer's thread uses this and the next field
+        self._last_fault: type[ApiFault] | None = None
         self._thread = threading.Thread(
             target=self._run, name=f"informer:{selection.resource.plural}", daemon=True
         )
@@ -83,7 +82,7 @@ class Informer(Generic[Record]):
         self._thread.start()
 
     def stop(self) -> None:
-        """End the watch and wait for the thread; safe twice, and before `start`."""
+        """End the watch and wait for the thread; idempotent, and safe before `start`."""
         with self._changed:
             self._stopping = True
             watch = self._watch
@@ -95,7 +94,7 @@ class Informer(Generic[Record]):
 
     @property
     def synced(self) -> bool:
-        """Say whether one complete list was read since `start`."""
+        """Return whether one complete list was read since `start`."""
         return self._synced
 
     def get(self, name: str, namespace: str = "") -> Record | None:
@@ -109,7 +108,7 @@ class Informer(Generic[Record]):
             return dict(self._records)
 
     def subscribe(self, listener: Listener[Record]) -> None:
-        """Tell a listener of every change from now on; before `start`, of every object."""
+        """Add a listener; one added before `start` also gets the initial objects."""
         with self._changed:
             self._listeners.append(listener)
 
@@ -120,62 +119,56 @@ class Informer(Generic[Record]):
 
     def wait_synced(self, seconds: float) -> bool:
         """Wait for the first complete list; False if it did not come in time, or `stop` did."""
-        deadline = self._clock.monotonic() + seconds
-        with self._changed:
-            while not self._synced and not self._stopping:
-                left = deadline - self._clock.monotonic()
-                if left <= 0:
-                    break
-                self._clock.wait(self._changed, left)
-            return self._synced
+        self._wait(seconds, lambda: self._synced or self._stopping)
+        return self._synced
 
     def look_again(self) -> None:
-        """Take up the watch anew, at most every half minute: somebody misses an object.
+        """Restart the watch after a cache miss, at most every 30 seconds.
 
-        A connection that died in silence looks like one on which nothing happens.
+        A dead connection cannot be distinguished from an idle one.
         """
         with self._changed:
             now = self._clock.monotonic()
-            if self._watch is None or now - self._looked_at < LONGEST_PAUSE_SECONDS:
+            if self._watch is None or now - self._restarted_at < MAX_BACKOFF_SECONDS:
                 return
-            self._looked_at, watch = now, self._watch
+            self._restarted_at, watch = now, self._watch
         watch.close()
 
     def _run(self) -> None:
-        pause = FIRST_PAUSE_SECONDS
+        backoff = INITIAL_BACKOFF_SECONDS
         while not self._stopping:
-            fresh, began, wish = not self._version, self._clock.monotonic(), 0.0
+            fresh, began, retry_after = not self._version, self._clock.monotonic(), 0.0
             try:
                 if fresh:
                     self._list()
-                good = self._follow()
+                good = self._run_watch()
             except Gone:
-                # Listing again comes at once, unless the server forgets what it has just listed.
+                # Relist at once, unless the version that expired came from a fresh list.
                 self._version, good = "", not fresh
             except ApiFault as fault:
-                self._tell_of(fault)
-                good, wish = False, fault.retry_after_seconds
-            except Exception as error:  # noqa: BLE001 - the last door: a copy must not grow stale
+                self._log_fault(fault)
+                good, retry_after = False, fault.retry_after_seconds
+            except Exception as error:  # noqa: BLE001 - a dead thread means a stale cache
                 stack = "".join(traceback.format_tb(error.__traceback__))
                 _log.error(
                     "informer failed by a mistake of ours: %s at\n%s", type(error).__name__, stack
                 )
                 self._version, good = "", False
-            if good or (not wish and self._clock.monotonic() - began >= LONGEST_PAUSE_SECONDS):
-                pause = FIRST_PAUSE_SECONDS
+            if good or (not retry_after and self._clock.monotonic() - began >= MAX_BACKOFF_SECONDS):
+                backoff = INITIAL_BACKOFF_SECONDS
                 continue
-            # A watch that ended at once waits too: a server that hangs up is not to be hammered.
-            self._pause(max(pause, wish))
-            pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
+            # Also back off after an empty watch, in case the server closes each one at once.
+            self._back_off(max(backoff, retry_after))
+            backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
-    def _tell_of(self, fault: ApiFault) -> None:
-        """Log a trouble when it begins: an outage lasts for many tries of many informers."""
-        level = logging.DEBUG if self._trouble is type(fault) else logging.WARNING
-        kind, self._trouble = self._selection.resource.plural, type(fault)
+    def _log_fault(self, fault: ApiFault) -> None:
+        """Log a new kind of failure as a warning, and its repetitions at debug level."""
+        level = logging.DEBUG if self._last_fault is type(fault) else logging.WARNING
+        kind, self._last_fault = self._selection.resource.plural, type(fault)
         _log.log(level, "watch of %s lost: %s (%s)", kind, fault, fault.detail)
 
     def _list(self) -> None:
-        """Read every page, then replace the copy in one step."""
+        """Read every page, then replace the cache in one step."""
         found: dict[Key, Record] = {}
         token = version = ""
         while True:
@@ -190,11 +183,11 @@ class Informer(Generic[Record]):
         with self._changed:
             before, self._records = self._records, found
         for key in before.keys() - found.keys():
-            self._tell(key, before[key], None)
+            self._notify(key, before[key], None)
         for key, record in found.items():
             old = before.get(key)
             if old != record:
-                self._tell(key, old, record)
+                self._notify(key, old, record)
         self._version = version
         with self._changed:
             self._synced = True
@@ -203,26 +196,26 @@ class Informer(Generic[Record]):
         for call in calls:
             call()
 
-    def _follow(self) -> bool:
-        """Apply a watch's changes until it ends; say whether it brought any."""
+    def _run_watch(self) -> bool:
+        """Apply a watch's events until it ends; return whether there were any."""
         watch = self._kube.watch(self._selection, self._version)
-        if self._trouble is not None:
+        if self._last_fault is not None:
             _log.info("watch of %s goes on", self._selection.resource.plural)
-            self._trouble = None
+            self._last_fault = None
         with self._changed:
             self._watch = watch
             stopping = self._stopping
-        brought = False
+        received = False
         try:
             if not stopping:
                 for change in watch:
                     self._apply(change)
-                    brought = True
+                    received = True
         finally:
             watch.close()
             with self._changed:
                 self._watch = None
-        return brought
+        return received
 
     def _apply(self, change: WatchEvent) -> None:
         if change.type != "BOOKMARK":
@@ -233,28 +226,30 @@ class Informer(Generic[Record]):
                 if record is not None:
                     self._records[key] = record
             if old != record:
-                self._tell(key, old, record)
+                self._notify(key, old, record)
         self._version = change.object["metadata"]["resourceVersion"]
 
     def _read(self, item: Json) -> Record | None:
         try:
             return self._decode(item)
         except (ValueError, TypeError, KeyError, AttributeError) as error:
-            # The message may quote the object, and the object may hold anything: its kind is
-            # enough.
+            # Logs only the error's type, since its message may quote a Secret.
             kind = type(error).__name__
             _log.error("an object of %s cannot be read: %s", self._selection.resource.plural, kind)
             return None
 
-    def _tell(self, key: Key, old: Record | None, new: Record | None) -> None:
+    def _notify(self, key: Key, old: Record | None, new: Record | None) -> None:
         for listener in tuple(self._listeners):
             listener(key, old, new)
 
-    def _pause(self, seconds: float) -> None:
-        wait = seconds * random.uniform(0.5, 1.0)  # noqa: S311 - spreads load, keeps no secret
-        deadline = self._clock.monotonic() + wait
+    def _back_off(self, seconds: float) -> None:
+        wait = seconds * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography
+        self._wait(wait, lambda: self._stopping)
+
+    def _wait(self, seconds: float, ready: Callable[[], bool]) -> None:
+        deadline = self._clock.monotonic() + seconds
         with self._changed:
-            while not self._stopping and (left := deadline - self._clock.monotonic()) > 0:
+            while not ready() and (left := deadline - self._clock.monotonic()) > 0:
                 self._clock.wait(self._changed, left)
 
 

@@ -1,8 +1,7 @@
-"""What the artifacts' controller fetches from outside: Secrets, claims, and the hubs' answers.
+"""Reads Secrets and claims and queries hubs for the artifact controller.
 
-A question never raises for what a hub or a missing object says: that is its outcome, and
-`decisions.resolution` weighs it. A token is read for the question that needs it and forgotten with
-it.
+A hub's error or a missing object is returned as an `Outcome` for `decisions.resolution`, not
+raised. Tokens are read for each query and never cached.
 
 Rules: AR-HF-01, AR-HF-02, AR-REV-01, AR-REV-03, AR-REV-04, AR-CLM-01.
 """
@@ -44,7 +43,7 @@ _log = logging.getLogger(__name__)
 
 
 class ArtifactSources:
-    """Asks an artifact's hub, Secret and claim; safe from any thread."""
+    """Queries an artifact's hub, Secret and claim; thread-safe."""
 
     def __init__(
         self,
@@ -73,39 +72,38 @@ class ArtifactSources:
         return source.claim_name if isinstance(source, ClaimSource) else ""
 
     def credential(self, artifact: ModelArtifact) -> SecretLookup:
-        """Say which version of its Secret an artifact would be asked with."""
+        """Return the version of an artifact's Secret, or why it has no usable token."""
         name, namespace = self.secret_of(artifact), artifact.metadata.namespace
         if not name:
             return SecretLookup()
         seen = self._informers.secrets.get(name, namespace)
         if seen is not None and seen.has_token:
             return SecretLookup(seen.version)
-        # What the copy lacks may be newer than the copy, or of a type that is not watched.
-        credential, _ = self._read(name, namespace)
+        # The Secret may be newer than the cache, or of a type that is not watched.
+        credential, _ = self._read_secret(name, namespace)
         return credential
 
     def run(self, artifact: ModelArtifact, action: ResolutionAction, *, renewed: bool) -> Outcome:
-        """Do what has to be done for an artifact, and return what came of it.
+        """Perform a resolution action and return its outcome.
 
         Args:
             artifact: the artifact.
             action: one of RESOLVE, PROBE, RELIST and FIND_CLAIM.
-            renewed: whether its credential was never asked with before: then the hub is also asked
-                whether it takes the token at all.
+            renewed: whether this version of the Secret is new; if so, the token is verified too.
 
         Raises:
-            Unreachable: the question was ended together with the term; it has no outcome.
+            Unreachable: the request was cancelled because leadership ended.
         """
         source = artifact.spec.source
         if not isinstance(source, HubSource):
             return self._find_claim(artifact)
         token: Token | None = None
         if source.secret_name:
-            credential, token = self._read(source.secret_name, artifact.metadata.namespace)
+            credential, token = self._read_secret(source.secret_name, artifact.metadata.namespace)
             if credential.refusal is not None:
                 return credential.refusal
         with self._timeouts.hub_call() as open_request:
-            outcome = self._visit(artifact, source, action, token, renewed=renewed)
+            outcome = self._query(artifact, source, action, token, renewed=renewed)
         unavailable = (
             isinstance(outcome, StepFailure)
             and outcome.reason is ResolutionReason.SOURCE_UNAVAILABLE
@@ -117,10 +115,10 @@ class ArtifactSources:
         return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, TOO_LONG)
 
     def end(self) -> None:
-        """End every question that is under way."""
+        """Cancel all hub requests in flight."""
         self._timeouts.end()
 
-    def _visit(
+    def _query(
         self,
         artifact: ModelArtifact,
         source: HubSource,
@@ -131,47 +129,37 @@ class ArtifactSources:
     ) -> Outcome:
         try:
             with self._hubs.open(source.hub) as hub:
-                outcome = self._ask(hub, artifact, source, action, token)
+                try:
+                    outcome = _ask_hub(hub, artifact, source, action, token)
+                except HubFault as fault:
+                    name = "/".join(artifact.metadata.key)
+                    _log.info("artifact %s: %s: %s %s", name, fault.reason, fault, fault.detail)
+                    outcome = _failure(fault)
                 if token is not None and (renewed or action is ResolutionAction.RESOLVE):
                     self._check_token(hub, artifact.metadata, token)
                 return outcome
         except HubFault as fault:
-            return _refusal(fault)
+            return _failure(fault)
         except (ConfigurationFault, ApiFault) as fault:
-            # Nobody asked the hub: the way to it is what fails.
+            # The client could not be configured, so no request was sent.
             return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, str(fault), from_hub=False)
-        except Exception as error:  # noqa: BLE001 - the artifact must say it, not only our log
+        except Exception as error:  # noqa: BLE001 - reported in the artifact's status too
             stack = "".join(traceback.format_tb(error.__traceback__))
             _log.error("the hub cannot be asked: %s at\n%s", type(error).__name__, stack)
             message = f"the hub cannot be asked, the worker's log says why: {type(error).__name__}"
             return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, message, from_hub=False)
 
-    def _ask(
-        self,
-        hub: Hub,
-        artifact: ModelArtifact,
-        source: HubSource,
-        action: ResolutionAction,
-        token: Token | None,
-    ) -> Outcome:
-        try:
-            return _ask_hub(hub, artifact, source, action, token)
-        except HubFault as fault:
-            name = "/".join(artifact.metadata.key)
-            _log.info("artifact %s: %s: %s %s", name, fault.reason, fault, fault.detail)
-            return _refusal(fault)
-
     def _check_token(self, hub: Hub, about: Metadata, token: Token) -> None:
         try:
             accepted = hub.accepts(token)
         except HubFault:
-            return  # the question itself says what there is to say of the hub
+            return  # the main request reports the hub's errors
         if not accepted:
             message = (
                 "the hub does not accept the token in the artifact's Secret; replace it, or remove "
                 "secretRef if the repository is public"
             )
-            self.events.tell(MODEL_ARTIFACTS, about, WARNING, "InvalidToken", message)
+            self.events.record(MODEL_ARTIFACTS, about, WARNING, "InvalidToken", message)
 
     def _find_claim(self, artifact: ModelArtifact) -> Outcome:
         name = self.claim_of(artifact)
@@ -180,8 +168,8 @@ class ArtifactSources:
         message = f"the claim {name} does not exist in this namespace"
         return StepFailure(ResolutionReason.CLAIM_NOT_FOUND, message, from_hub=False)
 
-    def _read(self, name: str, namespace: str) -> tuple[SecretLookup, Token | None]:
-        """Read a Secret now."""
+    def _read_secret(self, name: str, namespace: str) -> tuple[SecretLookup, Token | None]:
+        """Read a Secret from the API server."""
         try:
             secret = self._kube.get(SECRETS, name, namespace)
         except NotFound:
@@ -197,7 +185,7 @@ class ArtifactSources:
         return SecretLookup(Metadata.from_wire(secret).resource_version), token
 
 
-def _refusal(fault: HubFault) -> StepFailure:
+def _failure(fault: HubFault) -> StepFailure:
     return StepFailure(
         fault.reason, str(fault), answered=fault.answered, pause_seconds=fault.pause_seconds
     )

@@ -1,13 +1,11 @@
-"""Work that is named by a key and done until it holds: a queue, some threads, and retries.
+"""A work queue with threads and retries, like that of controller-runtime.
 
-A controller calls its `reconcile` for one key at a time on each of its threads, and never for the
-same key on two of them. A key that is asked for while it is worked on is worked on again
-afterwards. `reconcile` returns in how many seconds it wants to be called again, None for never;
-what it raises is logged and retried after a growing, jittered pause, so that one broken object
-neither stops the others nor spins. A write that met an object gone or moved on is no failure the
-first time: the copy it was made from is behind, and by the next pass it is not.
+A key is never reconciled on two threads at once; one that is enqueued during its reconcile is
+reconciled again afterwards. An exception is logged and retried with jittered exponential backoff. A
+first NotFound or Conflict is retried without counting as a failure, since it usually means a stale
+cache.
 
-Everything that waits here waits on the clock it was given.
+All waits use the injected clock.
 """
 
 from __future__ import annotations
@@ -23,24 +21,24 @@ from gpustack_delivery.errors import ApiFault, Conflict, DeliveryError, NotFound
 from gpustack_delivery.informer import Key
 from gpustack_delivery.ports import Clock
 
-FIRST_PAUSE_SECONDS: Final = 1.0
-LONGEST_PAUSE_SECONDS: Final = 300.0
+INITIAL_BACKOFF_SECONDS: Final = 1.0
+MAX_BACKOFF_SECONDS: Final = 300.0
 
 Reconcile: TypeAlias = Callable[[Key], float | None]
-"""Bring one object to where it should be; return when to look again, in seconds, None for never."""
+"""Reconciles one object; returns the seconds until it is requeued, or None."""
 
 _log = logging.getLogger(__name__)
 
 
 class Observer(Protocol):
-    """Hears of every pass, for the metrics."""
+    """Receives the metrics of reconciles."""
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
-        """Note one pass: whose, how long it took, and whether it raised."""
+        """Record a reconcile's duration and result."""
 
 
 class Controller:
-    """A keyed queue and the threads that work it off, from `start` to `stop`."""
+    """A queue of keys and the threads that reconcile them."""
 
     def __init__(
         self, name: str, reconcile: Reconcile, clock: Clock, observer: Observer, *, threads: int = 2
@@ -61,12 +59,12 @@ class Controller:
         ]
 
     def start(self) -> None:
-        """Begin to work."""
+        """Start the threads."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """Let the passes under way end, and begin no other."""
+        """Stop, and wait for running reconciles."""
         with self._changed:
             self._stopping = True
             self._changed.notify_all()
@@ -75,7 +73,7 @@ class Controller:
                 thread.join()
 
     def enqueue(self, key: Key, delay_seconds: float = 0.0) -> None:
-        """Ask for a pass over a key; the earliest of all that were asked for counts."""
+        """Schedule a reconcile; if the key is queued already, the earlier time wins."""
         with self._changed:
             self._schedule(key, self._clock.monotonic() + delay_seconds)
 
@@ -89,14 +87,14 @@ class Controller:
     def _work(self) -> None:
         while (key := self._take()) is not None:
             began = self._clock.monotonic()
-            again, failed = self._pass(key)
+            requeue, failed = self._pass(key)
             self._observer.reconciled(self._name, self._clock.monotonic() - began, failed=failed)
             with self._changed:
                 self._running.discard(key)
-                if again is not None:
-                    self._schedule(key, self._clock.monotonic() + again)
+                if requeue is not None:
+                    self._schedule(key, self._clock.monotonic() + requeue)
                 if key in self._due:
-                    # It was asked for while it ran; whoever saw it then put it aside.
+                    # `_take` drops the heap entries of running keys, so push it again.
                     heapq.heappush(self._heap, (self._due[key], key))
                     self._changed.notify()
 
@@ -109,7 +107,7 @@ class Controller:
                     due, key = self._heap[0]
                     wait = due - self._clock.monotonic()
                     if key in self._running or self._due.get(key) != due:
-                        heapq.heappop(self._heap)  # a later entry, or the end of the pass, counts
+                        heapq.heappop(self._heap)  # superseded, or pushed again by `_work`
                         continue
                     if wait <= 0:
                         heapq.heappop(self._heap)
@@ -120,22 +118,22 @@ class Controller:
             return None
 
     def _pass(self, key: Key) -> tuple[float | None, bool]:
-        """Reconcile one key; return when to look again, and whether it failed."""
+        """Reconcile one key; return the requeue delay and whether it failed."""
         try:
-            again = self._reconcile(key)
+            requeue = self._reconcile(key)
         except DeliveryError as error:
-            behind = isinstance(error, NotFound | Conflict) and key not in self._failures
-            level, name = logging.DEBUG if behind else logging.WARNING, "/".join(key)
+            stale = isinstance(error, NotFound | Conflict) and key not in self._failures
+            level, name = logging.DEBUG if stale else logging.WARNING, "/".join(key)
             _log.log(level, "%s %s failed: %s %s", self._name, name, error, error.detail)
-            wish = error.retry_after_seconds if isinstance(error, ApiFault) else 0.0
-            return max(self._pause(key), wish), not behind
+            retry_after = error.retry_after_seconds if isinstance(error, ApiFault) else 0.0
+            return max(self._next_backoff(key), retry_after), not stale
         except Exception:  # noqa: BLE001 - one defect must not end a thread that serves others
             _log.exception("%s %s failed", self._name, "/".join(key))
-            return self._pause(key), True
+            return self._next_backoff(key), True
         self._failures.pop(key, None)
-        return again, False
+        return requeue, False
 
-    def _pause(self, key: Key) -> float:
+    def _next_backoff(self, key: Key) -> float:
         failures = self._failures[key] = self._failures.get(key, 0) + 1
-        longest = min(FIRST_PAUSE_SECONDS * 2.0 ** min(failures - 1, 16), LONGEST_PAUSE_SECONDS)
-        return longest * random.uniform(0.5, 1.0)  # noqa: S311 - spreads load, keeps no secret
+        longest = min(INITIAL_BACKOFF_SECONDS * 2.0 ** min(failures - 1, 16), MAX_BACKOFF_SECONDS)
+        return longest * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography

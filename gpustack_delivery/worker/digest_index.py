@@ -1,6 +1,6 @@
-"""Which nodes list which digest: the nodes' reports turned around, digest first.
+"""An index of NodeModelStore entries by digest and node.
 
-Made up from the informers' changes, so that one node's report costs what changed in it and no more.
+It is updated from informer events, so a node's report touches only its changed entries.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from gpustack_delivery.vocabulary.node_store import ModelEntry, NodeModelStore
 from gpustack_delivery.worker.informers import Informers
 
 Listener: TypeAlias = Callable[[str, ModelEntry | None, ModelEntry | None], None]
-"""Hears of a digest whose entry changed on some node: digest, old entry, new entry."""
+"""Called with digest, old entry and new entry when a node's entry changes."""
 
 
 class DigestIndex:
@@ -32,25 +32,25 @@ class DigestIndex:
             return dict(self._entries.get(digest, {}))
 
     def subscribe(self, listener: Listener) -> None:
-        """Tell a listener of every changed entry, on the informer's thread."""
+        """Call a listener for every changed entry, on the informer's thread."""
         self._listeners.append(listener)
 
     def _changed(self, key: Key, old: NodeModelStore | None, new: NodeModelStore | None) -> None:
         _, node = key
         before, after = _by_digest(old), _by_digest(new)
-        moved = [
+        changed = [
             (digest, before.get(digest), after.get(digest))
             for digest in before.keys() | after.keys()
             if before.get(digest) != after.get(digest)
         ]
         with self._lock:
-            for digest, _, entry in moved:
-                self._place(digest, node, entry)
-        for digest, was, entry in moved:
+            for digest, _, entry in changed:
+                self._set_entry(digest, node, entry)
+        for digest, was, entry in changed:
             for listener in self._listeners:
                 listener(digest, was, entry)
 
-    def _place(self, digest: str, node: str, entry: ModelEntry | None) -> None:
+    def _set_entry(self, digest: str, node: str, entry: ModelEntry | None) -> None:
         if entry is not None:
             self._entries.setdefault(digest, {})[node] = entry
             return

@@ -1,8 +1,8 @@
 """`gpustack-delivery free-artifacts`: takes the worker's finalizer from every ModelArtifact.
 
-Only a worker does that otherwise, so after an uninstall no artifact could be deleted, and no
-namespace that has one. Helm runs it when the release is gone. While a worker leads it is of no use:
-that one protects them anew.
+After an uninstall no worker removes the finalizer, which would block the deletion of artifacts and
+their namespaces. Helm runs this command after deleting the release. A running worker would add the
+finalizer again.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from gpustack_delivery.terminal import say
 from gpustack_delivery.vocabulary.artifact import FINALIZER
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
-from gpustack_delivery.worker.informers import every
+from gpustack_delivery.worker.informers import list_all
 
 EXAMPLES: Final = """\
   gpustack-delivery free-artifacts              # everywhere, after an uninstall
@@ -31,7 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Free them, and say how many."""
+    """Remove the finalizers and print their number."""
     kube, _ = open_cluster(args)
     try:
         freed = free(kube, args.namespace or "")
@@ -48,9 +48,11 @@ def free(kube: Kube, namespace: str = "") -> int:
         ApiFault: the API server does not answer, or does not allow it.
     """
     try:
-        artifacts = [Metadata.from_wire(body) for body in every(kube, MODEL_ARTIFACTS, namespace)]
+        artifacts = [
+            Metadata.from_wire(body) for body in list_all(kube, MODEL_ARTIFACTS, namespace)
+        ]
     except NotFound:
-        return 0  # the definition is gone, and every artifact with it
+        return 0  # the CRD is not installed
     return sum(_free(kube, artifact) for artifact in artifacts)
 
 

@@ -1,12 +1,11 @@
-"""One leader among the worker's replicas, by a Lease.
+"""Leader election with a Lease.
 
-A replica takes the Lease when nobody holds it or when its holder has not renewed it for its whole
-duration. How long that is, each replica measures on its own monotonic clock from the moment it saw
-the last renewal: the times in the Lease are other machines' and prove nothing. A leader that could
-not renew in time stops leading before anybody else can start, and one that stops in order gives the
-Lease back, so that the next one starts at once.
+A replica acquires the Lease when it is free or was not renewed for its duration. Because of clock
+skew, each replica measures that on its own monotonic clock, from when it saw the last renewal. A
+leader that cannot renew stops leading before the Lease expires. On shutdown it releases the Lease,
+so that the next leader starts at once.
 
-`leading` is the fence: whoever writes on the leader's behalf asks it first.
+`FencedKube` checks `leading` before each write.
 """
 
 from __future__ import annotations
@@ -15,80 +14,64 @@ import logging
 import random
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.errors import AlreadyExists, ApiFault, NotFound
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.resources import LEASES, Json
 from gpustack_delivery.vocabulary.wire import format_micro_time
+from gpustack_delivery.worker.waiting import wait_until
 
 LEASE_SECONDS: Final = 15
 MAX_LEASE_SECONDS: Final = 3600
-# Of a Lease's duration: how long a leader leads without a renewal, and how often it is asked for.
+# The renew deadline and the retry period, as fractions of the Lease's duration.
 _DEADLINE_SHARE: Final = 2 / 3
 _RETRY_SHARE: Final = 2 / 15
 
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class LeaseOptions:
-    """Which Lease is asked for, under which name, and for how long.
-
-    The identity is this replica's alone. All candidates of a Lease ask for the same duration.
-    """
-
-    namespace: str
-    lease: str
-    identity: str
-    lease_seconds: int = LEASE_SECONDS
-
-    @property
-    def deadline_seconds(self) -> float:
-        """Return for how long a leader may lead without a renewal."""
-        return self.lease_seconds * _DEADLINE_SHARE
-
-    @property
-    def retry_seconds(self) -> float:
-        """Return how long a candidate waits before it asks again."""
-        return self.lease_seconds * _RETRY_SHARE
-
-
 class Elector:
-    """Asks for the Lease from `start` to `stop`, and tells when leading begins and ends.
+    """Runs leader election from `start` to `stop`.
 
-    Both callbacks run on the elector's own thread, `lost` once for each `won`; renewals go on from
-    another thread while `won` works.
+    `identity` must be unique, and `lease_seconds` the same in all replicas. Both callbacks run on
+    the elector's thread, in pairs; another thread renews the Lease meanwhile.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - by keyword
         self,
         kube: Kube,
         clock: Clock,
-        lease_options: LeaseOptions,
-        won: Callable[[], None],
-        lost: Callable[[], None],
+        *,
+        namespace: str,
+        name: str,
+        identity: str,
+        lease_seconds: int = LEASE_SECONDS,
+        on_started_leading: Callable[[], None],
+        on_stopped_leading: Callable[[], None],
     ) -> None:
         self._kube = kube
         self._clock = clock
-        self._candidacy = lease_options
-        self._won = won
-        self._lost = lost
+        self._namespace = namespace
+        self._name = name
+        self._identity = identity
+        self._lease_seconds = lease_seconds
+        self._on_started_leading = on_started_leading
+        self._on_stopped_leading = on_stopped_leading
         self._changed = threading.Condition()
         self._stopping = False
         self._renewed_at: float | None = None  # None: not leading
         self._seen: tuple[object, float] | None = None  # the last renewal seen, and when
-        self._renewer = threading.Thread(target=self._renew, name="leader:renew", daemon=True)
-        self._thread = threading.Thread(target=self._follow, name="leader", daemon=True)
+        self._renewer = threading.Thread(target=self._renew_loop, name="leader:renew", daemon=True)
+        self._thread = threading.Thread(target=self._run_callbacks, name="leader", daemon=True)
 
     def start(self) -> None:
-        """Begin to ask."""
+        """Join the election."""
         self._renewer.start()
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop leading in order, and give the Lease back."""
+        """Stop leading and release the Lease."""
         with self._changed:
             self._stopping = True
             self._changed.notify_all()
@@ -98,12 +81,12 @@ class Elector:
 
     @property
     def leading(self) -> bool:
-        """Say whether this replica may act now: it renewed within the deadline."""
+        """Return whether this replica may act now: it renewed within the deadline."""
         return self._left_seconds() > 0
 
     @property
     def broken(self) -> bool:
-        """Say whether the thread that begins and ends a leader's work died of a defect."""
+        """Whether the thread that runs the callbacks has crashed."""
         thread = self._thread
         return thread.ident is not None and not thread.is_alive() and not self._stopping
 
@@ -112,14 +95,14 @@ class Elector:
         renewed_at = self._renewed_at
         if renewed_at is None:
             return 0.0
-        return renewed_at + self._candidacy.deadline_seconds - self._clock.monotonic()
+        return renewed_at + self._lease_seconds * _DEADLINE_SHARE - self._clock.monotonic()
 
-    def _renew(self) -> None:
-        """Take or renew the Lease again and again."""
+    def _renew_loop(self) -> None:
+        """Acquire or renew the Lease periodically until `stop`."""
         while True:
             began = self._clock.monotonic()
             try:
-                held = self._ask()
+                held = self._acquire_or_renew()
             except ApiFault as fault:
                 _log.warning("the Lease cannot be asked for: %s %s", fault, fault.detail)
                 held = None
@@ -129,93 +112,85 @@ class Elector:
                 elif held is False or not self.leading:
                     self._renewed_at = None
                 self._changed.notify_all()
-                spread = random.uniform(0.8, 1.2)  # noqa: S311 - spreads load, keeps no secret
-                pause = self._candidacy.retry_seconds * spread
+                spread = random.uniform(0.8, 1.2)  # noqa: S311 - jitter, not cryptography
+                pause = self._lease_seconds * _RETRY_SHARE * spread
                 deadline = self._clock.monotonic() + pause
-                while not self._stopping:
-                    left = deadline - self._clock.monotonic()
-                    if left <= 0:
-                        break
-                    self._clock.wait(self._changed, left)
-                if self._stopping:
+                if wait_until(self._clock, self._changed, lambda: self._stopping, deadline):
                     return
 
-    def _follow(self) -> None:
-        """Begin and end what a leader does, as the Lease comes and goes."""
+    def _run_callbacks(self) -> None:
+        """Run the callbacks as leadership is won and lost."""
         while self._await(leading=True):
-            _log.info("leading as %s", self._candidacy.identity)
-            self._won()
+            _log.info("leading as %s", self._identity)
+            self._on_started_leading()
             self._await(leading=False)
-            self._lost()
+            self._on_stopped_leading()
             _log.info("no longer leading")
         self._renewer.join()
         if self._renewed_at is not None:
             self._renewed_at = None
-            self._give_back()
+            self._release()
 
     def _await(self, *, leading: bool) -> bool:
-        """Wait until leading is so; False if `stop` came first."""
+        """Wait until `self.leading` has this value; False if `stop` came first."""
         with self._changed:
             while not self._stopping and self.leading is not leading:
-                # The end of leading comes by itself, its beginning is always told.
+                # Leadership expires without a notification, so that wait needs a timeout.
                 left = None if leading else self._left_seconds()
                 self._clock.wait(self._changed, left)
             return not self._stopping
 
-    def _ask(self) -> bool:
-        """Take or renew the Lease; say whether it is ours."""
-        who = self._candidacy
+    def _acquire_or_renew(self) -> bool:
+        """Acquire or renew the Lease; return whether we hold it."""
         try:
-            lease = self._kube.get(LEASES, who.lease, who.namespace)
+            lease = self._kube.get(LEASES, self._name, self._namespace)
         except NotFound:
             try:
-                self._kube.create(LEASES, self._body({}, 0), who.namespace)
+                self._kube.create(LEASES, self._body({}, 0), self._namespace)
             except AlreadyExists:
                 return False
             return True
         spec = lease.get("spec") or {}
         holder = spec.get("holderIdentity") or ""
-        if holder not in {"", who.identity} and not self._expired(spec):
+        if holder not in {"", self._identity} and not self._expired(spec):
             return False
-        changes = 0 if holder == who.identity else 1
+        changes = 0 if holder == self._identity else 1
         body = self._body(spec, spec.get("leaseTransitions", 0) + changes)
-        # The version read makes a race end in a conflict: only one replica takes the Lease.
+        # The resourceVersion lets only one of two racing replicas succeed.
         self._kube.update(LEASES, lease | {"spec": body["spec"]})
         return True
 
     def _expired(self, spec: Json) -> bool:
-        """Say whether another's Lease has run out, on our own clock."""
+        """Return whether another's Lease has run out, on our own clock."""
         now = self._clock.monotonic()
         renewal = (spec.get("holderIdentity"), spec.get("renewTime"), spec.get("leaseTransitions"))
         if self._seen is None or self._seen[0] != renewal:
             self._seen = (renewal, now)
-        duration = spec.get("leaseDurationSeconds") or self._candidacy.lease_seconds
-        # No candidate asks for more; what says more was written by a stranger, who never renews it.
+        duration = spec.get("leaseDurationSeconds") or self._lease_seconds
+        # No replica writes a longer duration, so such a Lease would never be renewed.
         return now - self._seen[1] >= min(duration, MAX_LEASE_SECONDS)
 
     def _body(self, spec: Json, transitions: int) -> Json:
-        who = self._candidacy
         now = format_micro_time(self._clock.now())
-        ours = spec.get("holderIdentity") == who.identity
+        ours = spec.get("holderIdentity") == self._identity
         return {
             "apiVersion": LEASES.api_version,
             "kind": LEASES.kind,
-            "metadata": {"name": who.lease, "namespace": who.namespace},
+            "metadata": {"name": self._name, "namespace": self._namespace},
             "spec": {
-                "holderIdentity": who.identity,
-                "leaseDurationSeconds": who.lease_seconds,
+                "holderIdentity": self._identity,
+                "leaseDurationSeconds": self._lease_seconds,
                 "acquireTime": spec.get("acquireTime", now) if ours else now,
                 "renewTime": now,
                 "leaseTransitions": transitions,
             },
         }
 
-    def _give_back(self) -> None:
-        who = self._candidacy
+    def _release(self) -> None:
         try:
-            lease = self._kube.get(LEASES, who.lease, who.namespace)
+            lease = self._kube.get(LEASES, self._name, self._namespace)
             spec = lease.get("spec") or {}
-            if spec.get("holderIdentity") == who.identity:
+            if spec.get("holderIdentity") == self._identity:
                 freed = spec | {"holderIdentity": "", "leaseDurationSeconds": 1}
                 self._kube.update(LEASES, lease | {"spec": freed})
         except ApiFault as fault:

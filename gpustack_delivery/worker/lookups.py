@@ -1,9 +1,8 @@
-"""What has to be asked before something can be judged: all of it at once, and all by one moment.
+"""Concurrent API reads for admission reviews, with one deadline per review.
 
-Whoever asks the webhooks waits for so long and no longer. A look-up that is slow by itself, or
-drips, or comes after other slow ones, must not use up that time without a word: the group ends
-when its time is over, and says so. Look-ups under way then end by their own patience, on threads
-of their own, of which there are only so many.
+A webhook must respond before the API server's timeout, however slow its lookups are. They run on a
+bounded number of threads, and waiting for one raises Unreachable at the deadline. The lookup itself
+continues until its own request times out.
 """
 
 from __future__ import annotations
@@ -14,25 +13,26 @@ from typing import Final, NoReturn, TypeAlias, TypeVar
 
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.ports import Clock, Kube
+from gpustack_delivery.worker.waiting import wait_until
 
 AT_ONCE: Final = 32
-_TOO_MUCH: Final = "too much is asked of the Kubernetes API at once"
-_LATE: Final = "the Kubernetes API did not answer in time"
+_OVERLOADED: Final = "too much is asked of the Kubernetes API at once"
+_TIMED_OUT: Final = "the Kubernetes API did not answer in time"
 
 Found = TypeVar("Found")
-Answer: TypeAlias = Callable[[], Found]
-"""Waits for what a look-up finds and returns it, or raises what it raised.
+PendingResult: TypeAlias = Callable[[], Found]
+"""Waits for a lookup and returns its result or raises its exception.
 
-Raises Unreachable when the group's time is over.
+Raises Unreachable at the group's deadline.
 """
 
 
 class Lookups:
-    """Opens groups of look-ups, which share threads; safe on any number of threads.
+    """The thread limit that all lookup groups share; thread-safe.
 
     Args:
-        kube: what is asked; one that gives silence up soon, so that threads come back.
-        at_once: how many look-ups there may be at any moment.
+        kube: a client with a short timeout, so that threads are freed soon.
+        at_once: the maximum number of concurrent lookups.
     """
 
     def __init__(self, kube: Kube, clock: Clock, at_once: int = AT_ONCE) -> None:
@@ -40,64 +40,64 @@ class Lookups:
         self._clock = clock
         self._changed = threading.Condition()
         self._free = at_once
-        self._news = 0
+        self._change_count = 0
 
     def open(self, seconds: float) -> LookupGroup:
-        """Begin a group of lookups that is over after so many seconds."""
+        """Return a group of lookups with this timeout."""
         return LookupGroup(self, self._clock.monotonic() + seconds)
 
-    def until(self, ready: Callable[[], bool], deadline: float, why: str) -> None:
-        """Wait until something is ready, which is looked at whenever a look-up ends.
+    def wait_for(self, ready: Callable[[], bool], deadline: float, message: str) -> None:
+        """Wait for a predicate, which is checked whenever a lookup ends.
 
         Raises:
-            Unreachable: it was not by the deadline.
+            Unreachable: the deadline passed.
         """
         with self._changed:
-            self._until(ready, deadline, why)
+            self._until(ready, deadline, message)
 
-    def begin(self, look: Callable[[Kube], None], deadline: float) -> None:
-        """Run a look-up, which never raises, on a thread of its own as soon as one is free.
+    def spawn(self, lookup: Callable[[Kube], None], deadline: float) -> None:
+        """Run a function, which must not raise, on a new thread once a slot is free.
 
         Raises:
-            Unreachable: none was by the deadline.
+            Unreachable: no thread was available before the deadline.
         """
         with self._changed:
-            self._until(lambda: self._free > 0, deadline, _TOO_MUCH)
+            self._until(lambda: self._free > 0, deadline, _OVERLOADED)
             self._free -= 1
 
         def run() -> None:
-            look(self._kube)
+            lookup(self._kube)
             self._release()
 
         try:
             threading.Thread(target=run, name="look-up", daemon=True).start()
         except RuntimeError:  # the system has no thread left
             self._release()
-            raise Unreachable(_TOO_MUCH) from None
+            raise Unreachable(_OVERLOADED) from None
 
     @property
-    def news(self) -> int:
-        """How often something was heard of that a verdict may have waited for."""
-        return self._news
+    def change_count(self) -> int:
+        """How often `notify_change` was called."""
+        return self._change_count
 
-    def stir(self) -> None:
-        """Let whoever waits for news look again."""
+    def notify_change(self) -> None:
+        """Wake the reviews that are in `wait_for_change`."""
         with self._changed:
-            self._news += 1
+            self._change_count += 1
             self._changed.notify_all()
 
-    def pause(self, seconds: float, known: int, deadline: float, why: str) -> None:
-        """Wait for so long, or for more news than were known.
+    def wait_for_change(self, seconds: float, known: int, deadline: float, message: str) -> None:
+        """Wait until `change_count` differs from `known`, for at most `seconds`.
 
         Raises:
             Unreachable: the deadline came first.
         """
-        over = self._clock.monotonic() + seconds
+        wake_at = self._clock.monotonic() + seconds
         with self._changed:
             self._until(
-                lambda: self._news != known or self._clock.monotonic() >= over,
-                min(over, deadline),
-                why,
+                lambda: self._change_count != known or self._clock.monotonic() >= wake_at,
+                min(wake_at, deadline),
+                message,
             )
 
     def _release(self) -> None:
@@ -105,58 +105,55 @@ class Lookups:
             self._free += 1
             self._changed.notify_all()
 
-    def _until(self, ready: Callable[[], bool], deadline: float, why: str) -> None:
-        while not ready():
-            left = deadline - self._clock.monotonic()
-            if left <= 0:
-                raise Unreachable(why)
-            self._clock.wait(self._changed, left)
+    def _until(self, ready: Callable[[], bool], deadline: float, message: str) -> None:
+        if not wait_until(self._clock, self._changed, ready, deadline):
+            raise Unreachable(message)
 
 
 class LookupGroup:
-    """The look-ups for one verdict."""
+    """The lookups of one admission review."""
 
     def __init__(self, lookups: Lookups, deadline: float) -> None:
         self._lookups = lookups
         self._deadline = deadline
 
-    def ask(self, look: Callable[[Kube], Found]) -> Answer[Found]:
-        """Begin a look-up."""
-        found: list[Answer[Found]] = []
+    def submit(self, lookup: Callable[[Kube], Found]) -> PendingResult[Found]:
+        """Start a lookup; call the returned function for its result."""
+        found: list[PendingResult[Found]] = []
 
         def run(kube: Kube) -> None:
             try:
-                result = look(kube)
-            except Exception as error:  # noqa: BLE001 - whoever waits for it hears of it
+                result = lookup(kube)
+            except Exception as error:  # noqa: BLE001 - raised again in the waiting thread
                 found.append(_raising(error))
             else:
                 found.append(lambda: result)
 
-        self._lookups.begin(run, self._deadline)
+        self._lookups.spawn(run, self._deadline)
 
-        def answer() -> Found:
-            self._lookups.until(lambda: bool(found), self._deadline, _LATE)
+        def wait() -> Found:
+            self._lookups.wait_for(lambda: bool(found), self._deadline, _TIMED_OUT)
             return found[0]()
 
-        return answer
+        return wait
 
     @property
-    def news(self) -> int:
-        """How much had been heard of by now."""
-        return self._lookups.news
+    def change_count(self) -> int:
+        """The value to pass to `wait_for_change` as `known`."""
+        return self._lookups.change_count
 
-    def pause(self, seconds: float, known: int, why: str) -> None:
-        """Wait for news, or so long, before something is asked again.
+    def wait_for_change(self, seconds: float, known: int, message: str) -> None:
+        """Wait for a change before retrying a lookup.
 
         Args:
             seconds: the longest wait.
-            known: the news there were when it was last asked.
-            why: what is said when the time is over.
+            known: `change_count` before the last lookup.
+            message: the error message if the deadline passes.
 
         Raises:
-            Unreachable: the time is over.
+            Unreachable: the deadline passed.
         """
-        self._lookups.pause(seconds, known, self._deadline, why)
+        self._lookups.wait_for_change(seconds, known, self._deadline, message)
 
 
 def _raising(error: Exception) -> Callable[[], NoReturn]:

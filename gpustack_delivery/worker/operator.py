@@ -1,8 +1,7 @@
-"""The worker: who it is, its webhooks, and a leader's controllers.
+"""The worker: wires up certificate, webhooks, public API and leader election.
 
-Every replica serves the webhooks from its start on; the controllers run in the one replica that
-holds the Lease. The worker learns its own identity first, because its webhooks cannot guard
-anything without it, and refuses to start on a configuration that cannot be meant.
+Every replica serves the webhooks; only the leader runs the controllers. The worker first finds its
+own username, which the webhooks need. It does not start with an invalid configuration.
 
     options = WorkerOptions(namespace="gpustack-system", model_manager_service_account="plugin")
     worker = Worker(options, clock, kube)
@@ -24,7 +23,7 @@ from gpustack_delivery.decisions.settings import unknown_seeds
 from gpustack_delivery.errors import ConfigurationFault, Conflict, Unreachable
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.ports import Clock, Kube
-from gpustack_delivery.worker.ca_bundles import establish_all
+from gpustack_delivery.worker.ca_bundles import inject_ca_into_webhooks
 from gpustack_delivery.worker.certificates import (
     CertificateDirectory,
     CertificateSource,
@@ -35,20 +34,21 @@ from gpustack_delivery.worker.certificates import (
 from gpustack_delivery.worker.fence import FencedKube
 from gpustack_delivery.worker.hubs import OpenHub, open_hub
 from gpustack_delivery.worker.identity import learn_identity
-from gpustack_delivery.worker.leader import Elector, LeaseOptions
-from gpustack_delivery.worker.leader_term import LeaderOptions, LeaderTerm
+from gpustack_delivery.worker.leader import Elector
+from gpustack_delivery.worker.leader_term import LeaderTerm
 from gpustack_delivery.worker.lookups import Lookups
 from gpustack_delivery.worker.metrics import Metrics
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.public_api.service import PublicApi, PublicApiPorts
-from gpustack_delivery.worker.webhooks import LOOK_SECONDS, Principals, Webhooks
+from gpustack_delivery.worker.waiting import ClockEvent
+from gpustack_delivery.worker.webhooks import LOOKUP_TIMEOUT_SECONDS, Webhooks
 
 CERTIFICATE_SECONDS: Final = 60.0
 _START_ATTEMPTS: Final = 30
 _START_PAUSE_SECONDS: Final = 2.0
 
-Made = TypeVar("Made")
+T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 
@@ -80,15 +80,16 @@ class Worker:
         self._webhooks: Webhooks | None = None
         self._public = public
         self._public_api: PublicApi | None = None
-        hasty = kube.within(LOOK_SECONDS)
-        self._lookups = Lookups(hasty, clock)
-        self._prefetch_admission = PrefetchAdmission(hasty, clock)
-        self._changed = threading.Condition()
-        self._stopping = False
-        self._keeper = threading.Thread(target=self._keep, name="certificate", daemon=True)
+        lookup_client = kube.within(LOOKUP_TIMEOUT_SECONDS)
+        self._lookups = Lookups(lookup_client, clock)
+        self._prefetch_admission = PrefetchAdmission(lookup_client, clock)
+        self._stopping = ClockEvent(clock)
+        self._refresher = threading.Thread(
+            target=self._refresh_loop, name="certificate", daemon=True
+        )
 
     def start(self) -> None:
-        """Learn who we are, serve the webhooks, and stand for leader.
+        """Find our username, serve the webhooks and join the leader election.
 
         Raises:
             ConfigurationFault: the identity, the certificate or the address cannot be had.
@@ -97,44 +98,49 @@ class Worker:
         options = self._options
         for unknown in unknown_seeds(options.environment):
             _log.warning("%s", unknown)
-        username = self._patiently(lambda: learn_identity(self._kube, options.own_token))
-        certificate = self._patiently(lambda: ServingCertificate(self._source, self._trust))
+        username = self._with_retries(lambda: learn_identity(self._kube, options.own_token))
+        certificate = self._with_retries(lambda: ServingCertificate(self._source, self._trust))
         self._certificate = certificate
-        principals = Principals(username, options.plugin_username, options.namespace)
         self._prefetch_admission.start()
         self._webhooks = Webhooks(
             self._lookups,
-            principals,
             self._metrics,
             self._prefetch_admission,
+            worker_username=username,
+            plugin_username=options.plugin_username,
+            namespace=options.namespace,
             completes_volumes=options.completes_volumes,
         )
-        # The probes are answered with the webhooks: an endpoint that is ready serves both.
+        # Before the server that has /readyz, so that a ready replica serves both ports.
         self._start_public_api()
         self._server = self._listen(certificate)
-        self._keeper.start()
-        lease_options = LeaseOptions(
-            options.namespace, options.webhook_service, options.replica, options.lease_seconds
+        self._refresher.start()
+        self._elector = Elector(
+            self._kube,
+            self._clock,
+            namespace=options.namespace,
+            name=options.webhook_service,
+            identity=options.replica,
+            lease_seconds=options.lease_seconds,
+            on_started_leading=self._start_term,
+            on_stopped_leading=self._end_term,
         )
-        self._elector = Elector(self._kube, self._clock, lease_options, self._lead, self._follow)
         self._elector.start()
         _log.info("serving as %s on port %d", username, self._server.port)
 
-    def retire(self) -> None:
-        """Say that the end is near: a start that waits gives up, and probes hear of it."""
-        with self._changed:
-            self._stopping = True
-            self._changed.notify_all()
+    def begin_shutdown(self) -> None:
+        """Fail the readiness probe and interrupt a `start` that is retrying."""
+        self._stopping.set()
 
     def stop(self) -> None:
-        """Give the leadership back, then stop serving; safe twice, and after a failed start."""
-        self.retire()
+        """Release the Lease and stop serving; idempotent, and safe after a failed start."""
+        self.begin_shutdown()
         if self._elector is not None:
             self._elector.stop()
             self._elector = None
-            self._follow()  # of a term that could not begin
-        if self._keeper.ident is not None:
-            self._keeper.join()
+            self._end_term()  # in case the term failed to start
+        if self._refresher.ident is not None:
+            self._refresher.join()
         if self._server is not None:
             self._server.stop()
             self._server = None
@@ -170,31 +176,26 @@ class Worker:
 
     @property
     def _broken(self) -> bool:
-        """Whether this replica may hold the Lease and do nothing; only a new process mends that."""
+        """Whether this replica may hold the Lease without controllers, and needs a restart."""
         return any(part is not None and part.broken for part in (self._elector, self._term))
 
-    def _lead(self) -> None:
+    def _start_term(self) -> None:
         """Begin a term; called when the Lease is won."""
-        options = self._options
-        leader_options = LeaderOptions(
-            namespace=options.namespace,
-            environment=dict(options.environment),
+        self._term = LeaderTerm(
+            kube=FencedKube(self._kube, lambda: self.leading),
+            clock=self._clock,
+            options=self._options,
+            observer=self._metrics,
             open_hub=self._open_hub,
-            webhook_configuration=options.webhook_configuration,
             ca_pem=lambda: self.ca_pem,
-            prefetch_moved=self._lookups.stir,
-            runs_consumers=options.runs_consumers,
-            startup_taint=options.startup_taint,
-            warm_ups=options.warm_ups,
+            on_prefetch_change=self._lookups.notify_change,
         )
-        fenced = FencedKube(self._kube, lambda: self.leading)
-        self._term = LeaderTerm(fenced, self._clock, leader_options, self._metrics)
         self._term.start()
-        self._metrics.led(leading=True)
+        self._metrics.set_leader(leading=True)
 
-    def _follow(self) -> None:
+    def _end_term(self) -> None:
         """End the term; called when the Lease is lost or given back."""
-        self._metrics.led(leading=False)
+        self._metrics.set_leader(leading=False)
         term, self._term = self._term, None
         if term is not None:
             term.stop()
@@ -208,7 +209,7 @@ class Worker:
                 return webhooks.handle(request)
             case "metrics":
                 return Response(200, text, self._metrics.render())
-            case "readyz" if self._stopping:
+            case "readyz" if self._stopping.is_set():
                 return Response(503, text, b"stopping\n")
             case "livez" if self._broken:
                 return Response(503, text, b"a leader's work could not begin: see the log\n")
@@ -216,36 +217,28 @@ class Worker:
                 return Response(200, text, b"ok\n")
         return Response(404, text, b"not found\n")
 
-    def _keep(self) -> None:
-        """Look after the certificate until the end."""
-        while self._pause(CERTIFICATE_SECONDS):
+    def _refresh_loop(self) -> None:
+        """Refresh the certificates periodically until shutdown."""
+        while not self._stopping.wait(CERTIFICATE_SECONDS):
             if self._certificate is not None:
                 self._certificate.refresh()
             if self._public_api is not None:
-                self._public_api.look()
+                self._public_api.refresh()
 
     def _trust(self, ca_pem: str) -> None:
         if self._options.webhook_configuration:
-            establish_all(self._kube, self._options.webhook_configuration, ca_pem)
+            inject_ca_into_webhooks(self._kube, self._options.webhook_configuration, ca_pem)
 
-    def _patiently(self, attempt: Callable[[], Made]) -> Made:
-        """Try again while the API server does not answer, or others are faster; not for ever."""
+    def _with_retries(self, attempt: Callable[[], T]) -> T:
+        """Call a function, with a bounded number of retries on Unreachable and Conflict."""
         for _ in range(_START_ATTEMPTS):
             try:
                 return attempt()
             except (Unreachable, Conflict) as fault:
                 _log.warning("waiting for the Kubernetes API: %s %s", fault, fault.detail)
-            if not self._pause(_START_PAUSE_SECONDS):
+            if self._stopping.wait(_START_PAUSE_SECONDS):
                 break
         return attempt()
-
-    def _pause(self, seconds: float) -> bool:
-        """Wait; False if the worker is to stop."""
-        deadline = self._clock.monotonic() + seconds
-        with self._changed:
-            while not self._stopping and (left := deadline - self._clock.monotonic()) > 0:
-                self._clock.wait(self._changed, left)
-            return not self._stopping
 
     def _listen(self, certificate: ServingCertificate) -> Server:
         options = self._options

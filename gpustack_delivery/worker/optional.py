@@ -1,20 +1,19 @@
-"""Kinds that a cluster may do without: empty until somebody installs them.
+"""List and watch for CRDs that may not be installed.
 
-ModelDeployments, Instances and InstanceTypes belong to others. Where their definitions are missing,
-the API server answers 404 for the whole kind; that is a cluster without such objects, not a
-failure, and it may change at any time.
+Other projects define ModelDeployments, Instances and InstanceTypes. A 404 for the whole kind is
+treated as an empty list and checked again periodically.
 """
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
 from typing import Final
 
 from gpustack_delivery.errors import Gone, NotFound
 from gpustack_delivery.ports import Clock, Kube, ListPage, ListSelection, Watch, WatchEvent
+from gpustack_delivery.worker.waiting import ClockEvent
 
-LOOK_AGAIN_SECONDS: Final = 30.0
+RELIST_SECONDS: Final = 30.0
 _NEVER: Final = "0"
 
 
@@ -33,7 +32,7 @@ class OptionalKinds:
             return ListPage((), _NEVER)
 
     def watch(self, selection: ListSelection, resource_version: str) -> Watch:
-        """Open a watch; of a kind that is missing, one that soon asks for another list."""
+        """Open a watch; for a missing kind, one that soon forces a relist."""
         if resource_version == _NEVER:
             return _EmptyWatch(self._clock)
         try:
@@ -43,25 +42,17 @@ class OptionalKinds:
 
 
 class _EmptyWatch:
-    """A watch of nothing."""
+    """A watch without events that expires with 410 Gone."""
 
     def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._changed = threading.Condition()
-        self._closed = False
+        self._closed = ClockEvent(clock)
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        deadline = self._clock.monotonic() + LOOK_AGAIN_SECONDS
-        with self._changed:
-            while not self._closed and (left := deadline - self._clock.monotonic()) > 0:
-                self._clock.wait(self._changed, left)
-            if self._closed:
-                return
+        if self._closed.wait(RELIST_SECONDS):
+            return
         raise Gone("the kind was missing; it may be there now", code=410)
         yield  # makes this a generator, which begins to wait when it is iterated and not before
 
     def close(self) -> None:
         """End the wait."""
-        with self._changed:
-            self._closed = True
-            self._changed.notify_all()
+        self._closed.set()

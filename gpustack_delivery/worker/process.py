@@ -22,7 +22,7 @@ from gpustack_delivery.worker.public_api.service import PublicApiPorts
 
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
-    """Run the worker until it is told to stop, on the machine's clock unless another is given."""
+    """Run the worker until a signal stops it; `clock` defaults to the system clock."""
     options = _options(args)
     start_log(args.log_level)
     with ending() as end:
@@ -32,13 +32,13 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         worker = Worker(options, clock, kube, public=public)
 
         def abandon() -> None:
-            worker.retire()
+            worker.begin_shutdown()
             kube.hang_up()
 
         end.told, end.hurry = abandon, kube.hang_up
         try:
             worker.start()
-            end.told = worker.retire  # from now on there is a Lease to give back
+            end.told = worker.begin_shutdown  # from now on there is a Lease to give back
             end.wait()
         except Unreachable:
             if not end.come:

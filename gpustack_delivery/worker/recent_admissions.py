@@ -1,11 +1,11 @@
-"""Prefetches that were let pass and that no list shows yet.
+"""Prefetches that were admitted but may not be stored yet.
 
-The API server stores a prefetch only when every webhook has let it pass, so of two that come at
-once each would be judged without the other, and together they could pass the budget. Whoever fits
-only without the other therefore waits until the other is stored or forgotten, and is judged again:
-a prefetch that was let pass and never stored delays another, and refuses none.
+Two concurrent prefetches would each be validated without the other, and could exceed the budget
+together. So a prefetch that fits only without a recently admitted one waits until that one is
+stored or expires, and is validated again. One that is never stored delays others but causes no
+denial.
 
-Each replica remembers its own: two that come to two replicas do not hear of each other.
+The state is per replica, so concurrent requests to different replicas are not covered.
 
 Rule: MP-BUD-09.
 """
@@ -24,24 +24,24 @@ from gpustack_delivery.informer import Key
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchSpec
 
-# By then it was stored, unless another webhook refused it or its author's connection ended.
-FORGOTTEN_SECONDS: Final = 5.0
-# It counts beside a list that was begun before that, and no caller waits longer for a list.
+# By then it is stored, unless another webhook denied it or the client disconnected.
+EXPIRY_SECONDS: Final = 5.0
+# An expired admission still counts for lists that began earlier; no list takes this long.
 _KEPT_SECONDS: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class JudgedPrefetch:
-    """A prefetch that is judged: what it says, and what it weighs."""
+class CandidatePrefetch:
+    """A prefetch under review and its demand on the budget."""
 
     key: Key
     spec: PrefetchSpec
-    ask: PrefetchDemand
+    demand: PrefetchDemand
 
 
 @dataclass(frozen=True, slots=True)
 class EventTime:
-    """When something was: which event it was of all, and when, on the monotonic clock."""
+    """A sequence number and a monotonic time."""
 
     number: int
     at: float
@@ -49,7 +49,7 @@ class EventTime:
 
 @dataclass(frozen=True, slots=True)
 class PrefetchListing:
-    """A namespace's stored prefetches, and when they were asked for."""
+    """A namespace's stored prefetches, and when the list request began."""
 
     prefetches: Sequence[ModelPrefetch]
     began: EventTime
@@ -57,68 +57,70 @@ class PrefetchListing:
 
 @dataclass(slots=True)
 class _Admission:
-    """One that was let pass: until when it may be on its way, and the event that it was seen by.
+    """An admitted prefetch, its expiry, and the sequence number at which a list first had it.
 
-    A list that begins after it was seen tells what becomes of it.
+    Lists that begin after that are authoritative for it.
     """
 
-    wish: JudgedPrefetch
+    candidate: CandidatePrefetch
     until: float
     seen: float = math.inf
 
 
 class RecentAdmissions:
-    """The memory of what was let pass; safe on any number of threads."""
+    """The recently admitted prefetches; thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = threading.Lock()
         self._events = itertools.count()
-        self._passed: list[_Admission] = []
+        self._admissions: list[_Admission] = []
 
-    def moment(self) -> EventTime:
-        """Return the moment it is; every one is another event."""
+    def now(self) -> EventTime:
+        """Return the current time with a new sequence number."""
         with self._lock:
             return EventTime(next(self._events), self._clock.monotonic())
 
-    def notice(self, listing: PrefetchListing) -> None:
-        """Let those that a list shows count by what is stored from now on."""
+    def mark_stored(self, listing: PrefetchListing) -> None:
+        """Mark the admitted prefetches that a list contains as stored."""
         stored = {found.metadata.key: found.spec for found in listing.prefetches}
         with self._lock:
             now = next(self._events)
-            for passed in self._passed:
-                if stored.get(passed.wish.key) == passed.wish.spec:
-                    passed.seen = min(passed.seen, now)
+            for admission in self._admissions:
+                if stored.get(admission.candidate.key) == admission.candidate.spec:
+                    admission.seen = min(admission.seen, now)
 
-    def enter(
+    def try_admit(
         self,
-        wish: JudgedPrefetch,
+        candidate: CandidatePrefetch,
         began: EventTime,
         fits: Callable[[Sequence[PrefetchDemand]], bool],
         *,
         remember: bool,
     ) -> bool:
-        """Say whether a prefetch fits beside what was let pass and may not be listed yet.
+        """Return whether a prefetch fits beside admitted ones that the list may have missed.
 
         Args:
-            wish: the prefetch.
-            began: when the stored ones of its namespace were asked for.
-            fits: says whether it fits beside those and what else is asked for.
-            remember: let it count from now on if it fits.
+            candidate: the prefetch.
+            began: when the list of the namespace's prefetches began.
+            fits: checks the budget, given the demands of those admitted prefetches.
+            remember: record it as admitted if it fits; False for a dry run.
         """
-        namespace = wish.key[0]
+        namespace = candidate.key[0]
         with self._lock:
             now = self._clock.monotonic()
-            self._passed = [each for each in self._passed if each.until + _KEPT_SECONDS > now]
+            self._admissions = [
+                each for each in self._admissions if each.until + _KEPT_SECONDS > now
+            ]
             others = [
-                each.wish.ask
-                for each in self._passed
-                if each.wish.key[0] == namespace
-                and each.wish.key != wish.key
+                each.candidate.demand
+                for each in self._admissions
+                if each.candidate.key[0] == namespace
+                and each.candidate.key != candidate.key
                 and began.number < each.seen
                 and began.at < each.until
             ]
             fitting = fits(others)
             if fitting and remember:
-                self._passed.append(_Admission(wish, now + FORGOTTEN_SECONDS))
+                self._admissions.append(_Admission(candidate, now + EXPIRY_SECONDS))
             return fitting

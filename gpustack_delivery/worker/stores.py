@@ -1,7 +1,7 @@
-"""ModelStores: how each pool stands. The overrides themselves are merged by `worker.node_stores`.
+"""The ModelStore controller writes each pool's status; `node_stores` applies the overrides.
 
-A pass looks at every node of its pool, and a pool may have thousands that change one by one: the
-larger it is, the longer are their changes gathered, so that work keeps in step with what changed.
+A reconcile reads every node of the pool, and there may be thousands. So the larger the pool, the
+longer node changes are batched.
 
 Rules: MP-RES-01, MP-RES-03.
 """
@@ -19,14 +19,14 @@ from gpustack_delivery.vocabulary.resources import MODEL_STORES, Json
 from gpustack_delivery.vocabulary.stores import ModelStore
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.informers import Informers, NodeFacts
-from gpustack_delivery.worker.pools import Pools, moved
+from gpustack_delivery.worker.pools import Pools, affects_pools
 
 FIELD_MANAGER: Final = "gpustack-delivery-stores"
-# A pool's sums move with every report of its nodes; nobody needs each of their steps.
+# Capacity changes with every node report, so it is batched.
 CAPACITY_SECONDS: Final = 30.0
 # Changed overrides come to all of a pool's nodes within seconds.
 SPEC_SECONDS: Final = 1.0
-# What a pool of ten nodes or more waits for after a change of one of them, for each ten.
+# The batching delay for each ten nodes of a pool.
 TEN_NODES_SECONDS: Final = 1.0
 _THREADS: Final = 2
 
@@ -46,12 +46,12 @@ class Stores:
         informers.node_stores.subscribe(self._report_changed)
 
     def start(self) -> None:
-        """Begin to work; the informers are synced by then."""
+        """Start reconciling; the informers must be synced."""
         self._controller.start()
         self._enqueue_all()
 
     def stop(self) -> None:
-        """Let the work under way end."""
+        """Stop, and wait for running reconciles."""
         self._controller.stop()
 
     def _enqueue_all(self) -> None:
@@ -59,13 +59,18 @@ class Stores:
             self._controller.enqueue(key)
 
     def _store_changed(self, _key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
-        """Look at every store: whom one overlaps with, only all of them together tell."""
-        if old is None or new is None or old.spec != new.spec:
+        """Requeue all stores, since any of them may overlap with the changed one."""
+        if (
+            old is None
+            or new is None
+            or old.metadata.uid != new.metadata.uid
+            or old.spec != new.spec
+        ):
             self._enqueue_all()
 
     def _node_changed(self, key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:
         for node in (old, new):
-            if node is not None and (old is None or new is None or moved(old, new)):
+            if node is not None and (old is None or new is None or affects_pools(old, new)):
                 self._enqueue_matching(node)
 
     def _report_changed(
@@ -81,7 +86,7 @@ class Stores:
             self._enqueue_of(node, CAPACITY_SECONDS)
 
     def _spec_changed(self, node: str, old: NodeStoreSpec, new: NodeStoreSpec) -> None:
-        """Look at the stores that a node came to follow or follows no more; pins are no matter."""
+        """Requeue the stores whose overrides a node gained or lost."""
         for name in self._pools.stores_of(node):
             store = self._informers.stores.get(name)
             if store is not None and has_overrides(old, store) != has_overrides(new, store):
@@ -97,9 +102,9 @@ class Stores:
                 self._enqueue(name)
 
     def _enqueue(self, name: str, delay_seconds: float = 0.0) -> None:
-        """Look at a pool later, at least after so long, for what moved at one of its nodes."""
-        gathering = min(self._pools.size_of(name) // 10 * TEN_NODES_SECONDS, CAPACITY_SECONDS)
-        self._controller.enqueue(("", name), max(delay_seconds, gathering))
+        """Requeue a store after the given delay or its batching delay, whichever is longer."""
+        batch_seconds = min(self._pools.size_of(name) // 10 * TEN_NODES_SECONDS, CAPACITY_SECONDS)
+        self._controller.enqueue(("", name), max(delay_seconds, batch_seconds))
 
     def _reconcile(self, key: Key) -> None:
         _, name = key
@@ -108,7 +113,7 @@ class Stores:
             return
         members = self._pools.nodes_of(name)
         status = describe(
-            store, self._rivals(name, members), self._nodes(members), self._clock.now()
+            store, self._overlapping(name, members), self._nodes(members), self._clock.now()
         )
         if status != store.status:
             body: Json = {
@@ -117,7 +122,7 @@ class Stores:
             }
             self._kube.apply(MODEL_STORES, body, field_manager=FIELD_MANAGER, subresource="status")
 
-    def _rivals(self, name: str, members: Iterable[str]) -> list[ModelStore]:
+    def _overlapping(self, name: str, members: Iterable[str]) -> list[ModelStore]:
         """Return the other stores that select nodes of a pool."""
         names = frozenset[str]().union(*map(self._pools.stores_of, members)) - {name}
         found = (self._informers.stores.get(other) for other in names)

@@ -1,7 +1,6 @@
-"""Every prefetch's targets, expanded once and kept until something moves them.
+"""A cache of each prefetch's target nodes.
 
-A node whose labels change moves only the prefetches that mean it before or after, and those are
-found by asking each of them about this one node.
+A change of a node's labels invalidates only the prefetches that start or stop matching it.
 
 Rules: MP-PLC-01, MP-PLC-02, MP-PLC-03, MP-PLC-05.
 """
@@ -20,16 +19,16 @@ from gpustack_delivery.worker.informers import Informers, NodeFacts
 
 @dataclass(frozen=True, slots=True)
 class _Expansion:
-    """What was expanded, and to what; `names` is None until it is needed again."""
+    """A placement and its nodes; `names` is None after invalidation."""
 
     placement: Placement
     artifact_name: str
-    means: Callable[[Labels], bool]
+    matches: Callable[[Labels], bool]
     names: tuple[str, ...] | None = None
 
 
 class Targets:
-    """The expansions; safe from any thread. The listeners hear which prefetches moved."""
+    """Caches target nodes by prefetch; thread-safe."""
 
     def __init__(self, informers: Informers) -> None:
         self._informers = informers
@@ -37,11 +36,11 @@ class Targets:
         self._expansions: dict[Key, _Expansion] = {}
         self._listeners: list[Callable[[Key], None]] = []
         informers.nodes.subscribe(self._node_changed)
-        informers.instance_types.subscribe(lambda _key, _old, _new: self._forget_where())
-        informers.deployments.subscribe(lambda key, _old, _new: self._forget_where(key[0]))
+        informers.instance_types.subscribe(lambda _key, _old, _new: self._invalidate())
+        informers.deployments.subscribe(lambda key, _old, _new: self._invalidate(key[0]))
 
     def subscribe(self, listener: Callable[[Key], None]) -> None:
-        """Tell a listener of every prefetch whose targets may have moved."""
+        """Call a listener for each prefetch whose targets may have changed."""
         self._listeners.append(listener)
 
     def of(self, prefetch: ModelPrefetch) -> tuple[tuple[str, ...], str]:
@@ -49,7 +48,7 @@ class Targets:
         key, spec = prefetch.metadata.key, prefetch.spec
         if fault := fault_of(spec.placement):
             return (), fault
-        # The lock is held throughout, so that a node that changes meanwhile is heard of afterwards.
+        # Holds the lock throughout, so that a concurrent node change invalidates the result.
         with self._lock:
             known = self._expansions.get(key)
             if known is None or (known.placement, known.artifact_name) != (
@@ -59,9 +58,9 @@ class Targets:
                 known = _Expansion(spec.placement, spec.artifact_name, self._matcher(prefetch))
             names = known.names
             if names is None:
-                names = expand(known.means, standing_nodes(self._informers.nodes.items()))
+                names = expand(known.matches, active_nodes(self._informers.nodes.items()))
             self._expansions[key] = _Expansion(
-                known.placement, known.artifact_name, known.means, names
+                known.placement, known.artifact_name, known.matches, names
             )
             return names, ""
 
@@ -82,36 +81,36 @@ class Targets:
         was, now = _labels(old), _labels(new)
         if was == now:
             return
-        moved = []
+        changed = []
         with self._lock:
             for key, known in self._expansions.items():
-                if _meant(known, was) != _meant(known, now):
-                    moved.append(key)
+                if _matches(known, was) != _matches(known, now):
+                    changed.append(key)
                     self._expansions[key] = _Expansion(
-                        known.placement, known.artifact_name, known.means
+                        known.placement, known.artifact_name, known.matches
                     )
-        self._tell(moved)
+        self._notify(changed)
 
-    def _forget_where(self, namespace: str | None = None) -> None:
-        """Forget the expansions of a namespace that follow from deployments; None for all."""
+    def _invalidate(self, namespace: str | None = None) -> None:
+        """Invalidate a namespace's targets that derive from deployments; None invalidates all."""
         with self._lock:
-            moved = [
+            changed = [
                 key
                 for key, known in self._expansions.items()
                 if namespace is None or (key[0] == namespace and known.placement == Placement())
             ]
-            for key in moved:
+            for key in changed:
                 del self._expansions[key]
-        self._tell(moved)
+        self._notify(changed)
 
-    def _tell(self, moved: list[Key]) -> None:
-        for key in moved:
+    def _notify(self, changed: list[Key]) -> None:
+        for key in changed:
             for listener in self._listeners:
                 listener(key)
 
 
-def standing_nodes(nodes: dict[Key, NodeFacts]) -> Nodes:
-    """Return the labels of the nodes that are not on their way out, by name."""
+def active_nodes(nodes: dict[Key, NodeFacts]) -> Nodes:
+    """Return the labels of the nodes that are not terminating, by name."""
     return {name: node.labels for (_, name), node in nodes.items() if not node.terminating}
 
 
@@ -119,5 +118,5 @@ def _labels(node: NodeFacts | None) -> Labels | None:
     return None if node is None or node.terminating else node.labels
 
 
-def _meant(known: _Expansion, labels: Labels | None) -> bool:
-    return labels is not None and known.means(labels)
+def _matches(known: _Expansion, labels: Labels | None) -> bool:
+    return labels is not None and known.matches(labels)

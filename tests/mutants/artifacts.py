@@ -30,7 +30,7 @@ def ignores_new_secrets(patch: Patch) -> None:
 @breaks("AR-REV-02")
 def revokes_at_the_first_refusal(patch: Patch) -> None:
     """Confirm nothing."""
-    patch.setattr(resolution, "_held_seconds", lambda *_: resolution.CONFIRM_SECONDS)
+    patch.setattr(resolution, "held_seconds", lambda *_: resolution.CONFIRM_SECONDS)
 
 
 @breaks("AR-REV-03")
@@ -91,13 +91,13 @@ def anchors_around_refusals(patch: Patch) -> None:
 @breaks("AR-ANC-03")
 def probes_what_is_anchored(patch: Patch) -> None:
     """Check access to an anchored artifact, and not what it holds."""
-    ask = resolution._ask
+    ask = resolution._hub_step
 
     def asked(spec: Any, status: Any) -> Step:
         step = ask(spec, status)
         return Step(ResolutionAction.PROBE) if step.action is ResolutionAction.RELIST else step
 
-    patch.setattr(resolution, "_ask", asked)
+    patch.setattr(resolution, "_hub_step", asked)
 
 
 @breaks("AR-ANC-03")

@@ -1,9 +1,8 @@
 """OpenAPI of the public versions, made from what the API server publishes of the stored one.
 
-The schemas stand in the CustomResourceDefinitions and nowhere else: a document of `v1` is the
-stored version's with its names changed, cut down to the kinds and verbs that are served here.
-Settings borrow the paths of a stored kind, whose parameters mean the same there, and have a schema
-of their own, like `progress`.
+The CRDs are the only source of the schemas: a `v1` document is the stored version's, renamed and
+reduced to the kinds and verbs served here. Settings reuse the paths of a stored kind; they and
+`progress` have their schemas in this module.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ _BODIES: Final = frozenset(
     }
 )
 _SETTING_BODIES: Final = _BODIES - {"application/json-patch+json"}
-# A kind whose paths are those of any object in a namespace.
+# The namespaced kind whose paths Settings reuse.
 _PATTERN: Final = next(one for one in SERVED[GROUP] if one.resource.plural == "modelartifacts")
 
 
@@ -100,11 +99,11 @@ def _references(value: Any, prefix: str) -> Iterator[str]:
         reference = value.get("$ref")
         if isinstance(reference, str):
             yield reference.removeprefix(prefix)
-        for held in value.values():
-            yield from _references(held, prefix)
+        for child in value.values():
+            yield from _references(child, prefix)
     elif isinstance(value, list):
-        for held in value:
-            yield from _references(held, prefix)
+        for child in value:
+            yield from _references(child, prefix)
 
 
 def _path_item(
@@ -114,7 +113,7 @@ def _path_item(
     served: PublicResource,
     bodies: frozenset[str],
 ) -> Json:
-    """Return what is served of a stored path: nothing, or its methods with a verb we have."""
+    """Return the served operations of a stored path, if any."""
     kept: Json = {}
     if path in _paths_of(before):
         for method, operation in item.items():
@@ -122,19 +121,19 @@ def _path_item(
                 continue
             action = operation.get(_ACTION, "")
             if _VERBS.get(action, action) in served.verbs:
-                kept[method] = _spoken(operation, bodies)
+                kept[method] = _with_supported_media(operation, bodies)
     return kept | {"parameters": item["parameters"]} if kept and "parameters" in item else kept
 
 
-def _spoken(operation: Json, bodies: frozenset[str]) -> Json:
-    """Return an operation with the media types that are read and written here alone."""
-    spoken = copy.deepcopy(operation)
-    if body := spoken.get("requestBody"):
+def _with_supported_media(operation: Json, bodies: frozenset[str]) -> Json:
+    """Return an operation with only the media types that this server supports."""
+    result = copy.deepcopy(operation)
+    if body := result.get("requestBody"):
         body["content"] = {media: at for media, at in body["content"].items() if media in bodies}
-    for response in spoken.get("responses", {}).values():
+    for response in result.get("responses", {}).values():
         if content := response.get("content"):
             response["content"] = {media: at for media, at in content.items() if media == _JSON}
-    return spoken
+    return result
 
 
 def _paths_of(resource: Resource) -> frozenset[str]:
@@ -155,7 +154,7 @@ def _schema_name(resource: Resource, version: str, end: str = "") -> str:
 
 
 def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
-    """Return what puts one kind's public name in place of its stored one, in names and schemas."""
+    """Return a function that replaces a kind's stored name by its public one."""
     names = {
         _schema_name(before, STORED_VERSION, end): _schema_name(after, VERSION, end)
         for end in ("", "List")
@@ -164,10 +163,11 @@ def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
     def rename(value: Any) -> Any:
         if isinstance(value, dict):
             return {
-                key: _identity(held) if key == _GVK else rename(held) for key, held in value.items()
+                key: _identity(child) if key == _GVK else rename(child)
+                for key, child in value.items()
             }
         if isinstance(value, list):
-            return [rename(held) for held in value]
+            return [rename(child) for child in value]
         if isinstance(value, str):
             name = value.removeprefix(_REFERENCE)
             if name in names:
@@ -177,7 +177,7 @@ def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
 
     def _identity(value: Any) -> Any:
         if isinstance(value, list):
-            return [_identity(held) for held in value]
+            return [_identity(child) for child in value]
         kind = str(value.get("kind", "")).replace(before.kind, after.kind)
         return {"group": after.group, "version": VERSION, "kind": kind}
 
@@ -226,7 +226,7 @@ def _object(resource: Resource, description: str, properties: Json) -> Json:
 
 
 def _own_schemas() -> Json:
-    """Return the schemas of what is stored under no kind of its own."""
+    """Return the schemas of the kinds that have no CRD."""
     setting = _object(
         SETTINGS,
         "Setting is one of the operator's Settings; all of them always exist.",

@@ -1,9 +1,9 @@
-"""`worker.gpustack.ai/v1`: requests for the five kinds, sent on to where they are stored.
+"""`worker.gpustack.ai/v1`: proxies requests for the five kinds to their stored version.
 
-The request has been allowed when it comes here. It goes to `v1alpha1` under the worker's identity
-with the client's own query, patch and options, and the answer comes back in the public version; so
-the API server's validation, webhooks, conflicts and watches are everybody's. The stored kinds have
-a `status` subresource and this API has none: a status in a body is ignored there.
+An authorized request goes to `v1alpha1` under the worker's identity, with the client's query, patch
+and options, and the response is converted back. The API server's validation, webhooks and conflicts
+thus apply unchanged. A status in a body is ignored, since the stored kinds have a `status`
+subresource and this API does not.
 
 Rules: VW-RES-01, VW-RES-02, NS-OWN-09.
 """
@@ -31,30 +31,30 @@ from gpustack_delivery.worker.public_api.tables import INCLUDED, LAYOUTS, TableL
 from gpustack_delivery.worker.public_api.targets import RequestTarget, ResponseForm, form
 from gpustack_delivery.worker.public_api.watching import BOOKMARK, PublicWatchBody, UpstreamWatch
 
-ANSWER_SECONDS: Final = 30.0
+TIMEOUT_SECONDS: Final = 30.0
 _JSON: Final = "application/json"
 _PASSED_BACK: Final = ("Warning", "Retry-After")
 
 
 class Models:
-    """Sends requests on, and answers in the public version."""
+    """Proxies requests and converts responses to the public version."""
 
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
         self._forwarder = forwarder
         self._clock = clock
 
-    def answer(
+    def handle(
         self, target: RequestTarget, request: Request, may_create: Callable[[], bool]
     ) -> Response:
-        """Do what an allowed request asks for.
+        """Handle an authorized request.
 
         Args:
-            target: what it is for; anything but a subresource.
+            target: the parsed request; never a subresource.
             request: the request.
-            may_create: says whether the caller may also create, for an apply that would.
+            may_create: checks the create permission, which applying a new object needs.
 
         Raises:
-            StatusError: the request cannot be sent on.
+            StatusError: the request cannot be forwarded.
             ApiFault: the API server does not answer.
         """
         wanted = form(request.headers.get("Accept") or "")
@@ -72,9 +72,7 @@ class Models:
         body = b""
         if target.verb in {"create", "update", "patch"}:
             body = self._body(target, request, content_type, may_create)
-            headers["Content-Type"] = content_type or "application/json"
-            if target.verb != "patch":
-                headers["Content-Type"] = "application/json"
+            headers["Content-Type"] = content_type if target.verb == "patch" else _JSON
         elif target.verb == "delete":
             body = delete_options(request.body, content_type)
             headers["Content-Type"] = "application/json"
@@ -88,8 +86,8 @@ class Models:
         forwarded = ForwardedRequest(
             request.method, f"{path}?{query}" if query else path, headers, body
         )
-        reply = self._forwarder.pass_on(forwarded, timeout_seconds=ANSWER_SECONDS)
-        return self._whole(reply, target, layout)
+        reply = self._forwarder.pass_on(forwarded, timeout_seconds=TIMEOUT_SECONDS)
+        return self._buffered_response(reply, target, layout)
 
     def _body(
         self,
@@ -102,7 +100,7 @@ class Models:
             return msgspec.json.encode(stored_object(request.body, content_type))
         patch = stored_patch(request.body, content_type)
         if content_type.startswith(APPLY_PATCH) and not may_create():
-            # Only what is there already may be changed: a uid lets an apply create nothing.
+            # With a UID an apply can only update, never create.
             uid = self._stored(target)["metadata"]["uid"]
             patch["metadata"] = {"uid": uid} | (patch.get("metadata") or {})
         return msgspec.json.encode(patch)
@@ -110,7 +108,7 @@ class Models:
     def _stored(self, target: RequestTarget) -> Json:
         path = stored(target.served.resource).path(target.namespace, target.name)
         forwarded = ForwardedRequest("GET", path, {"Accept": "application/json"})
-        reply = self._forwarder.pass_on(forwarded, timeout_seconds=ANSWER_SECONDS)
+        reply = self._forwarder.pass_on(forwarded, timeout_seconds=TIMEOUT_SECONDS)
         raw = reply.read()
         if reply.status == 404:
             message = f'"{target.name}" does not exist, and applying it needs the right to create'
@@ -120,7 +118,7 @@ class Models:
         body: Json = msgspec.json.decode(raw)
         return body
 
-    def _whole(
+    def _buffered_response(
         self, reply: ForwardedReply, target: RequestTarget, layout: TableLayout | None
     ) -> Response:
         raw = reply.read()
@@ -129,7 +127,7 @@ class Models:
         try:
             body = published(msgspec.json.decode(raw))
         except (msgspec.DecodeError, AttributeError, TypeError, ValueError):
-            # Not the API's own words: a proxy's page, or a server that is going down.
+            # Probably a proxy's error page, or a server that is shutting down.
             raise StatusError(
                 503, "ServiceUnavailable", f"the API server answered {reply.status} without JSON"
             ) from None
@@ -148,13 +146,15 @@ class Models:
     ) -> Response:
         reply = upstream.open()
         if reply.status >= 300:
-            return self._whole(reply, target, None)
+            return self._buffered_response(reply, target, None)
         asked = target.parameter("allowWatchBookmarks").lower() not in {"", "false", "0"}
-        show = partial(self._shown, layout, target.parameter("includeObject"))
+        show = partial(self._format_event, layout, target.parameter("includeObject"))
         events = PublicWatchBody(upstream, reply, show, bookmarks=asked)
         return Response(200, list(JSON), events, live=True)
 
-    def _shown(self, layout: TableLayout | None, include: str, kind: str, body: Json) -> Json:
+    def _format_event(
+        self, layout: TableLayout | None, include: str, kind: str, body: Json
+    ) -> Json:
         """Return what an event of a watch shows: its object, or a table of it."""
         if layout is None or kind == "ERROR":
             return body
@@ -163,9 +163,9 @@ class Models:
 
 
 def _accept(wanted: ResponseForm, verb: str) -> str:
-    """Return an Accept header for the stored version, which answers protobuf where it may.
+    """Return an Accept header that makes the API server respond with JSON.
 
-    Go's controllers name protobuf first for metadata, so the client's own header is never sent on.
+    The client's header is not forwarded, because Go clients prefer protobuf for metadata.
     """
     match wanted:
         case ResponseForm.WHOLE:

@@ -1,9 +1,8 @@
-"""`/openapi/v3` and `/openapi/v2`: what kubectl explains and validates by, for whoever may ask.
+"""`/openapi/v3` and `/openapi/v2`, for `kubectl explain` and client-side validation.
 
-Documents are made from what the API server publishes of the stored version, which is read every
-half minute, so a CRD with a new field is explained by a worker that has never heard of it. They are
-answered from memory: the cluster's aggregator lets nobody read `/openapi/v3` while it waits for the
-answer, so a question to the API server in between would wait for itself.
+The documents derive from the stored version's, which is fetched every 30 seconds, so a new CRD
+field needs no new worker. They are served from memory: the aggregator locks `/openapi/v3` while it
+waits for our response, so fetching during a request would deadlock.
 """
 
 from __future__ import annotations
@@ -23,11 +22,12 @@ from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
 from gpustack_delivery.worker.public_api.documents import documents
 from gpustack_delivery.worker.public_api.statuses import StatusError, no_such_path
 from gpustack_delivery.worker.public_api.swagger import swagger
+from gpustack_delivery.worker.waiting import ClockEvent
 
 ROOT: Final = "/openapi/"
 STORED_PATH: Final = f"/openapi/v3/apis/{GROUP}/{STORED_VERSION}"
 _FETCH_SECONDS: Final = 5.0
-_LOOK_SECONDS: Final = 30.0
+_REFRESH_SECONDS: Final = 30.0
 _RETRY_SECONDS: Final = 2.0
 _INDEX: Final = "v3"
 _SWAGGER: Final = "v2"
@@ -37,7 +37,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Document:
-    """One document as it is sent, and its hash, under which clients keep it."""
+    """An encoded document and its hash, which is its ETag."""
 
     content: bytes
     hash: str
@@ -45,22 +45,20 @@ class _Document:
 
 @dataclass(frozen=True, slots=True)
 class _Documents:
-    """Everything that was made of one version of the stored document, by path below the root."""
+    """The documents derived from one version of the stored document, by relative path."""
 
     etag: str
     pages: dict[str, _Document]
 
 
 class OpenApi:
-    """Answers requests for OpenAPI from `start` to `stop`; safe on any number of threads."""
+    """Answers requests for OpenAPI from `start` to `stop`; thread-safe."""
 
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
         self._forwarder = forwarder
-        self._clock = clock
-        self._edition = _Documents("", {})  # replaced whole, by one thread
-        self._changed = threading.Condition()
-        self._stopping = False
-        self._reader = threading.Thread(target=self._read_on, name="openapi", daemon=True)
+        self._documents = _Documents("", {})  # replaced whole, by one thread
+        self._stopping = ClockEvent(clock)
+        self._reader = threading.Thread(target=self._refresh_loop, name="openapi", daemon=True)
 
     def start(self) -> None:
         """Read the stored version's document, once before this returns and regularly after it."""
@@ -68,20 +66,18 @@ class OpenApi:
         self._reader.start()
 
     def stop(self) -> None:
-        """End the reading; safe before `start`."""
-        with self._changed:
-            self._stopping = True
-            self._changed.notify_all()
+        """Stop refreshing; safe before `start`."""
+        self._stopping.set()
         if self._reader.ident is not None:
             self._reader.join()
 
-    def answer(self, request: Request) -> Response:
+    def handle(self, request: Request) -> Response:
         """Return a document.
 
         Raises:
             StatusError: there is none at the path, or the stored version could not be read yet.
         """
-        pages = self._edition.pages
+        pages = self._documents.pages
         if not pages:
             message = "the worker has not read yet what the API server stores; try again"
             raise StatusError(503, "ServiceUnavailable", message)
@@ -95,8 +91,8 @@ class OpenApi:
         return Response(200, [("Content-Type", "application/json"), *headers], page.content)
 
     def read(self) -> bool:
-        """Ask the API server what it stores; False when it does not say, and the old stays."""
-        known = self._edition
+        """Fetch the stored version's document; on failure keep the old one and return False."""
+        known = self._documents
         headers = {"Accept": "application/json"}
         if known.etag:
             headers["If-None-Match"] = known.etag
@@ -108,27 +104,19 @@ class OpenApi:
                 return True
             if status != 200:
                 raise ApiFault(f"the Kubernetes API answered {status}", code=status)
-            self._edition = _made(raw, etag or "")
+            self._documents = _build_documents(raw, etag or "")
         except (ApiFault, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
             _log.info("OpenAPI of the stored kinds cannot be read now: %s", error)
             return False
         return True
 
-    def _read_on(self) -> None:
-        pause = _LOOK_SECONDS if self._edition.pages else _RETRY_SECONDS
-        while self._pause(pause):
-            pause = _LOOK_SECONDS if self.read() else _RETRY_SECONDS
-
-    def _pause(self, seconds: float) -> bool:
-        """Wait; False if it is over."""
-        deadline = self._clock.monotonic() + seconds
-        with self._changed:
-            while not self._stopping and (left := deadline - self._clock.monotonic()) > 0:
-                self._clock.wait(self._changed, left)
-            return not self._stopping
+    def _refresh_loop(self) -> None:
+        pause = _REFRESH_SECONDS if self._documents.pages else _RETRY_SECONDS
+        while not self._stopping.wait(pause):
+            pause = _REFRESH_SECONDS if self.read() else _RETRY_SECONDS
 
 
-def _made(raw: bytes, etag: str) -> _Documents:
+def _build_documents(raw: bytes, etag: str) -> _Documents:
     found = documents(msgspec.json.decode(raw))
     pages = {f"{_INDEX}/{key}": _page(document) for key, document in found.items()}
     index = {

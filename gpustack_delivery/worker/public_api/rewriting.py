@@ -1,7 +1,7 @@
-"""The one difference between the public objects and the stored ones: what they call their version.
+"""Converts between public and stored objects, which differ only in their API version.
 
-It stands in an object's `apiVersion`, in its managedFields, and in patches that speak of either.
-Everything else is passed through untouched, so that a newer field needs no newer worker.
+The version appears in `apiVersion`, in managedFields, and in patches of either. Everything else
+passes through unchanged, so a new field needs no new worker.
 
 Rule: VW-RES-01.
 """
@@ -27,7 +27,7 @@ _PATCHES: Final = ("application/merge-patch+json", JSON_PATCH, APPLY_PATCH)
 
 
 class _PlainLoader(yaml.SafeLoader):
-    """Loads YAML without aliases, by which a small text could stand for a huge object."""
+    """A YAML loader that rejects aliases, which allow a billion-laughs attack."""
 
     def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
         """Read one node."""
@@ -37,7 +37,7 @@ class _PlainLoader(yaml.SafeLoader):
 
 
 def published(body: Json) -> Json:
-    """Return an answer with every version in it public: an object, a list or a Table."""
+    """Convert an object, a list or a Table to the public version."""
     body = _renamed(body, STORED, PUBLIC)
     if isinstance(body.get("items"), list):
         body["items"] = [_renamed(item, STORED, PUBLIC) for item in body["items"]]
@@ -55,7 +55,7 @@ def stored_object(raw: bytes, content_type: str) -> Json:
     Raises:
         StatusError: the body is no object of the public version.
     """
-    if _media(content_type) not in {"application/json", "application/yaml", ""}:
+    if media_type(content_type) not in {"application/json", "application/yaml", ""}:
         raise _unsupported("application/json, application/yaml")
     body = decoded(raw)
     if not isinstance(body, dict):
@@ -70,12 +70,12 @@ def stored_object(raw: bytes, content_type: str) -> Json:
 
 
 def stored_patch(raw: bytes, content_type: str) -> Any:
-    """Return a patch that does to the stored object what it says of the public one.
+    """Convert a patch to the stored version.
 
     Raises:
-        StatusError: it is no patch, or of a kind that custom resources do not take.
+        StatusError: the patch is malformed, or of a type that custom resources do not support.
     """
-    media = _media(content_type)
+    media = media_type(content_type)
     if media not in _PATCHES:
         raise _unsupported(", ".join(_PATCHES))
     body = decoded(raw)
@@ -94,11 +94,11 @@ def delete_options(raw: bytes, content_type: str) -> bytes:
     """Return DeleteOptions that any group version takes.
 
     Raises:
-        StatusError: the body is none, or not in JSON or YAML.
+        StatusError: the body is not DeleteOptions in JSON or YAML.
     """
     if not raw:
         return raw
-    if _media(content_type) in _BINARY:
+    if media_type(content_type) in _BINARY:
         raise _unsupported("application/json, application/yaml")
     body = decoded(raw)
     if not isinstance(body, dict):
@@ -109,12 +109,14 @@ def delete_options(raw: bytes, content_type: str) -> bytes:
 def _step(step: Json) -> Json:
     """Rename the versions in one operation of a JSON patch."""
     path, value = step.get("path", ""), step.get("value")
+    if not isinstance(path, str):
+        raise _malformed("the path of a JSON patch operation must be a string")
     if path == "" and isinstance(value, dict):
         return step | {"value": _renamed(value, PUBLIC, STORED)}
     if path == "/metadata" and isinstance(value, dict):
         return step | {"value": _renamed({"metadata": value}, PUBLIC, STORED)["metadata"]}
     if path.startswith("/metadata/managedFields"):
-        return step | {"value": _everywhere(value)} if "value" in step else step
+        return step | {"value": _stored_managed_fields(value)} if "value" in step else step
     if path == "/apiVersion" and value == PUBLIC:
         return step | {"value": STORED}
     return step
@@ -137,16 +139,17 @@ def _renamed(body: Mapping[str, Any], before: str, after: str) -> Json:
     return found
 
 
-def _everywhere(value: Any) -> Any:
+def _stored_managed_fields(value: Any) -> Any:
     """Rename the version in a part of managedFields: the list, one entry, or one member."""
     if isinstance(value, list):
-        return [_everywhere(entry) for entry in value]
+        return [_stored_managed_fields(entry) for entry in value]
     if isinstance(value, dict):
         return value | {"apiVersion": STORED} if value.get("apiVersion") == PUBLIC else value
     return STORED if value == PUBLIC else value
 
 
-def _media(content_type: str) -> str:
+def media_type(content_type: str) -> str:
+    """Return a Content-Type in lower case, without its parameters."""
     return content_type.partition(";")[0].strip().lower()
 
 

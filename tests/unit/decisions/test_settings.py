@@ -7,9 +7,9 @@ import pytest
 from gpustack_delivery.decisions.settings import (
     check,
     check_seeds,
-    doubts,
     edit_fault,
     effective,
+    implausible_values,
     parse_bandwidth,
     parse_no_proxy,
     revalidate_seconds,
@@ -125,16 +125,16 @@ def test_checks(setting: settings.Setting, good: list[str], bad: list[str]) -> N
         (settings.HTTPS_PROXY, ["http://wpad/proxy.pac", "http://proxy:1?a"], "the proxy alone"),
     ],
 )
-def test_doubts(setting: settings.Setting, wrong: list[str], said: str) -> None:
-    """What nobody means is refused in an edit; stored before, it stays in force and is reported."""
+def test_implausible_values(setting: settings.Setting, wrong: list[str], said: str) -> None:
+    """They are rejected in an edit; stored ones stay in force and are reported."""
     for value in wrong:
         values = effective({setting.name: value}, {})
         assert check(values) == {}, value
-        assert said in doubts(values)[setting.name]
+        assert said in implausible_values(values)[setting.name]
         assert said in edit_fault({}, {}, setting.name, value)
         assert edit_fault({setting.name: value}, {}, setting.name, None) == ""
         assert edit_fault({setting.name: value}, {}, settings.PEER_SYNC.name, "false") == ""
-    assert doubts(effective({}, {})) == {}
+    assert implausible_values(effective({}, {})) == {}
 
 
 def test_watermarks_are_judged_together() -> None:

@@ -1,4 +1,4 @@
-"""A release in the hands of Helm: upgrades keep what the worker wrote, its end blocks nothing."""
+"""Helm releases: upgrades keep what the worker wrote, and an uninstall blocks nothing."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from gpustack_delivery.adapters.kube import KubeClient, connect
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.vocabulary.artifact import FINALIZER
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, Resource
-from gpustack_delivery.worker.ca_bundles import establish_all
-from gpustack_delivery.worker.public_api.registration import API_SERVICES, establish
+from gpustack_delivery.worker.ca_bundles import inject_ca_into_webhooks
+from gpustack_delivery.worker.public_api.registration import API_SERVICES, inject_ca
 from spec_tests.waiting import eventually
 from tests.clients import helm
 from tests.house.charts import CHART, HELMS, NAMESPACE, RELEASE, VALUES
@@ -99,15 +99,15 @@ def _bundles(kube: KubeClient) -> set[str]:
     return {*hooks, *services}
 
 
-def test_upgrade_keeps_the_trust(kube: KubeClient, release: Release) -> None:
+def test_upgrade_keeps_the_ca_bundles(kube: KubeClient, release: Release) -> None:
     """Helm knows nothing of the CA bundles and takes none away; nothing that changes is immutable.
 
     A guard that loses its bundle refuses every write until the worker looks again.
     """
     assert "enforce=privileged" in release.run("install", "--create-namespace")
     assert _bundles(kube) == {""}
-    establish_all(kube, RELEASE, _CA)
-    establish(kube, f"{RELEASE}-public-api", NAMESPACE, _CA)
+    inject_ca_into_webhooks(kube, RELEASE, _CA)
+    inject_ca(kube, f"{RELEASE}-public-api", NAMESPACE, _CA)
     for name in ("everything set", "as it comes"):
         release.run("upgrade", values=VALUES[name])
         assert _bundles(kube) == {base64.b64encode(_CA.encode()).decode()}, name
@@ -142,7 +142,7 @@ def _jobs(cluster: Cluster, kube: KubeClient) -> Iterator[None]:
         thread.join()
 
 
-def test_nothing_stands_in_the_way_of_what_comes_after(
+def test_uninstall_leaves_nothing_blocking(
     cluster: Cluster, kube: KubeClient, release: Release
 ) -> None:
     """An uninstall leaves no webhook, no APIService, and no artifact that holds its namespace."""

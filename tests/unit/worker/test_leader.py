@@ -8,7 +8,7 @@ from collections.abc import Callable
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.resources import LEASES
-from gpustack_delivery.worker.leader import MAX_LEASE_SECONDS, Elector, LeaseOptions
+from gpustack_delivery.worker.leader import MAX_LEASE_SECONDS, Elector
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.world import NAMESPACE, SteppedClock
@@ -17,18 +17,19 @@ LONGEST_RETRY = 2.4
 
 
 class Replica:
-    """One elector, and what it was told."""
+    """One elector and its leadership transitions."""
 
     def __init__(self, kube: EmulatedKube, clock: Clock, name: str) -> None:
         self.kube = FragileKube(kube)
-        self.told: list[str] = []
-        lease = LeaseOptions(NAMESPACE, "worker", name)
+        self.transitions: list[str] = []
         self.elector = Elector(
             self.kube,  # type: ignore[arg-type]  # the three calls an elector makes
             clock,
-            lease,
-            lambda: self.told.append("won"),
-            lambda: self.told.append("lost"),
+            namespace=NAMESPACE,
+            name="worker",
+            identity=name,
+            on_started_leading=lambda: self.transitions.append("won"),
+            on_stopped_leading=lambda: self.transitions.append("lost"),
         )
 
 
@@ -52,22 +53,22 @@ def holder(kube: EmulatedKube) -> str:
     return str(lease["spec"]["holderIdentity"]) if lease else "nobody"
 
 
-def test_first_come_first_leads_and_gives_back() -> None:
+def test_the_first_replica_leads_and_releases_the_lease() -> None:
     """One replica leads; when it stops in order the other starts without waiting for the end."""
     kube, clock = EmulatedKube(), SteppedClock()
     first, second = Replica(kube, clock, "first"), Replica(kube, clock, "second")
     first.elector.start()
-    eventually(lambda: first.told == ["won"])
+    eventually(lambda: first.transitions == ["won"])
     assert first.elector.leading
     second.elector.start()
     clock.settle(4)
-    assert (holder(kube), second.told) == ("first", [])
+    assert (holder(kube), second.transitions) == ("first", [])
     first.elector.stop()
-    assert first.told == ["won", "lost"]
+    assert first.transitions == ["won", "lost"]
     assert not first.elector.leading
     assert holder(kube) == ""
     clock.advance(LONGEST_RETRY)
-    eventually(lambda: second.told == ["won"])
+    eventually(lambda: second.transitions == ["won"])
     lease = kube.find(LEASES, "worker", NAMESPACE)
     assert lease is not None
     assert lease["spec"]["leaseTransitions"] == 1
@@ -79,17 +80,17 @@ def test_a_dead_leader_is_replaced_after_its_duration() -> None:
     kube, clock = EmulatedKube(), SteppedClock()
     first, second = Replica(kube, clock, "first"), Replica(kube, clock, "second")
     first.elector.start()
-    eventually(lambda: first.told == ["won"])
+    eventually(lambda: first.transitions == ["won"])
     second.elector.start()
     clock.settle(4)
     first.kube.cut.set()
-    while not second.told:
+    while not second.transitions:
         assert clock.monotonic() < 30
         clock.advance(0.5)
         clock.settle(4)
         assert not (first.elector.leading and second.elector.leading)
     assert clock.monotonic() >= 15
-    assert first.told == ["won", "lost"]
+    assert first.transitions == ["won", "lost"]
     first.kube.cut.clear()
     clock.advance(LONGEST_RETRY)
     clock.settle(4)
@@ -104,7 +105,7 @@ def test_a_leader_survives_a_short_outage() -> None:
     kube, clock = EmulatedKube(), SteppedClock()
     only = Replica(kube, clock, "only")
     only.elector.start()
-    eventually(lambda: only.told == ["won"])
+    eventually(lambda: only.transitions == ["won"])
     clock.settle(2)
     only.kube.cut.set()
     for _ in range(14):
@@ -114,11 +115,11 @@ def test_a_leader_survives_a_short_outage() -> None:
     clock.advance(LONGEST_RETRY)
     clock.settle(2)
     assert only.elector.leading
-    assert only.told == ["won"]
+    assert only.transitions == ["won"]
     only.elector.stop()
 
 
-def test_another_clock_in_the_lease_proves_nothing() -> None:
+def test_clock_skew_does_not_expire_a_lease() -> None:
     """A Lease whose times lie far in the past is its holder's as long as it is being renewed."""
     kube, clock = EmulatedKube(), SteppedClock()
     only = Replica(kube, clock, "only")
@@ -133,23 +134,23 @@ def test_another_clock_in_the_lease_proves_nothing() -> None:
             only.elector.start()
         clock.settle(2)
         clock.advance(LONGEST_RETRY)
-    assert only.told == []
+    assert only.transitions == []
     only.elector.stop()
-    assert only.told == []
+    assert only.transitions == []
     assert holder(kube) == "old"
 
 
-def test_a_lease_of_a_lifetime_is_taken_after_an_hour() -> None:
-    """Somebody wrote himself in for decades and never renews: no candidate asks for as much."""
+def test_lease_duration_is_capped_at_an_hour() -> None:
+    """A Lease written for decades and never renewed is taken over."""
     kube, clock = EmulatedKube(), SteppedClock()
     spec = {"holderIdentity": "stranger", "leaseDurationSeconds": 2**31 - 1, "renewTime": "2099"}
     kube.put(LEASES, {"metadata": {"name": "worker", "namespace": NAMESPACE}, "spec": spec})
     only = Replica(kube, clock, "only")
     only.elector.start()
     clock.settle(2)
-    assert (holder(kube), only.told) == ("stranger", [])
+    assert (holder(kube), only.transitions) == ("stranger", [])
     clock.advance(MAX_LEASE_SECONDS)
-    eventually(lambda: only.told == ["won"])
+    eventually(lambda: only.transitions == ["won"])
     assert holder(kube) == "only"
     only.elector.stop()
 
@@ -161,5 +162,5 @@ def test_stop_before_the_first_answer() -> None:
     only.kube.cut.set()
     only.elector.start()
     only.elector.stop()
-    assert only.told == []
+    assert only.transitions == []
     assert holder(kube) == "nobody"

@@ -1,4 +1,4 @@
-"""Look-ups under a deadline: all at once, never later than the caller waits, and only so many."""
+"""Admission lookups: concurrency, deadline and thread limit."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from gpustack_delivery.vocabulary.resources import (
 )
 from gpustack_delivery.worker.lookups import Lookups
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
-from gpustack_delivery.worker.webhooks import Principals, Webhooks
+from gpustack_delivery.worker.webhooks import Webhooks
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.warming_run import add, cluster
@@ -57,30 +57,32 @@ class SlowKube(EmulatedKube):
             self.reading -= 1
 
 
-class Asked(threading.Thread):
-    """Somebody who waits for an answer, on a thread of its own."""
+class BackgroundCall(threading.Thread):
+    """A call on its own thread."""
 
     def __init__(self, ask: Callable[[], object]) -> None:
         super().__init__(daemon=True)
         self._ask = ask
-        self.said: list[Any] = []
+        self.condition_summary: list[Any] = []
         self.start()
 
     def run(self) -> None:
         """Ask."""
         try:
-            self.said.append(self._ask())
+            self.condition_summary.append(self._ask())
         except Unreachable as fault:
-            self.said.append(str(fault))
+            self.condition_summary.append(str(fault))
 
 
 def prefetch_review(kube: EmulatedKube, clock: SteppedClock, timeout: str) -> Callable[[], Json]:
     """Return what asks the webhooks about a prefetch and returns their verdict."""
     webhooks = Webhooks(
         Lookups(kube, clock),
-        Principals("w", "p", NAMESPACE),
-        Heard(),
+        NullObserver(),
         PrefetchAdmission(kube, clock),
+        worker_username="w",
+        plugin_username="p",
+        namespace=NAMESPACE,
     )
     spec = {
         "artifactRef": {"name": "model"},
@@ -108,8 +110,8 @@ def prefetch_review(kube: EmulatedKube, clock: SteppedClock, timeout: str) -> Ca
     return ask
 
 
-class Heard:
-    """Hears of reviews and forgets them."""
+class NullObserver:
+    """Ignores reviews."""
 
     def reviewed(self, resource: str, result: str) -> None:
         """Forget."""
@@ -130,32 +132,32 @@ def slow(clock: SteppedClock, seconds: float) -> SlowKube:
     return kube
 
 
-def test_what_is_looked_up_takes_as_long_as_its_slowest_parts(clock: SteppedClock) -> None:
-    """Seven look-ups of three seconds each: what does not hang on each other is asked at once."""
+def test_independent_lookups_run_concurrently(clock: SteppedClock) -> None:
+    """Seven lookups of three seconds take only as long as their longest chain."""
     kube = slow(clock, 3)
-    asked = Asked(prefetch_review(kube, clock, "10s"))
+    asked = BackgroundCall(prefetch_review(kube, clock, "10s"))
     eventually(lambda: kube.reading == 5, "the first look-ups, the nodes among them")
     clock.advance(3)
     eventually(lambda: kube.reading == 1, "the look-up that only the others called for")
     clock.advance(3)
     asked.join(20)
-    (verdict,) = asked.said
+    (verdict,) = asked.condition_summary
     assert verdict["allowed"], "a type that nobody has declared means no node"
 
 
 @pytest.mark.parametrize(("timeout", "seconds"), [("10s", 8), ("5s", 4), ("", 8), ("soon", 8)])
-def test_a_verdict_comes_before_its_caller_has_gone(
+def test_the_response_comes_before_the_webhook_timeout(
     clock: SteppedClock, timeout: str, seconds: float
 ) -> None:
     """However slow the API server is, the caller reads why, while it still waits."""
     kube = slow(clock, 60)
-    asked = Asked(prefetch_review(kube, clock, timeout))
+    asked = BackgroundCall(prefetch_review(kube, clock, timeout))
     eventually(lambda: kube.reading == 5, "the look-ups")
     clock.advance(seconds - 0.5)
-    assert not asked.said
+    assert not asked.condition_summary
     clock.advance(0.5)
     asked.join(20)
-    (verdict,) = asked.said
+    (verdict,) = asked.condition_summary
     assert (verdict["allowed"], verdict["status"]["code"]) == (False, 500)
     assert (
         "cannot judge this now: the Kubernetes API did not answer" in verdict["status"]["message"]
@@ -164,17 +166,17 @@ def test_a_verdict_comes_before_its_caller_has_gone(
     eventually(lambda: kube.reading == 0, "the end of the look-ups that nobody waits for")
 
 
-def test_a_slow_server_gets_so_many_questions_and_no_more(clock: SteppedClock) -> None:
-    """Whoever comes later waits for a free thread, and hears when there was none in time."""
+def test_concurrent_lookups_are_limited(clock: SteppedClock) -> None:
+    """A further lookup waits for a free thread, and fails at its deadline."""
     kube = slow(clock, 6)
     lookups = Lookups(kube, clock, at_once=1)
 
-    def ask(seconds: float) -> Asked:
+    def ask(seconds: float) -> BackgroundCall:
         def find() -> object:
-            answer = lookups.open(seconds).ask(lambda kube: kube.get(NODES, "node-a"))
+            answer = lookups.open(seconds).submit(lambda kube: kube.get(NODES, "node-a"))
             return answer()["metadata"]["name"]
 
-        return Asked(find)
+        return BackgroundCall(find)
 
     first = ask(20)
     eventually(lambda: kube.reading == 1, "the first look-up")
@@ -182,28 +184,28 @@ def test_a_slow_server_gets_so_many_questions_and_no_more(clock: SteppedClock) -
     eventually(lambda: clock.waiting == 4, "everybody's wait")
     clock.advance(2)
     hasty.join(20)
-    assert hasty.said == ["too much is asked of the Kubernetes API at once"]
+    assert hasty.condition_summary == ["too much is asked of the Kubernetes API at once"]
     clock.advance(4)
     first.join(20)
     eventually(lambda: kube.reading == 1, "the second look-up")
     clock.advance(6)
     second.join(20)
-    assert (first.said, second.said) == (["node-a"], ["node-a"])
+    assert (first.condition_summary, second.condition_summary) == (["node-a"], ["node-a"])
 
 
-def test_a_mistake_in_a_look_up_is_its_askers(clock: SteppedClock) -> None:
+def test_a_lookups_exception_reaches_the_caller(clock: SteppedClock) -> None:
     """It is raised where the answer is wanted, and its thread is free again."""
     lookups = Lookups(EmulatedKube(), clock, at_once=1)
     for _ in range(2):
-        answer = lookups.open(8).ask(lambda _: 1 // 0)
+        answer = lookups.open(8).submit(lambda _: 1 // 0)
         with pytest.raises(ZeroDivisionError):
             answer()
 
 
-def test_a_machine_without_threads_is_said(
+def test_thread_exhaustion_fails_one_lookup(
     clock: SteppedClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A look-up that cannot begin is one that could not be made, and the next one can."""
+    """The next lookup works again."""
     lookups = Lookups(EmulatedKube(), clock, at_once=1)
 
     def fail(_: threading.Thread) -> None:
@@ -212,5 +214,5 @@ def test_a_machine_without_threads_is_said(
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", fail)
         with pytest.raises(Unreachable):
-            lookups.open(8).ask(lambda _: 1)
-    assert lookups.open(8).ask(lambda _: 1)() == 1
+            lookups.open(8).submit(lambda _: 1)
+    assert lookups.open(8).submit(lambda _: 1)() == 1

@@ -1,4 +1,4 @@
-"""Kinds that may be missing: an empty copy that fills when somebody installs them."""
+"""Optional CRDs: an empty cache that fills when they are installed."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from gpustack_delivery.errors import NotFound
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.ports import ListSelection
 from gpustack_delivery.vocabulary.consumers import INSTANCE_TYPES, InstanceType
-from gpustack_delivery.worker.optional import LOOK_AGAIN_SECONDS, OptionalKinds
+from gpustack_delivery.worker.optional import RELIST_SECONDS, OptionalKinds
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube, gone
 from tests.unit.worker.world import SteppedClock
@@ -28,7 +28,7 @@ def followed(kube: EmulatedKube, clock: SteppedClock) -> Iterator[Informer[Insta
         informer.stop()
 
 
-def test_a_missing_kind_is_an_empty_copy() -> None:
+def test_a_missing_kind_is_an_empty_cache() -> None:
     """It is synced at once, and asks again only now and then."""
     kube, clock = EmulatedKube(), SteppedClock()
     kube.missing = {"instancetypes"}
@@ -38,11 +38,11 @@ def test_a_missing_kind_is_an_empty_copy() -> None:
         assert kube.count("watch") == 0
         kube.missing = set()
         kube.put(INSTANCE_TYPES, {"metadata": {"name": "a100"}, "spec": {}})
-        clock.advance(LOOK_AGAIN_SECONDS)
+        clock.advance(RELIST_SECONDS)
         eventually(informer.items)
 
 
-def test_a_kind_that_goes_is_an_empty_copy_again() -> None:
+def test_a_removed_kind_empties_the_cache() -> None:
     """A definition that is removed takes its objects along, and the watch says so at last."""
     kube, clock = EmulatedKube(), SteppedClock()
     kube.put(INSTANCE_TYPES, {"metadata": {"name": "a100"}, "spec": {}})

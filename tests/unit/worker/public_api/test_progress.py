@@ -123,7 +123,7 @@ def test_at_most_64_nodes_are_asked_16_at_once() -> None:
     assert answer["downloadingPercent"] == 1
 
 
-def test_a_reading_only_raises_and_oddities_count_as_silence() -> None:
+def test_stale_or_invalid_readings_are_ignored() -> None:
     """An older reading, another digest, nonsense, and a Pod that is not Ready change nothing."""
     kube = EmulatedKube()
     for number in range(5):
@@ -143,7 +143,7 @@ def test_a_reading_only_raises_and_oddities_count_as_silence() -> None:
 
 
 def test_an_artifact_that_is_not_there_is_not_found() -> None:
-    """What the API server says of the artifact is what the caller hears."""
+    """The API server's 404 reaches the client."""
     with deliveries(EmulatedKube(), Plugins({}), status=404) as found:
         with pytest.raises(StatusError) as refused:
             found.progress("team-a", "model")
@@ -151,7 +151,7 @@ def test_an_artifact_that_is_not_there_is_not_found() -> None:
 
 
 def test_before_the_reports_are_read_nothing_is_counted() -> None:
-    """Zeros would be a lie: the caller is told to come again."""
+    """The client gets a 503 instead of wrong zeros."""
     found = Deliveries(
         EmulatedKube(), OneArtifact(200, artifact()), ManualClock(), Plugins({}), "ns"
     )
@@ -160,7 +160,7 @@ def test_before_the_reports_are_read_nothing_is_counted() -> None:
     assert refused.value.code == 503
 
 
-class _Silence:
+class _BlockedBody:
     """A body that never comes, until its connection is closed."""
 
     def __init__(self) -> None:
@@ -185,7 +185,7 @@ def test_a_port_that_does_not_answer_well_is_given_up(kind: str) -> None:
 
     def handle(_request: Request) -> Response:
         if kind == "silent":
-            return Response(200, [], _Silence(), live=True)
+            return Response(200, [], _BlockedBody(), live=True)
         return Response(500 if kind == "refusing" else 200, [], b"x" * (MAX_BYTES + 1))
 
     server = Server(handle, name="plugin", tls=server_context(self_signed(["127.0.0.1"])))

@@ -87,7 +87,7 @@ def test_objects_must_say_the_public_version() -> None:
         ({"path": "/metadata/managedFields/0"}, {"path": "/metadata/managedFields/0"}),
     ],
 )
-def test_json_patches_speak_of_the_stored_object(step: Any, expected: Any) -> None:
+def test_json_patches_are_converted(step: Any, expected: Any) -> None:
     """Only what names the version is changed, wherever an operation can name it."""
     op = {"op": "test"}
     assert stored_patch(encoded([op | step]), JSON_PATCH) == [op | expected]
@@ -101,6 +101,7 @@ def test_other_patches() -> None:
     for raw, media, code in (
         (encoded({}), APPLY_PATCH, 400),
         (encoded({}), JSON_PATCH, 400),
+        (encoded([{"op": "remove", "path": None}]), JSON_PATCH, 400),
         (encoded([]), MERGE, 400),
         (encoded({}), "application/strategic-merge-patch+json", 415),
     ):
