@@ -30,7 +30,8 @@ from gpustack_delivery.node.records import write_afresh
 from gpustack_delivery.vocabulary.artifact import HubSource
 
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
-_REFERENCE: Final = re.compile(r"(?!.*\.\.)[\w.+-]{1,100}(/[\w.+-]{1,100}){0,5}", re.ASCII)
+# `refs/main` is always a file, so nothing can be created below it.
+_REFERENCE: Final = re.compile(r"(?!main/|.*\.\.)[\w.+-]{1,100}(/[\w.+-]{1,100}){0,5}", re.ASCII)
 """Branches and tags that get a file of their name; any other is still found as `main`."""
 
 

@@ -107,7 +107,9 @@ def test_only_known_layouts_are_mounted(stage: Stage) -> None:
     assert shown(stage) == stage.tree(digest)
 
 
-@pytest.mark.parametrize("revision", ["v1.0", "refs/pr/1", "../../../../out", "main", "a" * 3000])
+@pytest.mark.parametrize(
+    "revision", ["v1.0", "refs/pr/1", "../../../../out", "main", "main/v1", "a" * 3000]
+)
 def test_a_revision_is_found_by_its_name_and_leads_nowhere_else(
     stage: Stage, revision: str
 ) -> None:
