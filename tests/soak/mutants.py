@@ -119,7 +119,7 @@ def _reference_dropped_before_unmount(patch: Patch) -> None:
     unpublish = mounting.Mounting.unpublish
 
     def unpublished(self: Any, volume_id: str, target: str) -> None:
-        self._context.cache.references.drop(target)
+        self.cache.references.drop(target)
         unpublish(self, volume_id, target)
 
     patch.setattr(mounting.Mounting, "unpublish", unpublished)
