@@ -63,19 +63,19 @@ def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
         with closing(kube):
             yield from check_cluster(kube, clock, namespace)
         return
-    folders = Path(args.kubelet_dir), Path(args.cache_root)
+    kubelet, cache = Path(args.kubelet_dir), Path(args.cache_root)
     try:
         kube, _ = open_cluster(args)
     except ConfigurationFault as fault:
         if args.kubeconfig or args.context or args.namespace:
             raise
-        yield from check_machine(*folders)  # which needs no cluster
+        yield from check_machine(kubelet, cache)  # which needs no cluster
         yield Finding("API server", ok=False, message=str(fault), remedy="give --kubeconfig")
         return
     with closing(kube):
-        yield from check_machine(*folders)
+        yield from check_machine(kubelet, cache)
         namespace = args.namespace or operator_namespace()
-        yield from check_node(kube, clock, namespace, args.node_name, folders)
+        yield from check_node(kube, clock, namespace, args.node_name, kubelet, cache)
 
 
 def _print(finding: Finding) -> None:

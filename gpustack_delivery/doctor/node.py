@@ -51,15 +51,15 @@ def check_machine(kubelet: Path, cache: Path) -> Iterator[Finding]:
 
 
 def check_node(
-    kube: KubeClient, clock: Clock, namespace: str, name: str, folders: tuple[Path, Path]
+    kube: KubeClient, clock: Clock, namespace: str, name: str, kubelet: Path, cache: Path
 ) -> Iterator[Finding]:
-    """Check what a node has from its cluster; `folders` are kubelet's and the cache's."""
+    """Check what a node has from its cluster."""
     yield check("clock", partial(check_clock, kube, clock))
     yield check("rights", partial(_rights, kube, namespace))
     stores: list[NodeModelStore] = []
     yield check("configuration", partial(_configuration, kube, name, stores))
     for store in stores:
-        yield check("watermarks", partial(_watermarks, store, *folders))
+        yield check("watermarks", partial(_watermarks, store, kubelet, cache))
         yield from check_hubs(kube, namespace, store.spec.hub)
 
 

@@ -15,6 +15,7 @@ import logging
 import threading
 import traceback
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NoReturn
 
 from gpustack_delivery.adapters.threads import start
@@ -28,9 +29,13 @@ from gpustack_delivery.decisions.reporting import (
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
 from gpustack_delivery.node.attempt import Attempt, AttemptProgress
 from gpustack_delivery.node.cache import hex_of
-from gpustack_delivery.node.configuration import NOT_YET
-from gpustack_delivery.node.delivery import DeliveryContext, deliver
+from gpustack_delivery.node.collector import Collector, NodeCache
+from gpustack_delivery.node.configuration import NOT_YET, Configuration
+from gpustack_delivery.node.delivery import Delivery, deliver
+from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.peers.syncing import PeerSync
 from gpustack_delivery.node.untried import Untried
+from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 
 ABANDONED_SECONDS: Final = 300.0
@@ -51,12 +56,36 @@ class Attempts:
     """The running attempts of one node. Thread-safe.
 
     Args:
-        context: what they work with.
+        peers: None when peer sync is off.
         changed: called after every beginning, listing and end; must be quick.
     """
 
-    def __init__(self, context: DeliveryContext, changed: Callable[[], None]) -> None:
-        self._context = context
+    def __init__(  # noqa: PLR0913 - keyword-only dependencies
+        self,
+        *,
+        cache: NodeCache,
+        collector: Collector,
+        configuration: Configuration,
+        metrics: Metrics,
+        clock: Clock,
+        peers: PeerSync | None,
+        changed: Callable[[], None],
+    ) -> None:
+        self._new_delivery = partial(
+            Delivery,
+            cache=cache,
+            collector=collector,
+            configuration=configuration,
+            metrics=metrics,
+            clock=clock,
+            peers=peers,
+            changed=changed,
+        )
+        self._cache = cache
+        self._collector = collector
+        self._configuration = configuration
+        self._metrics = metrics
+        self._clock = clock
         self._changed = changed
         self._moved = threading.Condition()
         self._running: dict[str, Attempt] = {}
@@ -97,18 +126,18 @@ class Attempts:
             NotReady: none runs, and none begins now; the message says why.
             HostFault: an invalid configuration's record cannot be written.
         """
-        digest, context = grant.digest, self._context
+        digest = grant.digest
         with self._moved:
             if self._stopping:
                 raise NotReady("the plugin is stopping")
             attempt = self._running.get(digest)
-            if attempt is None and context.cache.trees.has(digest):
+            if attempt is None and self._cache.trees.has(digest):
                 return
             if attempt is None:
                 self._refuse_if_held_back(digest, grant, token)
             self._note_asked(digest)
             attempt = attempt or self._new(digest)[0]
-            attempt.join(grant, token, context.clock.monotonic())
+            attempt.join(grant, token, self._clock.monotonic())
             if digest not in self._running:
                 self._begin(attempt)
             progress = attempt.progress()
@@ -121,7 +150,7 @@ class Attempts:
             digest: what is waited for.
             seconds_left: returns how much longer to wait, given how long the download still needs.
         """
-        clock = self._context.clock
+        clock = self._clock
         with self._moved:
             while not self._answering and (attempt := self._running.get(digest)) is not None:
                 left = seconds_left(attempt.seconds_needed(clock.monotonic()))
@@ -137,7 +166,7 @@ class Attempts:
 
     def end_pauses(self) -> None:
         """Let what a hub has failed be tried at once: the way there has changed."""
-        records, now = self._context.cache.digest_records, self._context.clock.now()
+        records, now = self._cache.digest_records, self._clock.now()
         for digest, record in records.all().items():
             if record.reason in _RETRIED_WITH_ANOTHER_HUB_CLIENT and (record.retry_at or 0.0) > now:
                 try:
@@ -148,15 +177,15 @@ class Attempts:
     def _note_asked(self, digest: str) -> None:
         """Note a question; where none can be written the attempt ends for that reason itself."""
         try:
-            self._context.cache.digest_records.asked(digest, self._context.clock.now())
+            self._cache.digest_records.asked(digest, self._clock.now())
         except HostFault as fault:
             _log.error("request not recorded: digest=%s detail=%s", digest, fault.detail)
 
     def _refuse_if_held_back(
         self, digest: str, grant: MountGrant | None = None, token: Token | None = None
     ) -> None:
-        record = self._context.cache.digest_records.get(digest)
-        now, retry_at = self._context.clock.now(), record.retry_at or 0.0
+        record = self._cache.digest_records.get(digest)
+        now, retry_at = self._clock.now(), record.retry_at or 0.0
         last = Backoff(record.failures, retry_at)
         if record.reason is not None and holds_back(record.reason, last, now):
             message = backoff_message(digest, record.reason, record.message, retry_at)
@@ -164,7 +193,7 @@ class Attempts:
                 self._moved.notify_all()
                 message += ", with the credential of this Pod, which has not been refused"
             raise NotReady(message)
-        fault = self._context.configuration.fault
+        fault = self._configuration.fault
         if fault == NOT_YET:
             raise NotReady(f"the node is starting: {fault}")
         if fault:
@@ -173,26 +202,24 @@ class Attempts:
     def _refuse_invalid(self, digest: str, fault: str) -> NoReturn:
         """Record that the configuration stands in the way, once a fault, and say so."""
         message = failure_message(FailureReason.INVALID_REQUEST, fault)
-        record = self._context.cache.digest_records.get(digest)
+        record = self._cache.digest_records.get(digest)
         if (record.reason, record.message) != (FailureReason.INVALID_REQUEST, message):
             self._record(digest, FailureReason.INVALID_REQUEST, message)
-            self._context.metrics.failed(FailureReason.INVALID_REQUEST)
+            self._metrics.failed(FailureReason.INVALID_REQUEST)
             self._changed()
-        retry_at = self._context.cache.digest_records.get(digest).retry_at or 0.0
+        retry_at = self._cache.digest_records.get(digest).retry_at or 0.0
         raise NotReady(backoff_message(digest, FailureReason.INVALID_REQUEST, message, retry_at))
 
     def _new(self, digest: str) -> tuple[Attempt, bool]:
         """Return a new attempt, and whether it has credentials that were kept for it."""
-        now = self._context.clock.monotonic()
+        now = self._clock.monotonic()
         attempt = Attempt(digest, now)
-        waiting = {request.artifact_uid for request in self._context.cache.waiting.requests()}
+        waiting = {request.artifact_uid for request in self._cache.waiting.requests()}
         return attempt, self._untried.join(attempt, waiting, now)
 
     def _try_untried(self, digest: str) -> float:
         """Begin an attempt with what was kept for it, if it may; return when to look again."""
-        left = (
-            self._context.cache.digest_records.get(digest).retry_at or 0.0
-        ) - self._context.clock.now()
+        left = (self._cache.digest_records.get(digest).retry_at or 0.0) - self._clock.now()
         if left > 0:
             return left
         try:
@@ -216,7 +243,7 @@ class Attempts:
         self._moved.notify_all()
 
     def _run(self, attempt: Attempt) -> None:
-        digest, collector = attempt.digest, self._context.collector
+        digest, collector = attempt.digest, self._collector
         collector.begin(digest)
         self._changed()
         fault = self._outcome(attempt)
@@ -236,7 +263,7 @@ class Attempts:
     def _outcome(self, attempt: Attempt) -> AttemptFault | None:
         """Run the attempt to its end; return how it failed, or None for a publication."""
         try:
-            deliver(attempt, self._context, self._changed)
+            deliver(attempt, self._cache, self._new_delivery)
         except AttemptFault as fault:
             return fault
         except Exception as error:  # noqa: BLE001 - the thread's last door: each end has a record
@@ -249,13 +276,13 @@ class Attempts:
         return None
 
     def _conclude(self, attempt: Attempt, fault: AttemptFault | None) -> None:
-        digest, clock, metrics = attempt.digest, self._context.clock, self._context.metrics
+        digest, clock, metrics = attempt.digest, self._clock, self._metrics
         if fault is None:
             seconds = clock.monotonic() - attempt.started
             _log.info("published: digest=%s seconds=%.1f", digest, seconds)
             metrics.published(seconds)
             self._untried.forget(digest)
-            self._context.cache.digest_records.remember(
+            self._cache.digest_records.remember(
                 digest,
                 used_at=clock.now(),
                 failures=0,
@@ -275,13 +302,13 @@ class Attempts:
         )
         metrics.failed(fault.reason)
         if fault.reason is FailureReason.CANCELED:
-            self._context.cache.waiting.forget_digest(digest)
+            self._cache.waiting.forget_digest(digest)
         if fault.reason is FailureReason.ACCESS_DENIED:
             self._untried.refused(attempt)
         self._record(digest, fault.reason, message)
 
     def _record(self, digest: str, reason: FailureReason, message: str) -> None:
-        records, now = self._context.cache.digest_records, self._context.clock.now()
+        records, now = self._cache.digest_records, self._clock.now()
         decided = backoff_after(reason, records.get(digest).failures, now)
         records.remember(
             digest,
@@ -294,7 +321,7 @@ class Attempts:
 
     def _watch(self) -> None:
         """Cancel attempts that no mount has asked for in five minutes."""
-        clock = self._context.clock
+        clock = self._clock
         with self._moved:
             while not self._stopping:
                 now, waits = clock.monotonic(), []

@@ -20,7 +20,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Final
 
@@ -44,7 +44,7 @@ from gpustack_delivery.node.downloading import (
     resumable,
     resumable_bytes,
 )
-from gpustack_delivery.node.linking import Wish, link_known
+from gpustack_delivery.node.linking import Linker
 from gpustack_delivery.node.links import linked_bytes
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
@@ -60,37 +60,24 @@ _LISTINGS: Final = 6
 _NEXT_SOURCE: Final = frozenset({FailureReason.ACCESS_DENIED, FailureReason.INVALID_REQUEST})
 
 
-@dataclass(frozen=True, slots=True)
-class DeliveryContext:
-    """What an attempt works with; `peers` is None where node-to-node sync is off."""
-
-    cache: NodeCache
-    collector: Collector
-    configuration: Configuration
-    metrics: Metrics
-    clock: Clock
-    peers: PeerSync | None = None
-
-
-def deliver(attempt: Attempt, context: DeliveryContext, changed: Callable[[], None]) -> None:
-    """Publish an attempt's digest, from whichever source can.
-
-    Args:
-        attempt: whom to ask for sources and credentials, and whom to tell the progress.
-        context: what to work with.
-        changed: called when the size has become known.
+def deliver(
+    attempt: Attempt,
+    cache: NodeCache,
+    new_delivery: Callable[[MountGrant, Attempt, Workspace], Delivery],
+) -> None:
+    """Publish an attempt's digest from the first of its artifacts that can deliver it.
 
     Raises:
         AttemptFault: no source delivered; the last one's reason.
     """
-    cache, digest = context.cache, attempt.digest
+    digest = attempt.digest
     try:
         workspace = cache.partials.begin(digest, cache.digest_records.get(digest).last_attempt)
         cache.digest_records.remember(digest, last_attempt=workspace.number)
         refusal = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "no artifact asks for it")
         for grant in attempt.sources():
             try:
-                return _Delivery(grant, attempt, workspace, context).run(changed)
+                return new_delivery(grant, attempt, workspace).run()
             except AttemptFault as fault:
                 if fault.reason not in _NEXT_SOURCE:
                     raise
@@ -101,22 +88,34 @@ def deliver(attempt: Attempt, context: DeliveryContext, changed: Callable[[], No
 
 
 @dataclass(frozen=True, slots=True)
-class _Delivery:
-    """One source's turn in an attempt."""
+class Delivery:
+    """The part of an attempt that uses one artifact's repository and credential.
+
+    Args:
+        peers: None when peer sync is off.
+        changed: called once the size is known.
+    """
 
     grant: MountGrant
     attempt: Attempt
     workspace: Workspace
-    context: DeliveryContext
+    _: KW_ONLY
+    cache: NodeCache
+    collector: Collector
+    configuration: Configuration
+    metrics: Metrics
+    clock: Clock
+    peers: PeerSync | None
+    changed: Callable[[], None]
 
-    def run(self, changed: Callable[[], None]) -> None:
+    def run(self) -> None:
         """List, reserve, download and publish."""
         with self._search() as search:
-            self._run(search, changed)
+            self._run(search)
 
-    def _run(self, search: PeerSearch | None, changed: Callable[[], None]) -> None:
-        context, attempt, digest = self.context, self.attempt, self.attempt.digest
-        hub_client = context.configuration.hub_client()
+    def _run(self, search: PeerSearch | None) -> None:
+        attempt, digest = self.attempt, self.attempt.digest
+        hub_client = self.configuration.hub_client()
         hub = self._hub(hub_client)
         if search is not None and hub is not None:
             search.next_peer(wait=True)  # first of all: another node may be about to have it
@@ -124,21 +123,21 @@ class _Delivery:
         targets = self._targets(hub, manifest)
         self.workspace.keep(manifest.entries)
         attempt.listed(manifest.size_bytes, resumable_bytes(targets, self.workspace.state))
-        changed()
+        self.changed()
         if hub is not None and self._link_known(hub_client, targets):
             attempt.listed(manifest.size_bytes, resumable_bytes(targets, self.workspace.state))
         own_bytes = manifest.size_bytes - linked_bytes(self.workspace.state, manifest.entries)
-        context.collector.reserve(digest, own_bytes, self.workspace.size_bytes)
+        self.collector.reserve(digest, own_bytes, self.workspace.size_bytes)
         while search is None or not self._fetched_from_peers(search, manifest, targets, hub):
             if hub is None:
                 raise self._nobody()
             if self._fetched_from_hub(hub_client, targets, search):
                 break
-        context.cache.trees.publish(self.workspace.path, manifest, self._marker(manifest))
+        self.cache.trees.publish(self.workspace.path, manifest, self._marker(manifest))
 
     def _search(self) -> AbstractContextManager[PeerSearch | None]:
         """Return a search for peers, None while nothing may come from them."""
-        peers, spec = self.context.peers, self.context.configuration.spec
+        peers, spec = self.peers, self.configuration.spec
         if peers is None or spec is None or spec.peer_sync_enabled is False:
             return nullcontext()
         return peers.search(self.attempt.digest, self.attempt.cancellation)
@@ -175,7 +174,7 @@ class _Delivery:
                 break
             # Not all nodes at the same moment, or most would meet the next limit.
             spread = random.uniform(1.0, 1.2)  # noqa: S311 - spreads load, keeps no secret
-            self.attempt.cancellation.pause(self.context.clock, away.pause_seconds * spread)
+            self.attempt.cancellation.pause(self.clock, away.pause_seconds * spread)
         raise away
 
     def _nobody(self) -> AttemptFault:
@@ -188,7 +187,7 @@ class _Delivery:
         repository, commit = self.grant.source.repository, self.grant.resolved.revision
         cancellation = self.attempt.cancellation
         with (
-            HubTimeouts(self.context.clock).hub_call() as open_request,
+            HubTimeouts(self.clock).hub_call() as open_request,
             cancellation.attached(open_request.abort),
         ):
             try:
@@ -224,8 +223,14 @@ class _Delivery:
     def _link_known(self, hub_client: HubClient, targets: Sequence[TargetFile]) -> bool:
         """Link files that published trees have; say whether there are any."""
         credential = partial(self.attempt.credential, self.grant)
-        wish = Wish(targets, self.workspace.state, credential, self.attempt.cancellation)
-        return link_known(wish, self.context.cache.trees, hub_client)
+        linker = Linker(
+            trees=self.cache.trees,
+            hub_client=hub_client,
+            state=self.workspace.state,
+            credential=credential,
+            cancellation=self.attempt.cancellation,
+        )
+        return linker.link(targets)
 
     def _fetched_from_peers(
         self, search: PeerSearch, manifest: Manifest, targets: Sequence[TargetFile], hub: Hub | None
@@ -283,20 +288,20 @@ class _Delivery:
                 held = resumable(targets, self.workspace.state)
                 self.attempt.corrected(source, sum(held.values()))
                 wrong = fault.reason is FailureReason.INTEGRITY_MISMATCH
-                if self.context.peers is None or not (wrong and unproven - held.keys()):
+                if self.peers is None or not (wrong and unproven - held.keys()):
                     raise
                 unproven &= held.keys()
 
     def _received(self, source: ByteSource, size_bytes: int) -> None:
         self.attempt.received(source, size_bytes)
-        self.context.metrics.received(source, size_bytes)
+        self.metrics.received(source, size_bytes)
 
     def _marker(self, manifest: Manifest) -> Marker:
         return Marker(
             digest=manifest.digest,
             size_bytes=manifest.size_bytes,
             file_count=manifest.file_count,
-            published_at=self.context.clock.now(),
+            published_at=self.clock.now(),
             attempt=self.workspace.number,
             source=self.attempt.progress().source,
         )

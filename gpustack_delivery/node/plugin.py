@@ -27,7 +27,6 @@ from gpustack_delivery.node.changes import Changes
 from gpustack_delivery.node.collector import Collector, NodeCache
 from gpustack_delivery.node.configuration import Configuration, Connect
 from gpustack_delivery.node.csi import DriverSocket
-from gpustack_delivery.node.delivery import DeliveryContext
 from gpustack_delivery.node.digest_records import DigestRecords
 from gpustack_delivery.node.downloading import NodeDownloadLimits
 from gpustack_delivery.node.endpoints import Endpoints
@@ -39,15 +38,14 @@ from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.peers.options import OFF, PeerOptions
 from gpustack_delivery.node.peers.syncing import PeerSync
 from gpustack_delivery.node.references import References
-from gpustack_delivery.node.reporter import PluginPorts, Reporter
+from gpustack_delivery.node.reporter import Reporter
 from gpustack_delivery.node.resuming import Resuming
 from gpustack_delivery.node.trees import Trees
 from gpustack_delivery.node.waiting_volumes import WaitingVolumes
-from gpustack_delivery.ports import Clock, Disk, ListSelection
+from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection, Mounts
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 
-__all__ = ["Plugin", "PluginOptions", "PluginPorts"]
 _log = logging.getLogger(__name__)
 
 
@@ -101,12 +99,22 @@ class PluginOptions:
             raise ConfigurationFault("--cache-root must not be the root of the filesystem")
 
 
+@dataclass(frozen=True, slots=True)
+class PluginPorts:
+    """The clock, API client, mounts and disk that a plugin runs on, real or emulated."""
+
+    clock: Clock
+    kube: Kube
+    mounts: Mounts
+    disk: Disk
+
+
 class Plugin:
     """One node's plugin, from `start` to `stop`.
 
     Args:
         options: how it is started.
-        world: the node and the API.
+        ports: the node and the API.
         connect: makes what connects the node to the hubs.
 
     Raises:
@@ -116,19 +124,19 @@ class Plugin:
     def __init__(
         self,
         options: PluginOptions,
-        world: PluginPorts,
+        ports: PluginPorts,
         connect: Callable[[NodeDownloadLimits, Clock, Disk], Connect] = HubClientFactory,
     ) -> None:
         self._options = options
-        self._world = world
+        self._ports = ports
         kubelet = _kubelet_directory(options.kubelet_dir)
-        clock, disk, mounts = world.clock, world.disk, world.mounts
-        self._cache = _node_cache(CacheRoot(options.cache_root, disk), kubelet, world)
+        clock, disk, mounts = ports.clock, ports.disk, ports.mounts
+        self._cache = _node_cache(CacheRoot(options.cache_root, disk), kubelet, ports)
         self._health = Health(self._cache, mounts, clock)
         self._metrics = Metrics()
         changes = Changes(clock)
         self._artifacts = Informer(
-            world.kube, clock, ListSelection(MODEL_ARTIFACTS), ModelArtifact.from_wire
+            ports.kube, clock, ListSelection(MODEL_ARTIFACTS), ModelArtifact.from_wire
         )
         limits = NodeDownloadLimits(clock)
         hubs = connect(limits, clock, disk)
@@ -136,28 +144,18 @@ class Plugin:
         self._collector = Collector(
             self._cache, self._configuration, self._metrics, clock=clock, disk=disk, mounts=mounts
         )
-        self._peers = _peer_sync(options, self._cache.trees, limits, world)
-        context = DeliveryContext(
-            self._cache, self._collector, self._configuration, self._metrics, clock, self._peers
-        )
-        self._attempts = Attempts(context, changes.add)
-        resuming = Resuming(
-            self._cache, kubelet, self._artifacts, self._attempts, self._configuration, clock
-        )
-        self._artifacts.when_synced(changes.add)
-        self._reporter = Reporter(
-            node_name=options.node_name,
-            namespace=options.namespace,
-            world=world,
-            changes=changes,
+        self._peers = _peer_sync(options, self._cache.trees, limits, ports)
+        self._attempts = Attempts(
             cache=self._cache,
-            health=self._health,
             collector=self._collector,
             configuration=self._configuration,
-            attempts=self._attempts,
-            resuming=resuming,
             metrics=self._metrics,
+            clock=clock,
+            peers=self._peers,
+            changed=changes.add,
         )
+        self._artifacts.when_synced(changes.add)
+        self._reporter = self._new_reporter(kubelet, changes)
         mounting = Mounting(
             cache=self._cache,
             health=self._health,
@@ -221,6 +219,27 @@ class Plugin:
         self._configuration.close()
         self._cache.root.close()
 
+    def _new_reporter(self, kubelet: KubeletDirectory, changes: Changes) -> Reporter:
+        options, clock = self._options, self._ports.clock
+        resuming = Resuming(
+            self._cache, kubelet, self._artifacts, self._attempts, self._configuration, clock
+        )
+        return Reporter(
+            node_name=options.node_name,
+            namespace=options.namespace,
+            kube=self._ports.kube,
+            clock=clock,
+            disk=self._ports.disk,
+            changes=changes,
+            cache=self._cache,
+            health=self._health,
+            collector=self._collector,
+            configuration=self._configuration,
+            attempts=self._attempts,
+            resuming=resuming,
+            metrics=self._metrics,
+        )
+
     def _listen(self) -> None:
         try:
             self._endpoints.start()
@@ -229,7 +248,7 @@ class Plugin:
             raise ConfigurationFault(f"cannot listen on {where}: {error.strerror}") from error
 
     def _beside_kubelet(self) -> bool:
-        disk = self._world.disk
+        disk = self._ports.disk
         return disk.device(self._cache.root.path) == disk.device(self._options.kubelet_dir)
 
     def _unready(self) -> str:
@@ -244,19 +263,19 @@ def _kubelet_directory(path: Path) -> KubeletDirectory:
     )
 
 
-def _node_cache(root: CacheRoot, kubelet: KubeletDirectory, world: PluginPorts) -> NodeCache:
+def _node_cache(root: CacheRoot, kubelet: KubeletDirectory, ports: PluginPorts) -> NodeCache:
     return NodeCache(
         root=root,
-        trees=Trees(root, world.disk, world.clock),
+        trees=Trees(root, ports.disk, ports.clock),
         partials=Partials(root),
-        digest_records=DigestRecords(root, world.disk),
-        references=References(root, world.disk, (Path(kubelet.path), Path(kubelet.resolved))),
-        waiting=WaitingVolumes(root, world.disk),
+        digest_records=DigestRecords(root, ports.disk),
+        references=References(root, ports.disk, (Path(kubelet.path), Path(kubelet.resolved))),
+        waiting=WaitingVolumes(root, ports.disk),
     )
 
 
 def _peer_sync(
-    options: PluginOptions, trees: Trees, limits: NodeDownloadLimits, world: PluginPorts
+    options: PluginOptions, trees: Trees, limits: NodeDownloadLimits, ports: PluginPorts
 ) -> PeerSync | None:
     if not options.peer_sync.port:
         return None
@@ -266,7 +285,7 @@ def _peer_sync(
         namespace=options.namespace,
         trees=trees,
         limits=limits,
-        kube=world.kube,
-        clock=world.clock,
-        disk=world.disk,
+        kube=ports.kube,
+        clock=ports.clock,
+        disk=ports.disk,
     )

@@ -23,7 +23,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         kube = connect(args.kubeconfig)
         end.told = kube.hang_up  # nothing that is asked for now has to arrive
         try:
-            plugin = Plugin(options, world_of(args, kube, clock or SystemClock()))
+            plugin = Plugin(options, ports_of(args, kube, clock or SystemClock()))
             plugin.start()
             try:
                 end.wait()
@@ -34,7 +34,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     return 0
 
 
-def world_of(args: argparse.Namespace, kube: Kube, clock: Clock) -> PluginPorts:
+def ports_of(args: argparse.Namespace, kube: Kube, clock: Clock) -> PluginPorts:
     """Return the real machine, used as the flags say."""
     return PluginPorts(clock, kube, KernelMounts(), KernelDisk(direct_writes=args.direct_writes))
 

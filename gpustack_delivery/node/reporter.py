@@ -17,7 +17,6 @@ import logging
 import threading
 import traceback
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from math import inf
 from typing import Final
 
@@ -34,7 +33,7 @@ from gpustack_delivery.node.health import Health
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.resuming import Resuming
-from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection, Mounts
+from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection
 from gpustack_delivery.vocabulary.node_store import (
     Capacity,
     ModelEntry,
@@ -57,32 +56,23 @@ _CONFLICTS: Final = 3
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class PluginPorts:
-    """What the plugin needs of the world; see `ports`."""
-
-    clock: Clock
-    kube: Kube
-    mounts: Mounts
-    disk: Disk
-
-
 class Reporter:
     """Applies the spec of a node's store and writes its status.
 
     Args:
         node_name: which NodeModelStore is ours.
         namespace: where CA ConfigMaps live.
-        world: clock, API, mounts and disk.
         changes: what calls for a round.
     """
 
-    def __init__(  # noqa: PLR0913 - by keyword: a report is made from all of them
+    def __init__(  # noqa: PLR0913 - keyword-only dependencies
         self,
         *,
         node_name: str,
         namespace: str,
-        world: PluginPorts,
+        kube: Kube,
+        clock: Clock,
+        disk: Disk,
         changes: Changes,
         cache: NodeCache,
         health: Health,
@@ -94,7 +84,9 @@ class Reporter:
     ) -> None:
         self._node_name = node_name
         self._namespace = namespace
-        self._world = world
+        self._kube = kube
+        self._clock = clock
+        self._disk = disk
         self._changes = changes
         self._cache = cache
         self._health = health
@@ -104,9 +96,9 @@ class Reporter:
         self._resuming = resuming
         self._metrics = metrics
         own = ListSelection(NODE_MODEL_STORES, field_selector=f"metadata.name={node_name}")
-        self._stores: Informer[Json] = Informer(world.kube, world.clock, own, _own)
+        self._stores: Informer[Json] = Informer(kube, clock, own, _own)
         self._bundles: Informer[str] = Informer(
-            world.kube, world.clock, ListSelection(CONFIG_MAPS, namespace), ca_bundle_of
+            kube, clock, ListSelection(CONFIG_MAPS, namespace), ca_bundle_of
         )
         self._stores.subscribe(self._store_changed)
         self._bundles.subscribe(lambda key, old, new: changes.add())
@@ -173,7 +165,7 @@ class Reporter:
 
     def _say_absent(self) -> None:
         """Say what the plugin waits for: at first that is usual, after a while it is a mistake."""
-        now, before = self._world.clock.monotonic(), self._said_absent_at
+        now, before = self._clock.monotonic(), self._said_absent_at
         if before is not None and now - before < ROUND_SECONDS:
             return  # a change woke the reporter, and the wait is no longer by that
         self._said_absent_at = now
@@ -202,18 +194,18 @@ class Reporter:
         for _ in range(_CONFLICTS):
             stored = _stored_status(body)
             facts = self._facts(body, collection)
-            status = content(facts, stored.conditions, now=self._world.clock.now())
-            since = self._world.clock.monotonic() - self._written_at
+            status = content(facts, stored.conditions, now=self._clock.now())
+            since = self._clock.monotonic() - self._written_at
             if not worth_writing(stored, status, seconds_since_write=since):
                 return
             try:
-                self._written = self._world.kube.update(
+                self._written = self._kube.update(
                     NODE_MODEL_STORES, body | {"status": status.to_wire()}, subresource="status"
                 )
-                self._written_at = self._world.clock.monotonic()
+                self._written_at = self._clock.monotonic()
                 return
             except Conflict:
-                body = self._world.kube.get(NODE_MODEL_STORES, self._node_name)
+                body = self._kube.get(NODE_MODEL_STORES, self._node_name)
             except NotFound:
                 return  # it was deleted; its successor will be seen
         self._changes.add()
@@ -240,7 +232,7 @@ class Reporter:
     def _measure(self) -> str:
         """Learn the capacity, which stays where it cannot be measured; return the cap's note."""
         cache = self._cache
-        usage = self._world.disk.usage(cache.root.path)
+        usage = self._disk.usage(cache.root.path)
         stored_bytes = cache.trees.stored_bytes() + sum(cache.partials.sizes().values())
         self._capacity = Capacity(usage.total_bytes, stored_bytes, used_percent(usage))
         effective = self._configuration.watermarks(usage)

@@ -105,7 +105,7 @@ def needs_one_call_more(patch: Patch) -> None:
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         digest = request.manifest_digest
-        if self._context.cache.trees.has(digest) and digest not in told:
+        if self._cache.trees.has(digest) and digest not in told:
             told.add(digest)
             raise Pending(reporting.progress_message(digest, 1, 1))
         judge_and_mount(self, request, token)
@@ -122,15 +122,15 @@ def downloads_before_it_looks(patch: Patch) -> None:
         found = hub.list_tree(repository, commit, self.attempt.credential(self.grant))
         return Manifest.of(self.grant.patterns.filter(found))
 
-    marker = delivery._Delivery._marker
+    marker = delivery.Delivery._marker
 
     def marked(self: Any, manifest: Manifest) -> Any:
         if manifest.digest != self.attempt.digest:
             raise AttemptFault(FailureReason.INTEGRITY_MISMATCH, "the listing makes another digest")
         return marker(self, manifest)
 
-    patch.setattr(delivery._Delivery, "_list", listed)
-    patch.setattr(delivery._Delivery, "_marker", marked)
+    patch.setattr(delivery.Delivery, "_list", listed)
+    patch.setattr(delivery.Delivery, "_marker", marked)
 
 
 @breaks("NS-DL-06")
@@ -179,7 +179,7 @@ def keeps_the_room_of_the_cancelled(patch: Patch) -> None:
 
     def ended(self: Any, attempt: Any) -> AttemptFault | None:
         fault = outcome(self, attempt)
-        claims = self._context.collector._claims
+        claims = self._collector._claims
         if (
             fault is not None
             and fault.reason is FailureReason.CANCELED
@@ -283,9 +283,9 @@ def downloads_for_each_newcomer(patch: Patch) -> None:
     """Fetch everything once more for every artifact that joined meanwhile."""
     deliver = delivery.deliver
 
-    def delivered(attempt: Any, context: Any, changed: Any) -> None:
+    def delivered(attempt: Any, *rest: Any) -> None:
         for _ in attempt.sources():
-            deliver(attempt, context, changed)
+            deliver(attempt, *rest)
 
     patch.setattr(attempts, "deliver", delivered)
 
@@ -304,7 +304,7 @@ def lends_credentials(patch: Patch) -> None:
 @breaks("NS-DL-22")
 def writes_credentials_down(patch: Patch) -> None:
     """Keep the credential beside the download, for a resume after a restart."""
-    run = delivery._Delivery.run
+    run = delivery.Delivery.run
 
     def remembered(self: Any, changed: Any) -> None:
         token = self.attempt.credential(self.grant)
@@ -312,7 +312,7 @@ def writes_credentials_down(patch: Patch) -> None:
             (self.workspace.path / "credential").write_text(token.reveal(), "utf-8")
         run(self, changed)
 
-    patch.setattr(delivery._Delivery, "run", remembered)
+    patch.setattr(delivery.Delivery, "run", remembered)
 
 
 @breaks("NS-DL-30")

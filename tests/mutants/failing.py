@@ -105,7 +105,7 @@ def clears_up_after_the_cancelled(patch: Patch) -> None:
     def concluded(self: Any, attempt: Any, fault: Any) -> None:
         conclude(self, attempt, fault)
         if fault is not None and fault.reason is FailureReason.CANCELED:
-            self._context.cache.partials.discard(attempt.digest)
+            self._cache.partials.discard(attempt.digest)
 
     patch.setattr(Attempts, "_conclude", concluded)
 

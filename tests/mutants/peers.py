@@ -26,16 +26,16 @@ from tests.mutants.seams import Patch, breaks
 @breaks("NS-DL-05")
 def asks_the_hub_about_anchors(patch: Patch) -> None:
     """Let the hub deliver what no peer has, at the branch."""
-    run = delivery._Delivery.run
+    run = delivery.Delivery.run
 
-    def branched(self: Any, changed: Any) -> None:
+    def branched(self: Any) -> None:
         resolved = self.grant.resolved
         if not resolved.revision:
             grant = replace(self.grant, resolved=replace(resolved, revision="main"))
             self = replace(self, grant=grant)
-        run(self, changed)
+        run(self)
 
-    patch.setattr(delivery._Delivery, "run", branched)
+    patch.setattr(delivery.Delivery, "run", branched)
 
 
 @breaks("PS-SRV-01")
@@ -97,13 +97,13 @@ def believes_any_listing(patch: Patch) -> None:
 @breaks("PS-CLI-02")
 def starts_over_at_every_source(patch: Patch) -> None:
     """Throw away what a lost peer had brought."""
-    fetch = delivery._Delivery._fetched_from_hub
+    fetch = delivery.Delivery._fetched_from_hub
 
     def fetched(self: Any, *given: Any) -> bool:
         shutil.rmtree(self.workspace.state, ignore_errors=True)
         return fetch(self, *given)
 
-    patch.setattr(delivery._Delivery, "_fetched_from_hub", fetched)
+    patch.setattr(delivery.Delivery, "_fetched_from_hub", fetched)
 
 
 @breaks("PS-CLI-03")
@@ -124,12 +124,12 @@ def ignores_the_setting(patch: Patch) -> None:
     """Pull from peers as long as there is a port."""
 
     def searched(self: Any) -> Any:
-        peers = self.context.peers
+        peers = self.peers
         if peers is None:
             return nullcontext()
         return peers.search(self.attempt.digest, self.attempt.cancellation)
 
-    patch.setattr(delivery._Delivery, "_search", searched)
+    patch.setattr(delivery.Delivery, "_search", searched)
 
 
 @breaks("NS-REQ-01")

@@ -212,7 +212,7 @@ def mounts_nothing_while_invalid(patch: Patch) -> None:
     judge_and_mount = Mounting._judge_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
-        if fault := self.attempts._context.configuration.fault:
+        if fault := self.attempts._configuration.fault:
             raise NotReady(fault)
         judge_and_mount(self, request, token)
 

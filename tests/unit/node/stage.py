@@ -84,8 +84,8 @@ class Stage:
 
     def start(self, *, synced: bool = True) -> None:
         """Start a plugin; wait until it answers mounts."""
-        world = PluginPorts(self.clock, self.kube, self.mounts, self.disk)
-        self.plugin = Plugin(self.options(), world, self._routes)
+        ports = PluginPorts(self.clock, self.kube, self.mounts, self.disk)
+        self.plugin = Plugin(self.options(), ports, self._routes)
         self.plugin.start()
         if synced:
             eventually(lambda: self.https("/readyz")[0] == 200, "readiness")

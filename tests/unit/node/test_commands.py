@@ -52,8 +52,8 @@ def test_peer_sync_needs_to_know_whose_tokens_count() -> None:
 @pytest.mark.parametrize(("flags", "direct"), [((), False), (("--direct-writes",), True)])
 def test_writing_past_the_page_cache_is_asked_for(flags: tuple[str, ...], *, direct: bool) -> None:
     """The flag reaches the disk that all downloads write to; without it they are buffered."""
-    world = process.world_of(parsed(*flags), EmulatedKube(), ManualClock())
-    assert world.disk.direct_writes is direct
+    ports = process.ports_of(parsed(*flags), EmulatedKube(), ManualClock())
+    assert ports.disk.direct_writes is direct
 
 
 @pytest.fixture

@@ -37,8 +37,8 @@ def listing(stage: Stage) -> Iterator[str]:
     with Origin(EndlessHub()) as origin:
         stage.configure(hub={"huggingFaceEndpoint": origin.url})
         digest = stage.artifact()
-        world = PluginPorts(stage.clock, stage.kube, stage.mounts, stage.disk)
-        stage.plugin = Plugin(stage.options(), world)
+        ports = PluginPorts(stage.clock, stage.kube, stage.mounts, stage.disk)
+        stage.plugin = Plugin(stage.options(), ports)
         stage.plugin.start()
         eventually(lambda: stage.publish(digest)[0] == "ABORTED", "an attempt")
         eventually(lambda: len(origin.seen) > 3, "a few pages")

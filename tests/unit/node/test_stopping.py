@@ -25,8 +25,8 @@ def test_a_hub_that_never_answers_holds_up_no_stop(
     digest = stage.artifact()
     with Silent(accepts=accepts) as hub:
         stage.configure(hub={"huggingFaceEndpoint": f"{scheme}://{hub.address}"})
-        world = PluginPorts(stage.clock, stage.kube, stage.mounts, stage.disk)
-        stage.plugin = Plugin(stage.options(), world, HubClientFactory)
+        ports = PluginPorts(stage.clock, stage.kube, stage.mounts, stage.disk)
+        stage.plugin = Plugin(stage.options(), ports, HubClientFactory)
         stage.plugin.start()
         eventually(lambda: stage.publish(digest)[0] == "ABORTED", "an attempt")
         eventually(hub.waited_for, "a listing that waits")
