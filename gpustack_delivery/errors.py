@@ -26,6 +26,9 @@ secret.
 
 from __future__ import annotations
 
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import StrEnum
 
 
@@ -201,3 +204,18 @@ class Unreachable(ApiFault):
 
 class ReadTimeout(Unreachable):
     """An answer that had begun told nothing for longer than its reader wanted to wait."""
+
+
+@contextmanager
+def as_host_fault(what: str) -> Iterator[None]:
+    """Turn an OSError into a HostFault, "`what`: strerror"; the path goes only into its detail."""
+    try:
+        yield
+    except OSError as error:
+        raise HostFault(f"{what}: {error.strerror}", detail=str(error)) from error
+
+
+def describe_defect(error: BaseException) -> str:
+    """Return an unexpected exception's type and stack, without its text: that may hold a secret."""
+    stack = "".join(traceback.format_tb(error.__traceback__))
+    return f"{type(error).__name__} at\n{stack}"

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import logging
 import threading
-import traceback
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NoReturn
@@ -26,7 +25,14 @@ from gpustack_delivery.decisions.reporting import (
     failure_message,
     progress_message,
 )
-from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
+from gpustack_delivery.errors import (
+    AttemptFault,
+    FailureReason,
+    HostFault,
+    NotReady,
+    Pending,
+    describe_defect,
+)
 from gpustack_delivery.node.attempt import Attempt, AttemptProgress
 from gpustack_delivery.node.cache import hex_of
 from gpustack_delivery.node.collector import Collector, NodeCache
@@ -267,11 +273,8 @@ class Attempts:
         except AttemptFault as fault:
             return fault
         except Exception as error:  # noqa: BLE001 - the thread's last door: each end has a record
-            # Where it happened, and not what it says: a foreign error's text may hold anything.
-            stack = "".join(traceback.format_tb(error.__traceback__))
-            detail = f"{type(error).__name__} at\n{stack}"
             return AttemptFault(
-                FailureReason.SOURCE_UNAVAILABLE, "an internal error", detail=detail
+                FailureReason.SOURCE_UNAVAILABLE, "an internal error", detail=describe_defect(error)
             )
         return None
 

@@ -12,14 +12,18 @@ from __future__ import annotations
 
 import logging
 import threading
-import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from gpustack_delivery.decisions import capacity
 from gpustack_delivery.decisions.configuration import check
-from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason
+from gpustack_delivery.errors import (
+    AttemptFault,
+    ConfigurationFault,
+    FailureReason,
+    describe_defect,
+)
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import FilesystemUsage, Hub
@@ -125,8 +129,7 @@ class Configuration:
             except ConfigurationFault as fault:
                 faults.append(str(fault))
             except Exception as error:  # noqa: BLE001 - the store must say it; reports must go on
-                stack = "".join(traceback.format_tb(error.__traceback__))
-                _log.error("spec.hub cannot be used: %s at\n%s", type(error).__name__, stack)
+                _log.error("spec.hub cannot be used: %s", describe_defect(error))
                 faults.append(
                     f"spec.hub cannot be used, the plugin's log says why: {type(error).__name__}"
                 )

@@ -11,7 +11,6 @@ Rules: NS-AUT-12, NS-DL-01, NS-DL-26, NS-REF-04, NS-FR-08.
 from __future__ import annotations
 
 import logging
-import traceback
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from importlib.metadata import version
@@ -28,6 +27,7 @@ from gpustack_delivery.errors import (
     NotReady,
     Pending,
     Refused,
+    describe_defect,
 )
 from gpustack_delivery.node.mounting import Mounting, follow
 from gpustack_delivery.node.socket_server import SocketServer
@@ -138,8 +138,7 @@ def _answered(context: Any, call: Callable[[], None]) -> None:
             _log.error("call failed: %s detail=%s", error, error.detail)
         message, code = str(error), code or grpc.StatusCode.INTERNAL
     except Exception as error:  # noqa: BLE001 - the last door: an unknown text never leaves
-        stack = "".join(traceback.format_tb(error.__traceback__))
-        _log.error("call failed by a mistake of ours: %s at\n%s", type(error).__name__, stack)
+        _log.error("call failed by a mistake of ours: %s", describe_defect(error))
         message, code = "an internal error; the plugin's log names it", grpc.StatusCode.INTERNAL
     else:
         return

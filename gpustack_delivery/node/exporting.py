@@ -15,6 +15,7 @@ from gpustack_delivery.errors import HostFault
 from gpustack_delivery.node.cache import hex_of
 from gpustack_delivery.node.markers import encode_listing, read_listing, read_marker
 from gpustack_delivery.node.media import LISTING, MediumWriter
+from gpustack_delivery.node.records import open_nofollow
 from gpustack_delivery.vocabulary.manifest import Manifest
 
 
@@ -33,8 +34,7 @@ def export_tree(cache_root: Path, digest: str, medium: MediumWriter, hashing: Ha
     medium.add(f"{name}/{LISTING}", len(listing), io.BytesIO(listing))
     for entry in manifest.entries:
         hasher = hashing.start(entry.algorithm, entry.size_bytes)
-        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-        with os.fdopen(os.open(directory / "tree" / entry.path, flags), "rb") as file:
+        with os.fdopen(open_nofollow(directory / "tree" / entry.path), "rb") as file:
             content = cast("IO[bytes]", HashedReader(file, hasher))
             medium.add(f"{name}/tree/{entry.path}", entry.size_bytes, content)
         if hasher.hexdigest() != entry.hex:

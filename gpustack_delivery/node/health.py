@@ -11,10 +11,8 @@ Rules: NS-AUT-14, NS-REF-04..06, NS-GC-08, NS-RES-15.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
-from contextlib import contextmanager
 
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.errors import ConfigurationFault, HostFault, as_host_fault
 from gpustack_delivery.node.cache import is_away
 from gpustack_delivery.node.collector import NodeCache
 from gpustack_delivery.ports import Clock, Mounts
@@ -77,7 +75,7 @@ class Health:
         cache = self._cache
         cache.root.open()
         try:
-            with _said_in_a_line():
+            with as_host_fault("the cache cannot be read"):
                 cache.digest_records.load()
                 cache.trees.load()
                 cache.waiting.load()
@@ -97,7 +95,7 @@ class Health:
         except HostFault as fault:
             message = f"the references on this node cannot be read: {fault}"
             raise HostFault(message, detail=fault.detail) from fault
-        with _said_in_a_line():
+        with as_host_fault("the cache cannot be read"):
             for digest in cache.references.rebuild(table):
                 if cache.trees.has(digest):
                     self._lost(digest)
@@ -110,12 +108,3 @@ class Health:
             self._cache.digest_records.remember(digest, used_at=self._clock.now())
         except HostFault as fault:
             _log.error("last use not recorded: digest=%s detail=%s", digest, fault.detail)
-
-
-@contextmanager
-def _said_in_a_line() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        message = f"the cache cannot be read: {error.strerror}"
-        raise HostFault(message, detail=str(error)) from error

@@ -5,22 +5,16 @@ Rules: NS-DL-10, NS-DL-11, NS-REQ-05.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.adapters.http import Http
 from gpustack_delivery.adapters.hubs import hub_client
 from gpustack_delivery.adapters.rate_limits import RateLimits
 from gpustack_delivery.node.downloading import (
-    Cancellation,
     Downloader,
     NodeDownloadLimits,
-    TargetFile,
 )
 from gpustack_delivery.node.sampling import Sampler
-from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Clock, Disk, Hub
-from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.artifact import HubKind
 from gpustack_delivery.vocabulary.node_store import HubAccess
 
@@ -33,7 +27,7 @@ class HttpHubClient:
     ) -> None:
         self._access = access
         self._http = http
-        self._downloader = downloader
+        self.fetch = downloader.fetch
         self.sample = sampler.sample
 
     def hub(self, kind: HubKind) -> Hub:
@@ -43,24 +37,6 @@ class HttpHubClient:
             ConfigurationFault: the spec names no usable endpoint of that kind.
         """
         return hub_client(kind, self._access, self._http)
-
-    def fetch(
-        self,
-        targets: Sequence[TargetFile],
-        workspace: Workspace,
-        *,
-        credential: Callable[[], Token | None],
-        cancellation: Cancellation,
-        received: Callable[[int], None],
-    ) -> None:
-        """Download files; see `downloading.Downloader.fetch`."""
-        self._downloader.fetch(
-            targets,
-            workspace,
-            credential=credential,
-            cancellation=cancellation,
-            received=received,
-        )
 
     def close(self) -> None:
         """Start nothing new on these connections."""

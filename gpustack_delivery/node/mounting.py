@@ -42,6 +42,7 @@ from gpustack_delivery.errors import (
     NotReady,
     Pending,
     Refused,
+    as_host_fault,
 )
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
@@ -326,8 +327,5 @@ def follow(target: str) -> str:
 
 
 def _make_target(target: Path) -> None:
-    try:
+    with as_host_fault("the target directory cannot be made"):
         target.mkdir(mode=0o750, parents=True, exist_ok=True)
-    except OSError as error:
-        message = f"the target directory cannot be made: {error.strerror}"
-        raise HostFault(message, detail=str(error)) from error

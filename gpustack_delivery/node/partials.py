@@ -16,7 +16,7 @@ import threading
 from collections.abc import Set
 from pathlib import Path
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, delete_tree, digest_of, hex_of
 from gpustack_delivery.node.trees import clear, directories
 from gpustack_delivery.node.workspace import Workspace
@@ -43,7 +43,7 @@ class Partials:
             HostFault: the filesystem refused.
         """
         parent = self._root.partial / hex_of(digest)
-        try:
+        with as_host_fault("the download cannot be prepared"):
             _remove_other(parent)
             parent.mkdir(mode=0o755, exist_ok=True)
             newest = max(_numbered(parent), default=0)
@@ -57,9 +57,6 @@ class Partials:
                 directory.mkdir(mode=0o755, parents=True, exist_ok=True)
             _keep_files(workspace.state)
             (workspace.path / "marker").unlink(missing_ok=True)  # of a publication that was cut
-        except OSError as error:
-            message = f"the download cannot be prepared: {error.strerror}"
-            raise HostFault(message, detail=str(error)) from error
         with self._lock:
             self._known[digest] = workspace
         return workspace

@@ -8,6 +8,7 @@ reader decides what the absence means. Markers, references and digest records ar
 from __future__ import annotations
 
 import errno
+import hashlib
 import logging
 import os
 from collections.abc import Iterator
@@ -18,13 +19,18 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.vocabulary.resources import Json
 
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 _PIECE_BYTES: Final = 64 << 10
 _log = logging.getLogger(__name__)
+
+
+def record_name(target: str) -> str:
+    """Return the file name of a target path's record: a hash, as a path may hold any character."""
+    return hashlib.sha256(target.encode("utf-8", "surrogateescape")).hexdigest() + ".json"
 
 
 def write_record(path: Path, record: Json, disk: Disk, *, mode: int = 0o600) -> None:
@@ -39,15 +45,11 @@ def write_record(path: Path, record: Json, disk: Disk, *, mode: int = 0o600) -> 
 def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) -> None:
     """Write a small file in one step that outlives a power cut; see `write_record`."""
     fresh = path.with_name(path.name + ".tmp")
-    try:
+    with as_host_fault("a record cannot be written"):
         write_afresh(fresh, content, mode)
         disk.sync_file(fresh)
         fresh.replace(path)
         disk.sync_directory(path.parent)
-    except OSError as error:
-        raise HostFault(
-            f"a record cannot be written: {error.strerror}", detail=str(error)
-        ) from error
 
 
 def write_afresh(path: Path, content: bytes, mode: int) -> None:
@@ -70,14 +72,18 @@ def write_afresh(path: Path, content: bytes, mode: int) -> None:
         os.close(descriptor)
 
 
+def open_nofollow(path: Path) -> int:
+    """Return a descriptor for reading, without following a symlink or blocking on a FIFO."""
+    return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+
+
 def content_of(path: Path) -> bytes:
     """Return what a file of ours holds; a link is none, and a pipe is not waited for.
 
     Raises:
         OSError: it cannot be read, or is a link.
     """
-    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-    descriptor = os.open(path, flags)
+    descriptor = open_nofollow(path)
     try:
         return b"".join(iter(partial(os.read, descriptor, _PIECE_BYTES), b""))
     finally:
@@ -126,9 +132,6 @@ def remove_record(path: Path, disk: Disk) -> None:
     Raises:
         HostFault: the filesystem refused.
     """
-    try:
+    with as_host_fault("a record cannot be removed"):
         path.unlink(missing_ok=True)
         disk.sync_directory(path.parent)
-    except OSError as error:
-        message = f"a record cannot be removed: {error.strerror}"
-        raise HostFault(message, detail=str(error)) from error

@@ -23,7 +23,7 @@ from typing import Final, Self
 
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
-from gpustack_delivery.node.records import read_record, remove_record, write_record
+from gpustack_delivery.node.records import read_record, record_name, remove_record, write_record
 from gpustack_delivery.ports import Disk, Mount
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import present
@@ -194,10 +194,7 @@ class References:
             remove_record(path, self._disk)
 
     def _path(self, target: str) -> Path:
-        # A target is unique on a node and may hold any character; its hash is both a key and a file
-        # name.
-        name = hashlib.sha256(target.encode("utf-8", "surrogateescape")).hexdigest()
-        return self._root.references / f"{name}.json"
+        return self._root.references / record_name(target)
 
 
 def shown_digest(mount: Mount) -> str | None:

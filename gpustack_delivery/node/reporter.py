@@ -15,14 +15,20 @@ from __future__ import annotations
 
 import logging
 import threading
-import traceback
 from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Final
 
 from gpustack_delivery.decisions.capacity import used_percent
 from gpustack_delivery.decisions.reporting import ReportFacts, content, worth_writing
-from gpustack_delivery.errors import ApiFault, Conflict, FailureReason, HostFault, NotFound
+from gpustack_delivery.errors import (
+    ApiFault,
+    Conflict,
+    FailureReason,
+    HostFault,
+    NotFound,
+    describe_defect,
+)
 from gpustack_delivery.informer import Informer, Key
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.changes import Changes
@@ -138,10 +144,7 @@ class Reporter:
                 _log.warning("report failed: %s detail=%s", fault, fault.detail)
                 pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
             except Exception as error:  # noqa: BLE001 - the last door: a node must not fall silent
-                stack = "".join(traceback.format_tb(error.__traceback__))
-                _log.error(
-                    "report failed by a mistake of ours: %s at\n%s", type(error).__name__, stack
-                )
+                _log.error("report failed by a mistake of ours: %s", describe_defect(error))
                 pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
 
     def _pause(self) -> float:

@@ -8,7 +8,6 @@ answer. Being redirected is no proof yet, the content's own host has the last wo
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -57,7 +56,7 @@ class Sampler:
             except RetryableFailure as again:
                 if pause is None:
                     raise AttemptFault(again.reason, str(again)) from None
-                self._rest(max(pause, again.wish_seconds), cancellation)
+                cancellation.pause(self._clock, max(pause, again.wish_seconds))
         raise AssertionError("the last pause is None")
 
     def _ask(
@@ -91,16 +90,3 @@ class Sampler:
             answer.status, answer.headers, RangeRequest(begin, size, redirected, self._clock.now())
         )
         return answer.body[begin - body.start : end - body.start]
-
-    def _rest(self, seconds: float, cancellation: Cancellation) -> None:
-        """Wait, unless the attempt ends."""
-        ended = threading.Condition()
-
-        def wake() -> None:
-            with ended:
-                ended.notify_all()
-
-        until = self._clock.monotonic() + seconds
-        with cancellation.attached(wake), ended:
-            while not cancellation.requested and (left := until - self._clock.monotonic()) > 0:
-                self._clock.wait(ended, left)

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.decisions.collection import STALE_SECONDS
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, delete_tree, digest_of, hex_of
 from gpustack_delivery.node.inspection import Inspection
 from gpustack_delivery.node.links import place
@@ -153,15 +153,12 @@ class Trees:
         Raises:
             HostFault: the filesystem refused; the download stays a partial and can be resumed.
         """
-        try:
+        with as_host_fault("the download cannot be published"):
             links = place(workspace, manifest.entries)
             seal(workspace, manifest, marker, self._disk)
             self._move_in(workspace, marker)
             if links:
                 self._occupancy.linked()
-        except OSError as error:
-            message = f"the download cannot be published: {error.strerror}"
-            raise HostFault(message, detail=str(error)) from error
         # The engine's checkpoints travelled along, so that no moment existed without them or the
         # tree.
         clear(self._root.published / hex_of(manifest.digest) / "state")
@@ -179,11 +176,8 @@ class Trees:
             marker = read_marker(directory, digest) if digest else None
             if marker is None:  # an import that is under way
                 continue
-            try:
+            with as_host_fault("an imported tree cannot be published"):
                 self._move_in(directory, marker)
-            except OSError as error:
-                message = f"an imported tree cannot be published: {error.strerror}"
-                raise HostFault(message, detail=str(error)) from error
             _log.info("imported: digest=%s", marker.digest)
 
     def remove(self, digest: str, *, in_use: Callable[[str], bool]) -> bool:

@@ -22,6 +22,7 @@ from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.node.cache import LAYOUT, digest_of, hex_of
 from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
 from gpustack_delivery.node.markers import read_listing, read_marker
+from gpustack_delivery.node.records import open_nofollow
 from gpustack_delivery.node.trees import directories
 from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry
 
@@ -202,9 +203,7 @@ def compare(
     Raises:
         OSError: it cannot be read.
     """
-    # Not following and not blocking: a link or a pipe in place of the file is damage, no trap.
-    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-    with os.fdopen(os.open(path, flags), "rb", buffering=0) as file:
+    with os.fdopen(open_nofollow(path), "rb", buffering=0) as file:
         facts = os.fstat(file.fileno())
         if not stat.S_ISREG(facts.st_mode):
             return "it is no regular file"

@@ -23,7 +23,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.node.cache import walk
 from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
 from gpustack_delivery.node.records import write_afresh
@@ -62,14 +62,10 @@ class HubCacheViews:
         key = hashlib.sha256(repr((name, sorted(references.items()))).encode()).hexdigest()[:16]
         place = published / "views" / key
         view = place / "published" / published.name / "tree"
-        with self._lock:
-            try:
-                if not _is_whole(view / name, tree, references):
-                    _set_aside(place)
-                    _build(view / name, tree, references)
-            except OSError as error:
-                message = f"the files cannot be linked into a hub cache's layout: {error.strerror}"
-                raise HostFault(message, detail=str(error)) from error
+        with self._lock, as_host_fault("the files cannot be linked into a hub cache's layout"):
+            if not _is_whole(view / name, tree, references):
+                _set_aside(place)
+                _build(view / name, tree, references)
         return view
 
 

@@ -10,7 +10,6 @@ Rules: NS-DL-22, NS-REF-06.
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import threading
 from collections.abc import Iterator
@@ -21,9 +20,9 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.node.cache import CacheRoot
-from gpustack_delivery.node.records import read_record, remove_record, write_record
+from gpustack_delivery.node.records import read_record, record_name, remove_record, write_record
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.resources import Json
 
@@ -118,17 +117,13 @@ class WaitingVolumes:
         return len({request.pod_uid for request in self.requests()})
 
     def _path(self, target: str) -> Path:
-        name = hashlib.sha256(target.encode("utf-8", "surrogateescape")).hexdigest()
-        return self._folder / f"{name}.json"
+        return self._folder / record_name(target)
 
 
 def _make(folder: Path) -> None:
     """Make the folder of the records, which caches of earlier versions lack."""
-    try:
+    with as_host_fault("a folder cannot be made"):
         folder.mkdir(mode=0o700, exist_ok=True)
-    except OSError as error:
-        message = f"a folder cannot be made: {error.strerror}"
-        raise HostFault(message, detail=str(error)) from error
 
 
 def _to_wire(request: MountRequest) -> Json:
