@@ -30,8 +30,8 @@ from gpustack_delivery.vocabulary.artifact import (
 from gpustack_delivery.vocabulary.conditions import find
 from gpustack_delivery.vocabulary.patterns import Patterns
 
-_MOST_NAME_BYTES: Final = 255
-_MOST_PATH_BYTES: Final = 4095
+_MAX_NAME_BYTES: Final = 255
+_MAX_PATH_BYTES: Final = 4095
 FILES: Final = "Files"
 HUB_CACHE: Final = "HuggingFaceCache"
 LAYOUTS: Final = ("", FILES, HUB_CACHE)
@@ -98,7 +98,7 @@ class MountGrant:
         return self.resolved.manifest_digest
 
 
-def check_form(request: MountRequest) -> None:
+def check_required_fields(request: MountRequest) -> None:
     """Check that a request has what every publish call has.
 
     Raises:
@@ -128,24 +128,24 @@ def authorize(
     Raises:
         Refused: a rule says no; the message names it.
     """
-    _judge_volume(request, kubelet)
-    return _judge_artifact(request, artifact)
+    _check_volume(request, kubelet)
+    return _check_artifact(request, artifact)
 
 
 def _too_long(target: str) -> bool:
     """Say whether a path, or a name in it, is too long for the kernel."""
     longest = max(len(name) for name in target.encode().split(b"/"))
-    return longest > _MOST_NAME_BYTES or len(target.encode()) > _MOST_PATH_BYTES
+    return longest > _MAX_NAME_BYTES or len(target.encode()) > _MAX_PATH_BYTES
 
 
-def lies_in(target: str, directory: PurePosixPath) -> bool:
+def is_under(target: str, directory: PurePosixPath) -> bool:
     """Say whether an absolute path lies below a directory, `.` and `..` worked out on paper."""
     # normpath keeps two leading slashes apart from one; for a target they mean the same.
     plain = PurePosixPath("/" + os.path.normpath(target).lstrip("/"))
     return target.startswith("/") and "\0" not in target and directory in plain.parents
 
 
-def _judge_volume(request: MountRequest, kubelet: KubeletDirectory) -> None:
+def _check_volume(request: MountRequest, kubelet: KubeletDirectory) -> None:
     if not request.ephemeral:
         raise Refused(
             "the volume must be inline ephemeral: csi.storage.k8s.io/ephemeral is not true"
@@ -157,14 +157,14 @@ def _judge_volume(request: MountRequest, kubelet: KubeletDirectory) -> None:
             f"the layout attribute must be {' or '.join(LAYOUTS[1:])}, or be left out: "
             f"{request.layout[:100]!r}"
         )
-    inside = lies_in(request.target, kubelet.path) and lies_in(
+    inside = is_under(request.target, kubelet.path) and is_under(
         request.resolved_target, kubelet.resolved
     )
     if not inside:
         raise Refused("the target path must lie under the kubelet directory, symlinks followed")
 
 
-def _judge_artifact(request: MountRequest, artifact: ModelArtifact | None) -> MountGrant:
+def _check_artifact(request: MountRequest, artifact: ModelArtifact | None) -> MountGrant:
     if artifact is None:
         raise Refused(
             f"a ModelArtifact named by the artifact attribute must exist in the Pod's namespace: "

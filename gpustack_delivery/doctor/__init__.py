@@ -80,5 +80,5 @@ def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
 
 def _print(finding: Finding) -> None:
     mark = "ok     " if finding.ok else "PROBLEM"
-    said = "; ".join(filter(None, (finding.message, finding.remedy)))
-    say(f"{mark} {finding.check}: {plain(said)}")
+    text = "; ".join(filter(None, (finding.message, finding.remedy)))
+    say(f"{mark} {finding.check}: {plain(text)}")

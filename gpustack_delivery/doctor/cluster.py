@@ -18,7 +18,7 @@ from gpustack_delivery.doctor.workloads import (
     WORKER,
     check_workload,
     find_workload,
-    remedy_of_silence,
+    unreachable_worker_remedy,
 )
 from gpustack_delivery.errors import ApiFault, Forbidden, NotFound, ResolutionReason
 from gpustack_delivery.ports import Clock, ForwardedRequest, Kube, ListSelection
@@ -35,8 +35,8 @@ from gpustack_delivery.vocabulary.resources import (
 )
 from gpustack_delivery.vocabulary.settings import SECRET_NAME, SETTINGS, read_secret
 
-_SECONDS: Final = 15.0
-_MOST_SECONDS_APART: Final = 60
+_TIMEOUT_SECONDS: Final = 15.0
+_MAX_SKEW_SECONDS: Final = 60
 _OLDEST_MINOR: Final = 29
 _WEBHOOKS: Final = Resource(
     "admissionregistration.k8s.io",
@@ -71,14 +71,14 @@ def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Fi
 
 def _serves_our_kinds(kube: Kube) -> bool:
     try:
-        kube.get_raw(f"/apis/{GROUP}/{STORED_VERSION}", timeout_seconds=_SECONDS)
+        kube.get_raw(f"/apis/{GROUP}/{STORED_VERSION}", timeout_seconds=_TIMEOUT_SECONDS)
     except ApiFault:
         return False
     return True
 
 
 def _version(kube: KubeClient) -> str:
-    found = decode(kube.get_raw("/version", timeout_seconds=_SECONDS)) or {}
+    found = decode(kube.get_raw("/version", timeout_seconds=_TIMEOUT_SECONDS)) or {}
     if "gitVersion" not in found:
         raise Problem("what answers is no Kubernetes API server", "correct the kubeconfig")
     minor = "".join(filter(str.isdigit, found.get("minor", "")))
@@ -91,15 +91,15 @@ def _version(kube: KubeClient) -> str:
 
 def check_clock(kube: KubeClient, clock: Clock) -> str:
     """Compare this machine's clock with the API server's."""
-    reply = kube.pass_on(ForwardedRequest("GET", "/version"), timeout_seconds=_SECONDS)
+    reply = kube.pass_on(ForwardedRequest("GET", "/version"), timeout_seconds=_TIMEOUT_SECONDS)
     reply.read()
     if not (date := reply.header("Date")):
         return "not compared: the API server does not say its time"
-    apart = round(clock.now() - parsedate_to_datetime(date).timestamp())
-    if abs(apart) > _MOST_SECONDS_APART:
-        where = "ahead of" if apart > 0 else "behind"
+    skew = round(clock.now() - parsedate_to_datetime(date).timestamp())
+    if abs(skew) > _MAX_SKEW_SECONDS:
+        where = "ahead of" if skew > 0 else "behind"
         raise Problem(
-            f"this machine is {abs(apart)} s {where} the API server, so certificates and tokens "
+            f"this machine is {abs(skew)} s {where} the API server, so certificates and tokens "
             "may be refused",
             "have NTP set both clocks",
         )
@@ -120,7 +120,7 @@ def _webhooks(kube: KubeClient, namespace: str) -> str:
     target = f"{MODEL_ARTIFACTS.path(namespace)}?dryRun=All"
     headers = {"Content-Type": "application/json", "Accept": "application/json"}
     request = ForwardedRequest("POST", target, headers, json.dumps(body).encode())
-    reply = kube.pass_on(request, timeout_seconds=_SECONDS)
+    reply = kube.pass_on(request, timeout_seconds=_TIMEOUT_SECONDS)
     answer = reply.read()
     if reply.status < 300:
         return "they answer"
@@ -131,7 +131,7 @@ def _webhooks(kube: KubeClient, namespace: str) -> str:
         raise Problem(fault.detail, "name a namespace that exists with --namespace")
     raise Problem(
         fault.detail or str(fault),
-        remedy_of_silence(kube, fault.detail, 9443, "worker.hostNetwork=true"),
+        unreachable_worker_remedy(kube, fault.detail, 9443, "worker.hostNetwork=true"),
     )
 
 
@@ -147,30 +147,32 @@ def _public_api(kube: Kube) -> str:
         conditions = (service.get("status") or {}).get("conditions") or ()
         available: Json = next((one for one in conditions if one["type"] == "Available"), {})
         if available.get("status") != "True":
-            said = available.get("message", "nobody has looked yet")
+            details = available.get("message", "nobody has looked yet")
             raise Problem(
-                f"{name} is not available: {said}",
-                remedy_of_silence(kube, said, 9444, "publicApi.enabled=false")
+                f"{name} is not available: {details}",
+                unreachable_worker_remedy(kube, details, 9444, "publicApi.enabled=false")
                 + "; until then no namespace of the cluster is removed",
             )
     return "available" if found else "not installed"
 
 
 def _nodes(kube: Kube) -> str:
-    stores = [NodeModelStore.from_wire(item) for item in every(kube, NODE_MODEL_STORES)]
+    stores = [NodeModelStore.from_wire(item) for item in list_all(kube, NODE_MODEL_STORES)]
     if not stores:
         raise Problem(
             "no node has a NodeModelStore",
             "see whether a worker leads, in its log, and whether kubelet knows the plugin: "
             "kubectl get csinodes",
         )
-    troubled: dict[str, list[str]] = {}
+    by_problem: dict[str, list[str]] = {}
     for one in stores:
         if why := store_problem(one):
-            troubled.setdefault(why, []).append(one.metadata.name)
-    if troubled:
-        said = [f"{', '.join(names[:3])}{_more(names)}: {why}" for why, names in troubled.items()]
-        raise Problem(_few(said), "run doctor in the plugin's Pod on such a node")
+            by_problem.setdefault(why, []).append(one.metadata.name)
+    if by_problem:
+        details = [
+            f"{', '.join(names[:3])}{_more(names)}: {why}" for why, names in by_problem.items()
+        ]
+        raise Problem(_first_three(details), "run doctor in the plugin's Pod on such a node")
     return f"{len(stores)} ready"
 
 
@@ -187,15 +189,15 @@ def store_problem(store: NodeModelStore) -> str:
 
 def _hubs(kube: Kube) -> str:
     """Read what the worker met when it asked the hubs, which it does from another place."""
-    silent = [
+    unreachable = [
         f"{item['metadata']['namespace']}/{item['metadata']['name']}: {one.message}"
-        for item in every(kube, MODEL_ARTIFACTS)
+        for item in list_all(kube, MODEL_ARTIFACTS)
         for one in map(Condition.from_wire, (item.get("status") or {}).get("conditions") or ())
         if one.reason == ResolutionReason.SOURCE_UNAVAILABLE
     ]
-    if silent:
+    if unreachable:
         raise Problem(
-            f"the worker does not reach them for {_few(silent)}",
+            f"the worker does not reach them for {_first_three(unreachable)}",
             "correct the Settings of endpoint, proxy and CA bundle, or let the worker out",
         )
     return "no ModelArtifact waits for one"
@@ -216,16 +218,17 @@ def _settings(kube: Kube) -> str:
         wrong += [f"{name} {fault}" for name, fault in faults.items()]
     if wrong:
         raise Problem(
-            _few(wrong), f"correct the Secret {SECRET_NAME}: docs/operations.md lists the Settings"
+            _first_three(wrong),
+            f"correct the Secret {SECRET_NAME}: docs/operations.md lists the Settings",
         )
     containers = worker["spec"]["template"]["spec"]["containers"]
     variables = [each["name"] for one in containers for each in one.get("env") or ()]
     if unknown := settings.unknown_seeds(variables):
-        raise Problem(_few(unknown), "correct the chart's value worker.env")
+        raise Problem(_first_three(unknown), "correct the chart's value worker.env")
     return "all can be used"
 
 
-def every(kube: Kube, resource: Resource) -> Iterator[Json]:
+def list_all(kube: Kube, resource: Resource) -> Iterator[Json]:
     """Yield all objects of a kind."""
     token = ""
     while True:
@@ -235,7 +238,7 @@ def every(kube: Kube, resource: Resource) -> Iterator[Json]:
             return
 
 
-def _few(found: list[str]) -> str:
+def _first_three(found: list[str]) -> str:
     return "; ".join(found[:3]) + _more(found)
 
 

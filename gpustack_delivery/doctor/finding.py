@@ -27,10 +27,10 @@ class Problem(Exception):
         self.remedy = remedy
 
 
-def check(name: str, look: Callable[[], str]) -> Finding:
+def check(name: str, run: Callable[[], str]) -> Finding:
     """Run a check, which returns how things are or raises; whatever fails is a finding."""
     try:
-        return Finding(name, ok=True, message=withhold(look()))
+        return Finding(name, ok=True, message=withhold(run()))
     except Problem as problem:
         message, remedy = str(problem), problem.remedy
     except Forbidden as fault:

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from gpustack_delivery.adapters.http import Http, TransportFault
 from gpustack_delivery.adapters.hubs import hub_client
 from gpustack_delivery.adapters.proxies import ProxyRule
-from gpustack_delivery.doctor.cluster import every
+from gpustack_delivery.doctor.cluster import list_all
 from gpustack_delivery.doctor.finding import Finding, Problem, check
 from gpustack_delivery.errors import ApiFault, HubFault, ResolutionReason
 from gpustack_delivery.ports import Hub, Kube, ListSelection
@@ -30,7 +30,7 @@ _FIRST_BYTE: Final = {"Range": "bytes=0-0"}
 def check_hubs(kube: Kube, namespace: str, access: HubAccess) -> Iterator[Finding]:
     """Check each hub that artifacts name, Hugging Face when there is none."""
     try:
-        artifacts = [ModelArtifact.from_wire(item) for item in every(kube, MODEL_ARTIFACTS)]
+        artifacts = [ModelArtifact.from_wire(item) for item in list_all(kube, MODEL_ARTIFACTS)]
     except ApiFault:  # the check of rights says so
         artifacts = []
     sources = [artifact.spec.source for artifact in artifacts]
@@ -46,7 +46,7 @@ def _hub(
     kind: HubKind,
     artifacts: Sequence[ModelArtifact],
 ) -> str:
-    endpoint, way = access.endpoint(kind), _way(access, access.endpoint(kind))
+    endpoint, via = access.endpoint(kind), _proxy_description(access, access.endpoint(kind))
     bundle = _ca_bundle(kube, namespace, access)
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         hub = hub_client(kind, access, http)
@@ -56,10 +56,10 @@ def _hub(
         except HubFault as fault:
             if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE:
                 raise Problem(
-                    f"{endpoint} does not answer {way}: {fault}",
+                    f"{endpoint} does not answer {via}: {fault}",
                     "correct the Settings of endpoint, proxy and CA bundle, or let the node out",
                 ) from None
-        return f"{endpoint} answers {way}{_files(http, hub, kind, artifacts)}"
+        return f"{endpoint} answers {via}{_files(http, hub, kind, artifacts)}"
 
 
 def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifact]) -> str:
@@ -97,7 +97,7 @@ def _first_byte(http: Http, url: str) -> str:
     return f", and {host} sends files"
 
 
-def _way(access: HubAccess, endpoint: str) -> str:
+def _proxy_description(access: HubAccess, endpoint: str) -> str:
     if access.https_proxy:
         rule = ProxyRule.configured(access.https_proxy, access.no_proxy)
     else:

@@ -17,7 +17,7 @@ from gpustack_delivery.doctor.finding import Finding, Problem, check
 from gpustack_delivery.doctor.hubs import check_hubs
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.node.peers.options import TOKEN_FILE
-from gpustack_delivery.node.planning import watermarks_in_force
+from gpustack_delivery.node.planning import effective_watermarks
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.node_store import NodeModelStore
 from gpustack_delivery.vocabulary.resources import (
@@ -44,9 +44,9 @@ def check_machine(kubelet: Path, cache: Path) -> Iterator[Finding]:
     """Check what needs no API server."""
     yield check("kubelet directory", partial(_kubelet, kubelet))
     plugin = kubelet / "plugins" / DRIVER_NAME / "csi.sock"
-    yield check("plugin", partial(_answers, plugin, "main"))
+    yield check("plugin", partial(_socket, plugin, "main"))
     registration = kubelet / "plugins_registry" / f"{DRIVER_NAME}-reg.sock"
-    yield check("registrar", partial(_answers, registration, "registrar"))
+    yield check("registrar", partial(_socket, registration, "registrar"))
     yield check("cache", partial(_cache, cache))
 
 
@@ -55,7 +55,7 @@ def check_node(
 ) -> Iterator[Finding]:
     """Check what a node has from its cluster."""
     yield check("clock", partial(check_clock, kube, clock))
-    yield check("rights", partial(_rights, kube, namespace))
+    yield check("rights", partial(_permissions, kube, namespace))
     stores: list[NodeModelStore] = []
     yield check("configuration", partial(_configuration, kube, name, stores))
     for store in stores:
@@ -77,7 +77,7 @@ def _kubelet(folder: Path) -> str:
     return f"{folder}, on a shared mount"
 
 
-def _answers(path: Path, container: str) -> str:
+def _socket(path: Path, container: str) -> str:
     """Connect to a unix socket, and hang up."""
     with socket.socket(socket.AF_UNIX) as client:
         client.settimeout(_SOCKET_SECONDS)
@@ -113,7 +113,7 @@ def _cache(folder: Path) -> str:
     return f"{folder} can be used"
 
 
-def _rights(kube: Kube, namespace: str) -> str:
+def _permissions(kube: Kube, namespace: str) -> str:
     """Ask for each right that the chart gives the plugin."""
     wanted = [
         ("list", MODEL_ARTIFACTS, "", ""),
@@ -125,12 +125,12 @@ def _rights(kube: Kube, namespace: str) -> str:
         wanted += [("create", TOKEN_REVIEWS, "", ""), ("list", PODS, "", namespace)]
     missing = []
     for verb, resource, subresource, where in wanted:
-        asked = {"verb": verb, "group": resource.group, "resource": resource.plural}
-        asked |= {"subresource": subresource, "namespace": where}
+        attributes = {"verb": verb, "group": resource.group, "resource": resource.plural}
+        attributes |= {"subresource": subresource, "namespace": where}
         review = {
             "apiVersion": _ACCESS_REVIEWS.api_version,
             "kind": _ACCESS_REVIEWS.kind,
-            "spec": {"resourceAttributes": asked},
+            "spec": {"resourceAttributes": attributes},
         }
         if not (kube.create(_ACCESS_REVIEWS, review).get("status") or {}).get("allowed"):
             missing.append(f"{verb} {'/'.join(filter(None, (resource.plural, subresource)))}")
@@ -159,7 +159,7 @@ def _configuration(kube: Kube, name: str, found: list[NodeModelStore]) -> str:
 
 def _watermarks(store: NodeModelStore, kubelet: Path, cache: Path) -> str:
     disk = KernelDisk()
-    usage, marks = disk.usage(cache), watermarks_in_force(store.spec, disk, kubelet, cache)
+    usage, marks = disk.usage(cache), effective_watermarks(store.spec, disk, kubelet, cache)
     percent = 100 * usage.used_bytes / max(usage.total_bytes, 1)
     facts = f"{percent:.1f}% of {amount(usage.total_bytes)} used"
     if percent > marks.high_percent:

@@ -58,11 +58,11 @@ def check_workload(kube: Kube, kind: Resource) -> str:
     return f"{len(pods)} Pods are ready"
 
 
-def remedy_of_silence(kube: Kube, said: str, port: int, value: str) -> str:
+def unreachable_worker_remedy(kube: Kube, failure: str, port: int, value: str) -> str:
     """Return what to do when the control plane gets no answer from the worker.
 
     Args:
-        said: what the API server says of it.
+        failure: what the API server says of it.
         port: where the worker listens for it.
         value: the chart's value that helps where that port cannot be reached.
     """
@@ -73,7 +73,7 @@ def remedy_of_silence(kube: Kube, said: str, port: int, value: str) -> str:
         return problem.remedy
     except ApiFault:  # whoever asks may not see Pods
         runs = True
-    if runs and "x509" in said:
+    if runs and "x509" in failure:
         return (
             "the leading worker has its certificate trusted within a minute; where it comes from "
             "worker.certificateSecret, renew that Secret"
@@ -88,7 +88,7 @@ def remedy_of_silence(kube: Kube, said: str, port: int, value: str) -> str:
 
 def _pods(kube: Kube, kind: Resource, namespace: str) -> list[Json]:
     found = kube.list_page(ListSelection(PODS, namespace, label_selector=_labels(kind))).items
-    return [pod for pod in found if _counts(pod)]
+    return [pod for pod in found if _is_active(pod)]
 
 
 def _is_observed(workload: Json) -> bool:
@@ -98,7 +98,7 @@ def _is_observed(workload: Json) -> bool:
 
 
 def _check_count(kube: Kube, workload: Json, kind: Resource, count: int) -> None:
-    wanted = _wanted(workload)
+    wanted = _desired_count(workload)
     if not wanted and kind == WORKER:
         raise Problem("it has no replicas", "raise the chart's value worker.replicas")
     if not wanted:
@@ -107,13 +107,13 @@ def _check_count(kube: Kube, workload: Json, kind: Resource, count: int) -> None
         raise _missing(kube, workload, wanted - count)
 
 
-def _counts(pod: Json) -> bool:
+def _is_active(pod: Json) -> bool:
     """Say whether a Pod is there to stay: it is not being deleted, and it was not evicted."""
     phase = (pod.get("status") or {}).get("phase")
     return not pod["metadata"].get("deletionTimestamp") and phase not in ("Failed", "Succeeded")
 
 
-def _wanted(workload: Json) -> int:
+def _desired_count(workload: Json) -> int:
     status = workload.get("status") or {}
     wanted = status.get("desiredNumberScheduled", workload["spec"].get("replicas", 0))
     return int(wanted)
@@ -128,11 +128,11 @@ def _missing(kube: Kube, workload: Json, count: int) -> Problem:
         for event in kube.list_page(selection).items
         if event["involvedObject"].get("name", "").startswith(name)  # or that of its ReplicaSet
     ]
-    said = max(events, key=lambda event: event.get("lastTimestamp") or "", default={})
-    message = said.get("message", "nobody says why")
+    failure = max(events, key=lambda event: event.get("lastTimestamp") or "", default={})
+    message = failure.get("message", "nobody says why")
     account = workload["spec"]["template"]["spec"].get("serviceAccountName", "default")
     remedy = next(
-        (cure for words, cure in _REFUSALS.items() if words in message),
+        (command for words, command in _REFUSALS.items() if words in message),
         "see `What some clusters ask for` in docs/installing.md",
     )
     return Problem(

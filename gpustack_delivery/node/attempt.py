@@ -21,7 +21,7 @@ from gpustack_delivery.node.downloading import Cancellation
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.node_store import ByteSource
 
-SPEED_SECONDS: Final = 120.0
+SPEED_WINDOW_SECONDS: Final = 120.0
 """How far back a download's speed is measured."""
 
 
@@ -43,7 +43,7 @@ class Attempt:
         self.started = started
         self.cancellation = Cancellation()
         self._lock = threading.Lock()
-        self._asked = started
+        self._requested_at = started
         self._grants: dict[str, MountGrant] = {}
         self._tokens: dict[str, Token | None] = {}
         self._size_bytes: int | None = None
@@ -57,15 +57,15 @@ class Attempt:
         Its newest credential counts; a Pod that brings none takes nothing from one that did.
         """
         with self._lock:
-            self._asked = now
+            self._requested_at = now
             self._grants[grant.artifact_uid] = grant
             if token is not None or grant.artifact_uid not in self._tokens:
                 self._tokens[grant.artifact_uid] = token
 
     @property
-    def asked(self) -> float:
+    def requested_at(self) -> float:
         """Return when a mount last asked, on the monotonic clock."""
-        return self._asked
+        return self._requested_at
 
     def sources(self) -> Iterator[MountGrant]:
         """Yield the artifacts that asked, in the order they first did; latecomers included."""
@@ -96,7 +96,7 @@ class Attempt:
         with self._lock:
             self._received[source] += size_bytes
 
-    def corrected(self, source: ByteSource, held_bytes: int) -> None:
+    def roll_back(self, source: ByteSource, held_bytes: int) -> None:
         """Note that after a failure no more than this is left; the source's own share shrinks."""
         with self._lock:
             total = self._held_bytes + sum(self._received.values())
@@ -119,7 +119,7 @@ class Attempt:
                 return None
             if not measured or now - measured[-1][0] >= 1:
                 measured.append((now, held))
-            while len(measured) > 1 and measured[1][0] <= now - SPEED_SECONDS:
+            while len(measured) > 1 and measured[1][0] <= now - SPEED_WINDOW_SECONDS:
                 measured.popleft()
             seconds, arrived = now - measured[0][0], held - measured[0][1]
             if seconds < 1 or arrived <= 0:

@@ -36,16 +36,16 @@ from gpustack_delivery.errors import (
 from gpustack_delivery.node.attempt import Attempt, AttemptProgress
 from gpustack_delivery.node.cache import hex_of
 from gpustack_delivery.node.collector import Collector, NodeCache
-from gpustack_delivery.node.configuration import NOT_YET, Configuration
+from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.delivery import Delivery, deliver
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.peers.syncing import PeerSync
-from gpustack_delivery.node.untried import Untried
+from gpustack_delivery.node.untried import UntriedCredentials
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 
 ABANDONED_SECONDS: Final = 300.0
-LOOK_SECONDS: Final = 5.0
+POLL_SECONDS: Final = 5.0
 """How often a call that waits looks whether it goes on waiting."""
 _RETRIED_WITH_ANOTHER_HUB_CLIENT: Final = frozenset(
     {
@@ -93,12 +93,12 @@ class Attempts:
         self._metrics = metrics
         self._clock = clock
         self._changed = changed
-        self._moved = threading.Condition()
+        self._condition = threading.Condition()
         self._running: dict[str, Attempt] = {}
         self._threads: set[threading.Thread] = set()
         self._stopping = False
-        self._answering = False
-        self._untried = Untried()
+        self._waiters_released = False
+        self._untried = UntriedCredentials()
         self._watcher = threading.Thread(target=self._watch, name="attempts", daemon=True)
 
     def start(self) -> None:
@@ -107,12 +107,12 @@ class Attempts:
 
     def stop(self) -> None:
         """Stop every attempt where it is, as a kill would: partials stay, nothing is recorded."""
-        with self._moved:
+        with self._condition:
             self._stopping = True
             threads = list(self._threads)
             for attempt in self._running.values():
                 attempt.cancellation.cancel()
-            self._moved.notify_all()
+            self._condition.notify_all()
         for thread in threads:
             thread.join()
         if self._watcher.ident is not None:
@@ -120,11 +120,11 @@ class Attempts:
 
     def running(self) -> tuple[AttemptProgress, ...]:
         """Return how far each attempt is, by digest."""
-        with self._moved:
+        with self._condition:
             attempts = list(self._running.values())
         return tuple(sorted((a.progress() for a in attempts), key=lambda found: found.digest))
 
-    def ask(self, grant: MountGrant, token: Token | None) -> None:
+    def start_or_join(self, grant: MountGrant, token: Token | None) -> None:
         """Ask for a digest that was not published a moment ago; return if it is by now.
 
         Raises:
@@ -133,16 +133,16 @@ class Attempts:
             HostFault: an invalid configuration's record cannot be written.
         """
         digest = grant.digest
-        with self._moved:
+        with self._condition:
             if self._stopping:
                 raise NotReady("the plugin is stopping")
             attempt = self._running.get(digest)
             if attempt is None and self._cache.trees.has(digest):
                 return
             if attempt is None:
-                self._refuse_if_held_back(digest, grant, token)
-            self._note_asked(digest)
-            attempt = attempt or self._new(digest)[0]
+                self._check_can_start(digest, grant, token)
+            self._mark_requested(digest)
+            attempt = attempt or self._new_attempt(digest)[0]
             attempt.join(grant, token, self._clock.monotonic())
             if digest not in self._running:
                 self._begin(attempt)
@@ -157,37 +157,37 @@ class Attempts:
             seconds_left: returns how much longer to wait, given how long the download still needs.
         """
         clock = self._clock
-        with self._moved:
-            while not self._answering and (attempt := self._running.get(digest)) is not None:
+        with self._condition:
+            while not self._waiters_released and (attempt := self._running.get(digest)) is not None:
                 left = seconds_left(attempt.seconds_needed(clock.monotonic()))
                 if left <= 0:
                     return
-                clock.wait(self._moved, min(left, LOOK_SECONDS))
+                clock.wait(self._condition, min(left, POLL_SECONDS))
 
-    def answer_all(self) -> None:
+    def release_waiters(self) -> None:
         """Let nobody wait any more: the plugin is about to stop."""
-        with self._moved:
-            self._answering = True
-            self._moved.notify_all()
+        with self._condition:
+            self._waiters_released = True
+            self._condition.notify_all()
 
-    def end_pauses(self) -> None:
+    def clear_hub_backoffs(self) -> None:
         """Let what a hub has failed be tried at once: the way there has changed."""
         records, now = self._cache.digest_records, self._clock.now()
         for digest, record in records.all().items():
             if record.reason in _RETRIED_WITH_ANOTHER_HUB_CLIENT and (record.retry_at or 0.0) > now:
                 try:
-                    records.remember(digest, retry_at=now)
+                    records.update(digest, retry_at=now)
                 except HostFault as fault:
                     _log.error("end of a pause not recorded: %s detail=%s", fault, fault.detail)
 
-    def _note_asked(self, digest: str) -> None:
+    def _mark_requested(self, digest: str) -> None:
         """Note a question; where none can be written the attempt ends for that reason itself."""
         try:
-            self._cache.digest_records.asked(digest, self._clock.now())
+            self._cache.digest_records.mark_requested(digest, self._clock.now())
         except HostFault as fault:
             _log.error("request not recorded: digest=%s detail=%s", digest, fault.detail)
 
-    def _refuse_if_held_back(
+    def _check_can_start(
         self, digest: str, grant: MountGrant | None = None, token: Token | None = None
     ) -> None:
         record = self._cache.digest_records.get(digest)
@@ -196,11 +196,11 @@ class Attempts:
         if record.reason is not None and holds_back(record.reason, last, now):
             message = backoff_message(digest, record.reason, record.message, retry_at)
             if grant is not None and self._untried.keep(grant, token):
-                self._moved.notify_all()
+                self._condition.notify_all()
                 message += ", with the credential of this Pod, which has not been refused"
             raise NotReady(message)
         fault = self._configuration.fault
-        if fault == NOT_YET:
+        if fault == NOT_CONFIGURED:
             raise NotReady(f"the node is starting: {fault}")
         if fault:
             self._refuse_invalid(digest, fault)
@@ -216,21 +216,21 @@ class Attempts:
         retry_at = self._cache.digest_records.get(digest).retry_at or 0.0
         raise NotReady(backoff_message(digest, FailureReason.INVALID_REQUEST, message, retry_at))
 
-    def _new(self, digest: str) -> tuple[Attempt, bool]:
+    def _new_attempt(self, digest: str) -> tuple[Attempt, bool]:
         """Return a new attempt, and whether it has credentials that were kept for it."""
         now = self._clock.monotonic()
         attempt = Attempt(digest, now)
         waiting = {request.artifact_uid for request in self._cache.waiting.requests()}
         return attempt, self._untried.join(attempt, waiting, now)
 
-    def _try_untried(self, digest: str) -> float:
+    def _retry_with_untried(self, digest: str) -> float:
         """Begin an attempt with what was kept for it, if it may; return when to look again."""
         left = (self._cache.digest_records.get(digest).retry_at or 0.0) - self._clock.now()
         if left > 0:
             return left
         try:
-            self._refuse_if_held_back(digest)
-            attempt, wanted = self._new(digest)
+            self._check_can_start(digest)
+            attempt, wanted = self._new_attempt(digest)
             if wanted:
                 self._begin(attempt)
         except (NotReady, HostFault) as reason:
@@ -246,7 +246,7 @@ class Attempts:
             raise NotReady(f"no download can begin now: {fault}") from fault
         self._running[attempt.digest] = attempt
         self._threads.add(thread)
-        self._moved.notify_all()
+        self._condition.notify_all()
 
     def _run(self, attempt: Attempt) -> None:
         digest, collector = attempt.digest, self._collector
@@ -254,16 +254,16 @@ class Attempts:
         self._changed()
         fault = self._outcome(attempt)
         collector.end(digest)
-        with self._moved:
+        with self._condition:
             try:
                 if not self._stopping:
-                    self._conclude(attempt, fault)
+                    self._record_outcome(attempt, fault)
             except HostFault as failure:
                 _log.error("outcome not recorded: digest=%s detail=%s", digest, failure.detail)
             finally:
                 del self._running[digest]
                 self._threads.discard(threading.current_thread())
-                self._moved.notify_all()
+                self._condition.notify_all()
         self._changed()
 
     def _outcome(self, attempt: Attempt) -> AttemptFault | None:
@@ -278,14 +278,14 @@ class Attempts:
             )
         return None
 
-    def _conclude(self, attempt: Attempt, fault: AttemptFault | None) -> None:
+    def _record_outcome(self, attempt: Attempt, fault: AttemptFault | None) -> None:
         digest, clock, metrics = attempt.digest, self._clock, self._metrics
         if fault is None:
             seconds = clock.monotonic() - attempt.started
             _log.info("published: digest=%s seconds=%.1f", digest, seconds)
             metrics.published(seconds)
             self._untried.forget(digest)
-            self._cache.digest_records.remember(
+            self._cache.digest_records.update(
                 digest,
                 used_at=clock.now(),
                 failures=0,
@@ -313,7 +313,7 @@ class Attempts:
     def _record(self, digest: str, reason: FailureReason, message: str) -> None:
         records, now = self._cache.digest_records, self._clock.now()
         decided = backoff_after(reason, records.get(digest).failures, now)
-        records.remember(
+        records.update(
             digest,
             failures=decided.failures,
             reason=reason,
@@ -325,14 +325,14 @@ class Attempts:
     def _watch(self) -> None:
         """Cancel attempts that no mount has asked for in five minutes."""
         clock = self._clock
-        with self._moved:
+        with self._condition:
             while not self._stopping:
                 now, waits = clock.monotonic(), []
                 for attempt in self._running.values():
-                    left = attempt.asked + ABANDONED_SECONDS - now
+                    left = attempt.requested_at + ABANDONED_SECONDS - now
                     if left <= 0:
                         attempt.cancellation.cancel()
                     else:
                         waits.append(left)
-                waits += [self._try_untried(digest) for digest in self._untried.digests()]
-                clock.wait(self._moved, min(waits, default=None))
+                waits += [self._retry_with_untried(digest) for digest in self._untried.digests()]
+                clock.wait(self._condition, min(waits, default=None))

@@ -36,7 +36,7 @@ LAYOUT: Final = b"gpustack-model-store v1\n"
 # What a fresh filesystem, or a start that was cut short, may have left in an otherwise empty root.
 _HARMLESS: Final = frozenset({"lost+found", "layout.tmp"})
 # What a filesystem answers that is broken, or whose disk or server is gone; it may come back.
-_AWAY: Final = frozenset(
+_UNAVAILABLE_ERRNOS: Final = frozenset(
     {
         errno.EIO,
         errno.ENXIO,
@@ -71,7 +71,7 @@ class CacheRoot:
         self.waiting = path / "ledger" / "waiting"
         self._disk = disk
         self._lock: int | None = None
-        self._retaking = threading.Lock()  # several mounts may find at once that the root is new
+        self._relocking = threading.Lock()  # several mounts may find at once that the root is new
 
     def open(self) -> None:
         """Check the root, lay it out if it is empty, and take it.
@@ -79,22 +79,22 @@ class CacheRoot:
         Raises:
             ConfigurationFault: it holds something else, is in use, or cannot be used; it is
                 untouched.
-            HostFault: its filesystem does not answer; `is_away`.
+            HostFault: its filesystem does not answer; `is_unavailable`.
         """
         try:
             self.path.mkdir(mode=0o755, parents=True, exist_ok=True)
-            self._take()
+            self._acquire_lock()
             self._check()
-            self.lay_out()
-            self._clear_scratch()
+            self.ensure_layout()
+            self._remove_temporary_files()
             self._sync()  # a disk may answer from memory, and write nothing any more
         except ConfigurationFault:
             self.close()
             raise
         except (OSError, HostFault) as error:
             self.close()
-            if is_away(error):
-                raise self._silent(error) from error
+            if is_unavailable(error):
+                raise self._unavailable_fault(error) from error
             reason = getattr(error, "strerror", None) or error
             raise ConfigurationFault(
                 f"the cache root {self.path} cannot be used: {reason}"
@@ -116,8 +116,8 @@ class CacheRoot:
             (self.path / "layout").read_bytes()
             read_only = os.statvfs(self.path).f_flag & os.ST_RDONLY
         except OSError as error:
-            if is_away(error):
-                raise self._silent(error) from error
+            if is_unavailable(error):
+                raise self._unavailable_fault(error) from error
             return
         if read_only and writable:
             raise HostFault(
@@ -126,8 +126,8 @@ class CacheRoot:
                 detail="statvfs answers ST_RDONLY",
             )
 
-    def _silent(self, error: OSError | HostFault) -> HostFault:
-        code = errno.errorcode[_number(error)]
+    def _unavailable_fault(self, error: OSError | HostFault) -> HostFault:
+        code = errno.errorcode[_errno_of(error)]
         message = (
             f"the filesystem of the cache root {self.path} does not answer ({code}): see the "
             "node's kernel log, and restart this plugin when it is mounted anew"
@@ -142,7 +142,7 @@ class CacheRoot:
                     f"the cache root {self.path} has another layout than this version's; it is "
                     "left untouched: name an empty directory, or move this one away"
                 )
-            self._check_places()
+            self._check_directories()
             return
         foreign = sorted({entry.name for entry in self.path.iterdir()} - _HARMLESS)
         if foreign:
@@ -152,12 +152,12 @@ class CacheRoot:
             )
         write_durably(layout, LAYOUT, self._disk, mode=0o644)
 
-    def _check_places(self) -> None:
+    def _check_directories(self) -> None:
         """Refuse a root whose directories lie elsewhere: what is cleared there is not ours.
 
         Publishing is a rename, which no other filesystem takes.
         """
-        for place in (*self._places(), self.waiting):
+        for place in (*self._directories(), self.waiting):
             elsewhere = place.exists() and (
                 self._disk.device(place) != self._disk.device(self.path)
                 or place.stat().st_dev != self.path.stat().st_dev  # a subvolume of its own
@@ -168,7 +168,7 @@ class CacheRoot:
                     "left untouched: to keep models on another disk, move the whole root"
                 )
 
-    def lay_out(self) -> None:
+    def ensure_layout(self) -> None:
         """Make every directory to last: the first time, and whenever somebody has removed one.
 
         Raises:
@@ -177,27 +177,27 @@ class CacheRoot:
         layout, private = self.path / "layout", self.references.parent
         try:
             self.path.mkdir(mode=0o755, parents=True, exist_ok=True)
-            with self._retaking:
+            with self._relocking:
                 if self._lock and not os.path.samestat(os.fstat(self._lock), self.path.stat()):
                     self.close()
-                    self._take()
-            if all(place.exists() for place in (*self._places(), layout)):
+                    self._acquire_lock()
+            if all(place.exists() for place in (*self._directories(), layout)):
                 return
-            for place in self._places():
+            for place in self._directories():
                 mode = 0o700 if place.is_relative_to(private) else 0o755
                 place.mkdir(mode=mode, exist_ok=True)
             if not layout.exists():
                 write_durably(layout, LAYOUT, self._disk, mode=0o644)
         except OSError as error:
-            if is_away(error):
-                raise self._silent(error) from error
+            if is_unavailable(error):
+                raise self._unavailable_fault(error) from error
             message = f"the cache cannot be laid out: {error.strerror}"
             if error.errno == errno.ENOENT:  # a container goes on seeing the removed directory
                 message = "the cache root was removed while this plugin ran: restart the plugin"
             raise HostFault(message, detail=str(error)) from error
         self._sync()
 
-    def _places(self) -> tuple[Path, ...]:
+    def _directories(self) -> tuple[Path, ...]:
         """Return every directory of the layout, each after the one that it lies in."""
         cache = (self.published, self.partial, self.trash)
         return (*cache, self.references.parent, self.references, self.digests)
@@ -206,14 +206,14 @@ class CacheRoot:
         for directory in (self.references.parent, self.path):
             self._disk.sync_directory(directory)
 
-    def _clear_scratch(self) -> None:
+    def _remove_temporary_files(self) -> None:
         """Remove records that a kill left half written."""
         for directory in (self.references, self.digests, self.waiting):
             for scratch in directory.glob("*.tmp"):
                 with suppress(OSError):  # on a filesystem that is read-only now, Pods still unmount
                     scratch.unlink()
 
-    def _take(self) -> None:
+    def _acquire_lock(self) -> None:
         # The root itself carries the lock: it is there before the first start has written anything.
         self._lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -224,12 +224,12 @@ class CacheRoot:
             ) from None
 
 
-def is_away(error: OSError | HostFault) -> bool:
+def is_unavailable(error: OSError | HostFault) -> bool:
     """Say whether an error means that a filesystem does not answer at all, for now at least."""
-    return _number(error) in _AWAY
+    return _errno_of(error) in _UNAVAILABLE_ERRNOS
 
 
-def _number(error: OSError | HostFault) -> int:
+def _errno_of(error: OSError | HostFault) -> int:
     cause: BaseException | None = error
     while cause is not None and not isinstance(cause, OSError):
         cause = cause.__cause__

@@ -41,14 +41,14 @@ class CallThreads(Executor):
             self.shutdown()
             raise
 
-    def submit(self, call: Callable[..., Any], /, *args: Any, **named: Any) -> Future[Any]:
+    def submit(self, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         """Have one of the threads make a call."""
         future: Future[Any] = Future()
-        self._calls.put(partial(_make, future, partial(call, *args, **named)))
+        self._calls.put(partial(_run_call, future, partial(call, *args, **kwargs)))
         return future
 
     @contextmanager
-    def replaced(self) -> Iterator[None]:
+    def extra_thread(self) -> Iterator[None]:
         """Have another thread in the place of this one while it waits.
 
         Raises:
@@ -84,7 +84,7 @@ class CallThreads(Executor):
             self._threads.discard(threading.current_thread())
 
 
-def _make(future: Future[Any], call: Callable[[], Any]) -> None:
+def _run_call(future: Future[Any], call: Callable[[], Any]) -> None:
     if not future.set_running_or_notify_cancel():
         return
     try:

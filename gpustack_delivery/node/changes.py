@@ -9,8 +9,8 @@ from typing import Final
 from gpustack_delivery.ports import Clock
 
 # Ten rounds may follow each other at once and then five a second: what clients of the API hold to.
-APART_SECONDS: Final = 0.2
-AT_ONCE: Final = 10
+INTERVAL_SECONDS: Final = 0.2
+BURST: Final = 10
 
 
 class Changes:
@@ -45,8 +45,8 @@ class Changes:
         with self._condition:
             while not self._due and (left := self._left(deadline)) > 0:
                 self._clock.wait(self._condition, left)
-            soonest = self._clock.monotonic() - AT_ONCE * APART_SECONDS
-            self._next_round = max(self._next_round, soonest) + APART_SECONDS
+            soonest = self._clock.monotonic() - BURST * INTERVAL_SECONDS
+            self._next_round = max(self._next_round, soonest) + INTERVAL_SECONDS
             while (left := self._left(self._next_round)) > 0:
                 self._clock.wait(self._condition, left)
             self._due = False

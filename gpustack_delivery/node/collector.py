@@ -30,7 +30,7 @@ from gpustack_delivery.decisions.collection import (
 from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.cache import CacheRoot
-from gpustack_delivery.node.configuration import NOT_YET, Configuration
+from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.digest_records import DigestRecord, DigestRecords
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.partials import Partials
@@ -99,7 +99,7 @@ class Collector:
         self._mounts = mounts
         self._metrics = metrics
         self._lock = threading.RLock()
-        self._claims: dict[str, _RunningReservation] = {}
+        self._reservations: dict[str, _RunningReservation] = {}
         self._running: set[str] = set()
 
     def begin(self, digest: str) -> None:
@@ -111,7 +111,7 @@ class Collector:
         """Give back an attempt's protection and its reservation."""
         with self._lock:
             self._running.discard(digest)
-            self._claims.pop(digest, None)
+            self._reservations.pop(digest, None)
 
     def reserve(self, digest: str, size_bytes: int, written: Callable[[], int]) -> None:
         """Reserve the rest of a download under the high watermark, collecting first if it does not
@@ -126,10 +126,10 @@ class Collector:
             AttemptFault: `InsufficientCapacity`, or `InvalidRequest` when nothing is in force.
         """
         with self._lock:
-            self._claims.pop(digest, None)  # of a source that has failed
-            claim = _RunningReservation(size_bytes, written)
+            self._reservations.pop(digest, None)  # of a source that has failed
+            reservation = _RunningReservation(size_bytes, written)
             others = self._reserved()
-            need = claim.measure().unwritten_bytes
+            need = reservation.measure().unwritten_bytes
             usage = self._usage()
             effective = self._configuration.watermarks(usage)
             if effective is None:
@@ -149,7 +149,7 @@ class Collector:
                     f"{amount(usage.total_bytes)}, of which {amount(usage.used_bytes)} are used "
                     f"and {amount(others)} reserved",
                 )
-            self._claims[digest] = claim
+            self._reservations[digest] = reservation
 
     def collect(self) -> CollectionResult:
         """Remove what is too old, and down to the low watermark if usage is above the high one."""
@@ -161,8 +161,8 @@ class Collector:
                 return FAILED
 
     def _collect(self, need_bytes: int) -> CollectionResult:
-        if trouble := self._configuration.fault:
-            return CollectionResult(skipped=trouble if trouble == NOT_YET else INVALID)
+        if problem := self._configuration.fault:
+            return CollectionResult(skipped=problem if problem == NOT_CONFIGURED else INVALID)
         if not self._cache.references.rebuilt:
             return CollectionResult(skipped=UNREADABLE)
         try:
@@ -170,18 +170,20 @@ class Collector:
         except HostFault as fault:
             _log.error("collection skipped: the mount table cannot be read: %s", fault.detail)
             return CollectionResult(skipped=UNREADABLE)
-        self._cache.root.lay_out()  # a tree goes by way of the trash
-        shown = {digest for mount in table if (digest := self._cache.references.shown_by(mount))}
+        self._cache.root.ensure_layout()  # a tree goes by way of the trash
+        mounted = {
+            digest for mount in table if (digest := self._cache.references.mounted_digest(mount))
+        }
         self._cache.trees.empty_trash(mount.root for mount in table)
         self._remove_aged()
-        self._note_pins()
+        self._record_pins()
         usage = self._usage()
         effective = self._configuration.watermarks(usage)
         if effective is None:  # the spec was withdrawn in this very moment
             return CollectionResult(skipped=INVALID)
         wanted = need_bytes + self._reserved()
         if need_bytes or not fits(usage, wanted, effective.watermarks.high_percent):
-            self._remove_trees(shown, effective.watermarks, wanted)
+            self._remove_trees(mounted, effective.watermarks, wanted)
         full = not fits(self._usage(), 0, effective.watermarks.high_percent)
         return CollectionResult(nothing_to_remove=full)
 
@@ -207,7 +209,7 @@ class Collector:
         for digest in choose_failures(failures, present=present, now=now):
             cache.digest_records.forget(digest)
 
-    def _note_pins(self) -> None:
+    def _record_pins(self) -> None:
         """Remember which trees are pinned, and since when one is no more."""
         spec, records = self._configuration.spec, self._cache.digest_records
         for marker in self._cache.trees.markers():
@@ -215,7 +217,7 @@ class Collector:
             if records.get(marker.digest).pinned != pinned:
                 unpinned_at = None if pinned else self._clock.now()
                 try:
-                    records.remember(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
+                    records.update(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
                 except HostFault as fault:  # it holds for this process
                     _log.error("pin not recorded: %s detail=%s", fault, fault.detail)
 
@@ -228,13 +230,13 @@ class Collector:
         asked_at = self._cache.digest_records.get(digest).asked_at or 0.0
         if asked_at <= now:
             return asked_at
-        self._cache.digest_records.remember(digest, asked_at=now)
+        self._cache.digest_records.update(digest, asked_at=now)
         return now
 
-    def _remove_trees(self, shown: set[str], watermarks: Watermarks, wanted_bytes: int) -> None:
+    def _remove_trees(self, mounted: set[str], watermarks: Watermarks, wanted_bytes: int) -> None:
         """Remove trees, oldest use first, until usage and want are down to the low watermark."""
         cache, now = self._cache, self._clock.now()
-        referenced = shown | cache.references.digests()
+        referenced = mounted | cache.references.digests()
         records = cache.digest_records.all()
 
         def used_at(digest: str) -> float | None:
@@ -243,7 +245,7 @@ class Collector:
         def in_use(digest: str) -> bool:
             """Say whether a tree is in use or was since it was chosen: removals take their time."""
             used_since = cache.digest_records.get(digest).used_at != used_at(digest)
-            return used_since or cache.references.names(digest)
+            return used_since or cache.references.is_referenced(digest)
 
         trees = (
             StoredTree(
@@ -256,7 +258,7 @@ class Collector:
         chosen = choose_trees(
             trees,
             referenced=referenced,
-            pinned={digest for digest, record in records.items() if record.is_kept(now)},
+            pinned={digest for digest, record in records.items() if record.is_pinned(now)},
             downloading=self._running,
             now=now,
         )
@@ -271,7 +273,9 @@ class Collector:
                 _log.info("collected: digest=%s size=%s", tree.digest, size)
 
     def _reserved(self) -> int:
-        return outstanding_bytes(claim.measure() for claim in self._claims.values())
+        return outstanding_bytes(
+            reservation.measure() for reservation in self._reservations.values()
+        )
 
     def _usage(self) -> FilesystemUsage:
         return self._disk.usage(self._cache.root.path)

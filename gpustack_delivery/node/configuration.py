@@ -32,7 +32,7 @@ from gpustack_delivery.vocabulary.artifact import HubKind
 from gpustack_delivery.vocabulary.node_store import CA_BUNDLE_KEY, HubAccess, NodeStoreSpec
 
 _log = logging.getLogger(__name__)
-NOT_YET: Final = "no configuration has been applied yet"
+NOT_CONFIGURED: Final = "no configuration has been applied yet"
 
 
 class HubClient(Protocol):
@@ -75,7 +75,7 @@ Connect = Callable[[HubAccess, str], HubClient]
 
 @dataclass(frozen=True, slots=True)
 class _State:
-    fault: str = NOT_YET
+    fault: str = NOT_CONFIGURED
     spec: NodeStoreSpec | None = None
     bundle: str = ""
     hub_client: HubClient | None = None
@@ -87,15 +87,18 @@ class Configuration:
     Args:
         connect: makes the hub client of a valid spec.
         limits: the node's one set of download limits, kept in step with the spec.
-        beside_kubelet: says whether the cache shares kubelet's filesystem.
+        shares_kubelet_filesystem: says whether the cache shares kubelet's filesystem.
     """
 
     def __init__(
-        self, connect: Connect, limits: NodeDownloadLimits, beside_kubelet: Callable[[], bool]
+        self,
+        connect: Connect,
+        limits: NodeDownloadLimits,
+        shares_kubelet_filesystem: Callable[[], bool],
     ) -> None:
         self._connect = connect
         self._limits = limits
-        self._beside_kubelet = beside_kubelet
+        self._shares_kubelet_filesystem = shares_kubelet_filesystem
         self._lock = threading.Lock()
         self._state = _State()
 
@@ -123,7 +126,7 @@ class Configuration:
         bundle, bundle_fault = _bundle(spec.hub.ca_bundle_config_map, bundle_of)
         faults += [bundle_fault] if bundle_fault else []
         hub_client = before.hub_client
-        if not faults and (hub_client is None or _moved(before, spec, bundle)):
+        if not faults and (hub_client is None or _hub_changed(before, spec, bundle)):
             try:
                 hub_client = self._connect(spec.hub, bundle)
             except ConfigurationFault as fault:
@@ -134,14 +137,14 @@ class Configuration:
                     f"spec.hub cannot be used, the plugin's log says why: {type(error).__name__}"
                 )
         # A spec that failed is no base for comparison: the next good one makes its client afresh.
-        kept = _State("; ".join(faults), None if faults else spec, bundle, hub_client)
+        state = _State("; ".join(faults), None if faults else spec, bundle, hub_client)
         if not faults:
             self._limits.change(
                 concurrency=spec.download.concurrency,
                 bytes_per_second=spec.download.bytes_per_second,
             )
         with self._lock:
-            self._state = kept
+            self._state = state
         if before.hub_client is not None and before.hub_client is not hub_client:
             before.hub_client.close()
 
@@ -161,7 +164,7 @@ class Configuration:
         spec = self.spec
         if spec is None:
             return None
-        if not self._beside_kubelet():
+        if not self._shares_kubelet_filesystem():
             return capacity.EffectiveWatermarks(spec.watermarks)
         return capacity.effective(spec.watermarks, spec.kubelet, usage.total_bytes)
 
@@ -173,7 +176,7 @@ class Configuration:
             state.hub_client.close()
 
 
-def _moved(before: _State, spec: NodeStoreSpec, bundle: str) -> bool:
+def _hub_changed(before: _State, spec: NodeStoreSpec, bundle: str) -> bool:
     return before.spec is None or before.spec.hub != spec.hub or before.bundle != bundle
 
 

@@ -47,7 +47,7 @@ _CODES: Final[dict[type[DeliveryError], grpc.StatusCode]] = {
     NotReady: grpc.StatusCode.UNAVAILABLE,
 }
 _ACCESS: Final = {"mount": AccessType.MOUNT, "block": AccessType.BLOCK, None: AccessType.UNSTATED}
-Replaced = Callable[[], AbstractContextManager[None]]
+ExtraThread = Callable[[], AbstractContextManager[None]]
 _log = logging.getLogger(__name__)
 
 
@@ -62,7 +62,7 @@ class DriverSocket(SocketServer):
 
     def __init__(self, path: Path, node_name: str, mounting: Mounting) -> None:
         services = csi_pb2.DESCRIPTOR.services_by_name
-        node = _Node(node_name, mounting, self.replaced)
+        node = _Node(node_name, mounting, self.extra_thread)
         super().__init__(path, {services["Identity"]: _Identity(), services["Node"]: node})
 
 
@@ -87,10 +87,10 @@ class _Identity:
 class _Node:
     """csi.v1.Node. What is not here answers Unimplemented."""
 
-    def __init__(self, node_name: str, mounting: Mounting, replaced: Replaced) -> None:
+    def __init__(self, node_name: str, mounting: Mounting, extra_thread: ExtraThread) -> None:
         self._node_name = node_name
         self._mounting = mounting
-        self._replaced = replaced
+        self._extra_thread = extra_thread
 
     def NodeGetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the wire's name
         """Say which node this is."""
@@ -103,32 +103,34 @@ class _Node:
     def NodePublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
         """Mount, or answer why not yet."""
         token = Token.of_text(request.secrets.get(TOKEN_KEY, ""))
-        caller = _Caller(context, self._replaced)
-        _answered(context, lambda: self._mounting.publish(_read(request), token or None, caller))
+        caller = _Caller(context, self._extra_thread)
+        _abort_on_error(
+            context, lambda: self._mounting.publish(_read(request), token or None, caller)
+        )
         return csi_pb2.NodePublishVolumeResponse()
 
     def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
         """Unmount."""
         volume_id, target = request.volume_id, request.target_path
-        _answered(context, lambda: self._mounting.unpublish(volume_id, target))
+        _abort_on_error(context, lambda: self._mounting.unpublish(volume_id, target))
         return csi_pb2.NodeUnpublishVolumeResponse()
 
 
 class _Caller:
     """The other end of one call."""
 
-    def __init__(self, context: Any, replaced: Replaced) -> None:
+    def __init__(self, context: Any, extra_thread: ExtraThread) -> None:
         self._context = context
         self.deadline_seconds: float = context.time_remaining()
-        self.waiting = replaced
+        self.waiting = extra_thread
 
     @property
-    def gone(self) -> bool:
+    def cancelled(self) -> bool:
         """Say whether the caller has hung up."""
         return not self._context.is_active()
 
 
-def _answered(context: Any, call: Callable[[], None]) -> None:
+def _abort_on_error(context: Any, call: Callable[[], None]) -> None:
     """Run a call; its error ends the RPC with the error's code and text."""
     try:
         call()

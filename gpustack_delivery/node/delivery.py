@@ -56,7 +56,7 @@ from gpustack_delivery.ports import Clock, Hub
 from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.vocabulary.node_store import ByteSource
 
-_LISTINGS: Final = 6
+_LISTING_TRIES: Final = 6
 _NEXT_SOURCE: Final = frozenset({FailureReason.ACCESS_DENIED, FailureReason.INVALID_REQUEST})
 
 
@@ -73,7 +73,7 @@ def deliver(
     digest = attempt.digest
     try:
         workspace = cache.partials.begin(digest, cache.digest_records.get(digest).last_attempt)
-        cache.digest_records.remember(digest, last_attempt=workspace.number)
+        cache.digest_records.update(digest, last_attempt=workspace.number)
         refusal = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "no artifact asks for it")
         for grant in attempt.sources():
             try:
@@ -130,7 +130,7 @@ class Delivery:
         self.collector.reserve(digest, own_bytes, self.workspace.size_bytes)
         while search is None or not self._fetched_from_peers(search, manifest, targets, hub):
             if hub is None:
-                raise self._nobody()
+                raise self._no_peer_fault()
             if self._fetched_from_hub(hub_client, targets, search):
                 break
         self.cache.trees.publish(self.workspace.path, manifest, self._marker(manifest))
@@ -159,25 +159,25 @@ class Delivery:
 
         A rate limit is waited out: it is shared with every node behind the same address.
         """
-        for chances in reversed(range(_LISTINGS)):
-            away = self._nobody()
+        for retries_left in reversed(range(_LISTING_TRIES)):
+            unavailable = self._no_peer_fault()
             if hub is not None:
                 try:
                     return self._list(hub)
                 except AttemptFault as fault:
                     if fault.reason is not FailureReason.SOURCE_UNAVAILABLE:
                         raise
-                    away = fault
+                    unavailable = fault
             if search is not None and (manifest := search.listing()) is not None:
                 return manifest
-            if not (away.pause_seconds and chances):
+            if not (unavailable.pause_seconds and retries_left):
                 break
             # Not all nodes at the same moment, or most would meet the next limit.
-            spread = random.uniform(1.0, 1.2)  # noqa: S311 - spreads load, keeps no secret
-            self.attempt.cancellation.pause(self.clock, away.pause_seconds * spread)
-        raise away
+            jitter = random.uniform(1.0, 1.2)  # noqa: S311 - spreads load, keeps no secret
+            self.attempt.cancellation.pause(self.clock, unavailable.pause_seconds * jitter)
+        raise unavailable
 
-    def _nobody(self) -> AttemptFault:
+    def _no_peer_fault(self) -> AttemptFault:
         return AttemptFault(
             FailureReason.SOURCE_UNAVAILABLE, f"no node holds {self.attempt.digest}"
         )
@@ -250,11 +250,11 @@ class Delivery:
         self, hub_client: HubClient, targets: Sequence[TargetFile], search: PeerSearch | None
     ) -> bool:
         """Download from the hub; False when a peer became the better source meanwhile."""
-        beside: AbstractContextManager[Cancellation] = nullcontext(self.attempt.cancellation)
+        monitor: AbstractContextManager[Cancellation] = nullcontext(self.attempt.cancellation)
         if search is not None:
-            beside = search.beside_hub(self.attempt.held_bytes)
+            monitor = search.beside_hub(self.attempt.held_bytes)
         try:
-            with beside as cancellation:
+            with monitor as cancellation:
                 fetch = partial(
                     hub_client.fetch,
                     targets,
@@ -280,17 +280,17 @@ class Delivery:
         """
         held = resumable(targets, self.workspace.state)
         sizes = {target.entry.path: target.entry.size_bytes for target in targets}
-        unproven = {path for path, size in held.items() if size < sizes[path]}
+        unverified = {path for path, size in held.items() if size < sizes[path]}
         while True:
             try:
                 return fetch(partial(self._received, source))
             except AttemptFault as fault:
                 held = resumable(targets, self.workspace.state)
-                self.attempt.corrected(source, sum(held.values()))
+                self.attempt.roll_back(source, sum(held.values()))
                 wrong = fault.reason is FailureReason.INTEGRITY_MISMATCH
-                if self.peers is None or not (wrong and unproven - held.keys()):
+                if self.peers is None or not (wrong and unverified - held.keys()):
                     raise
-                unproven &= held.keys()
+                unverified &= held.keys()
 
     def _received(self, source: ByteSource, size_bytes: int) -> None:
         self.attempt.received(source, size_bytes)
@@ -307,7 +307,7 @@ class Delivery:
         )
 
 
-def _listing_fault(fault: HubFault, words: str) -> AttemptFault:
+def _listing_fault(fault: HubFault, summary: str) -> AttemptFault:
     """Return what a hub's refusal to list means for an attempt, in the hub's words by default."""
     kept = {
         ResolutionReason.ACCESS_DENIED: FailureReason.ACCESS_DENIED,
@@ -320,5 +320,5 @@ def _listing_fault(fault: HubFault, words: str) -> AttemptFault:
     # Whatever else it is, the commit does not hold what the artifact was resolved to.
     reason = kept.get(fault.reason, FailureReason.INTEGRITY_MISMATCH)
     return AttemptFault(
-        reason, words or str(fault), detail=fault.detail, pause_seconds=fault.pause_seconds
+        reason, summary or str(fault), detail=fault.detail, pause_seconds=fault.pause_seconds
     )

@@ -91,7 +91,7 @@ class DigestRecord:
             }
         )
 
-    def is_kept(self, now: float) -> bool:
+    def is_pinned(self, now: float) -> bool:
         """Say whether a pin keeps it: one counts for ten minutes more, as a mount does.
 
         A NodeModelStore that was made anew has no pins before the worker has found them out.
@@ -134,7 +134,7 @@ class DigestRecords:
         with self._lock:
             return dict(self._records)
 
-    def remember(self, digest: str, **changes: Any) -> DigestRecord:
+    def update(self, digest: str, **changes: Any) -> DigestRecord:
         """Change a digest's record: at once for this process, and durably before this returns.
 
         Raises:
@@ -146,27 +146,27 @@ class DigestRecords:
             write_record(self._path(digest), changed.to_wire(), self._disk)
         return changed
 
-    def asked(self, digest: str, now: float) -> None:
+    def mark_requested(self, digest: str, now: float) -> None:
         """Note that a mount asks for a digest: kubelet asks often, and the rule counts a day.
 
         Raises:
             HostFault: it could not be written.
         """
-        due = _is_next(now, self.get(digest).asked_at, ASKED_STEP_SECONDS)
-        self._note(digest, asked_at=now, durably=due)
+        due = _in_new_step(now, self.get(digest).asked_at, ASKED_STEP_SECONDS)
+        self._set(digest, asked_at=now, durably=due)
 
-    def used(self, digest: str, now: float) -> None:
+    def mark_used(self, digest: str, now: float) -> None:
         """Note that a mount came or went: many may in a second, and the rules count minutes.
 
         Raises:
             HostFault: it could not be written.
         """
-        due = _is_next(now, self.get(digest).used_at, USED_STEP_SECONDS)
-        self._note(digest, used_at=now, durably=due)
+        due = _in_new_step(now, self.get(digest).used_at, USED_STEP_SECONDS)
+        self._set(digest, used_at=now, durably=due)
 
-    def _note(self, digest: str, *, durably: bool, **changes: Any) -> None:
+    def _set(self, digest: str, *, durably: bool, **changes: Any) -> None:
         if durably:
-            self.remember(digest, **changes)
+            self.update(digest, **changes)
         else:
             with self._lock:
                 known = self._records.get(digest, DigestRecord())
@@ -186,7 +186,7 @@ class DigestRecords:
         return self._root.digests / f"{hex_of(digest)}.json"
 
 
-def _is_next(now: float, before: float | None, step_seconds: float) -> bool:
+def _in_new_step(now: float, before: float | None, step_seconds: float) -> bool:
     """Say whether a time lies in another step than the one that was noted before."""
     return before is None or now // step_seconds != before // step_seconds
 

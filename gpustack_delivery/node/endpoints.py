@@ -52,7 +52,7 @@ class Endpoints:
         self._server = Server(
             self._handle, name="endpoints", host=host, port=port, tls=context, limits=_LIMITS
         )
-        self._answers: dict[str, Callable[[], Response]] = {
+        self._handlers: dict[str, Callable[[], Response]] = {
             "/metrics": self._show_metrics,
             "/readyz": self._show_ready,
             "/livez": lambda: _text(200, "ok"),
@@ -77,14 +77,14 @@ class Endpoints:
         self._server.stop(drain_seconds=1.0)
 
     def _handle(self, request: Request) -> Response:
-        answer = self._answers.get(request.path)
-        if answer is None:
+        handler = self._handlers.get(request.path)
+        if handler is None:
             return _text(404, "not found")
         if request.method not in ("GET", "HEAD"):
             refusal = _text(405, "method not allowed")
             refusal.headers.append(("Allow", "GET"))
             return refusal
-        return answer()
+        return handler()
 
     def _show_metrics(self) -> Response:
         return Response(200, [("Content-Type", CONTENT_TYPE)], self._metrics.text())

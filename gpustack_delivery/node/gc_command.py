@@ -23,8 +23,8 @@ from gpustack_delivery.node.locations import add_cache_root, add_kubelet_dir
 from gpustack_delivery.node.planning import (
     CollectionInputs,
     Verdict,
+    effective_watermarks,
     plan,
-    watermarks_in_force,
 )
 from gpustack_delivery.node.verifying import published_digests
 from gpustack_delivery.ports import Disk
@@ -66,7 +66,7 @@ def run(args: argparse.Namespace) -> int:
     path, disk = Path(args.cache_root), KernelDisk()
     published_digests(path)  # it is a cache, of this layout, and can be read
     usage = disk.usage(path)
-    watermarks, pinned = _terms(args, disk)
+    watermarks, pinned = _watermarks_and_pins(args, disk)
     inputs = CollectionInputs(usage, watermarks, pinned, SystemClock().now())
     verdicts = plan(CacheRoot(path, disk), disk, KernelMounts().table(), inputs)
     if args.output == "text":
@@ -76,7 +76,7 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-def _terms(args: argparse.Namespace, disk: Disk) -> tuple[Watermarks, frozenset[str]]:
+def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermarks, frozenset[str]]:
     """Return the watermarks in force on the node, or those of the flags, and what is pinned."""
     if args.high and args.low and not args.node_name:
         return _checked(args.high, args.low), frozenset()
@@ -91,7 +91,7 @@ def _terms(args: argparse.Namespace, disk: Disk) -> tuple[Watermarks, frozenset[
         raise ConfigurationFault(f"there is no NodeModelStore {args.node_name}") from None
     finally:
         kube.close()
-    found = watermarks_in_force(spec, disk, Path(args.kubelet_dir), Path(args.cache_root))
+    found = effective_watermarks(spec, disk, Path(args.kubelet_dir), Path(args.cache_root))
     high, low = args.high or found.high_percent, args.low or found.low_percent
     return _checked(high, low), frozenset(spec.pinned)
 

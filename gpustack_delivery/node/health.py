@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 
 from gpustack_delivery.errors import ConfigurationFault, HostFault, as_host_fault
-from gpustack_delivery.node.cache import is_away
+from gpustack_delivery.node.cache import is_unavailable
 from gpustack_delivery.node.collector import NodeCache
 from gpustack_delivery.ports import Clock, Mounts
 
@@ -21,19 +21,19 @@ _log = logging.getLogger(__name__)
 
 
 class Health:
-    """The state of one cache. `start` comes first, then one thread calls `look`."""
+    """The state of one cache. `start` comes first, then one thread calls `check`."""
 
     def __init__(self, cache: NodeCache, mounts: Mounts, clock: Clock) -> None:
         self._cache = cache
         self._mounts = mounts
         self._clock = clock
-        self._taken = False
-        self._trouble = ""
+        self._opened = False
+        self._problem = ""
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """Return what is wrong with the cache or with what is known of it, "" if nothing is."""
-        return self._trouble
+        return self._problem
 
     def start(self) -> None:
         """Take the cache if its filesystem answers, and make memory what it and the mounts say.
@@ -42,35 +42,35 @@ class Health:
             ConfigurationFault, HostFault: somebody must mend it first.
         """
         try:
-            self._take()
+            self._open()
         except HostFault as fault:
-            if not is_away(fault):
+            if not is_unavailable(fault):
                 raise
-            self._say(fault)
+            self._set_problem(fault)
         else:
-            self.look()
+            self.check()
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Catch up on what could not be done yet, and see whether the cache can be used now."""
         try:
-            if not self._taken:
-                self._take()
+            if not self._opened:
+                self._open()
             if not self._cache.references.rebuilt:
                 self._rebuild()
             self._cache.root.probe()
         except (ConfigurationFault, HostFault) as fault:
-            self._say(fault)
+            self._set_problem(fault)
             return
-        if self._trouble:
+        if self._problem:
             _log.info("the cache can be used again")
-        self._trouble = ""
+        self._problem = ""
 
-    def _say(self, fault: ConfigurationFault | HostFault) -> None:
-        if str(fault) != self._trouble:
+    def _set_problem(self, fault: ConfigurationFault | HostFault) -> None:
+        if str(fault) != self._problem:
             _log.error("nothing new is mounted: %s detail=%s", fault, fault.detail)
-        self._trouble = str(fault)
+        self._problem = str(fault)
 
-    def _take(self) -> None:
+    def _open(self) -> None:
         """Open the root, read what is remembered, and clear what no attempt owns."""
         cache = self._cache
         cache.root.open()
@@ -85,7 +85,7 @@ class Health:
         except BaseException:
             cache.root.close()
             raise
-        self._taken = True
+        self._opened = True
 
     def _rebuild(self) -> None:
         """Learn from the live mounts what is in use, and clear what is not and is no tree."""
@@ -98,13 +98,13 @@ class Health:
         with as_host_fault("the cache cannot be read"):
             for digest in cache.references.rebuild(table):
                 if cache.trees.has(digest):
-                    self._lost(digest)
-            cache.trees.discard_strays(cache.references.digests())
+                    self._record_last_use(digest)
+            cache.trees.discard_unmarked(cache.references.digests())
             cache.trees.empty_trash(mount.root for mount in table)
 
-    def _lost(self, digest: str) -> None:
+    def _record_last_use(self, digest: str) -> None:
         """Note that a tree was in use until now, for all that is known; a full disk hinders not."""
         try:
-            self._cache.digest_records.remember(digest, used_at=self._clock.now())
+            self._cache.digest_records.update(digest, used_at=self._clock.now())
         except HostFault as fault:
             _log.error("last use not recorded: digest=%s detail=%s", digest, fault.detail)

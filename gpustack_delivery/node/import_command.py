@@ -46,14 +46,14 @@ def run(args: argparse.Namespace) -> int:
         raise ConfigurationFault(f"{path} may not be written: run this as root, as the plugin is")
     outcomes: list[str] = []
 
-    def said(digest: str, wrong: str) -> None:
+    def report(digest: str, wrong: str) -> None:
         outcomes.append(wrong)
         say(f"{digest}: {f'not imported, {wrong}' if wrong else 'imported'}")
 
     importer = Importer(CacheRoot(path, disk), disk, SystemClock(), Hashing())
     try:
         with read_medium(args.source) as medium:
-            importer.run(medium, said)
+            importer.run(medium, report)
     except OSError as error:
         message = f"the import of {args.source} has failed: {error.strerror or error}"
         raise HostFault(message) from error

@@ -29,7 +29,7 @@ from gpustack_delivery.node.trees import clear
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 
-Said = Callable[[str, str], None]
+ReportResult = Callable[[str, str], None]
 """Is told of a tree, and what is wrong with it, "" if nothing is."""
 
 
@@ -42,7 +42,7 @@ class Importer:
     clock: Clock
     hashing: Hashing
 
-    def run(self, medium: MediumReader, said: Said) -> None:
+    def run(self, medium: MediumReader, report: ReportResult) -> None:
         """Import every tree of a medium that is whole.
 
         Raises:
@@ -55,15 +55,15 @@ class Importer:
                 if path == LISTING:
                     ended, tree = tree, None
                     if ended is not None:
-                        said(ended.digest, ended.end())
-                    tree = self._begin(folder, content.read(LISTING_BYTES), said)
+                        report(ended.digest, ended.end())
+                    tree = self._begin(folder, content.read(LISTING_BYTES), report)
                 elif tree is not None and folder == hex_of(tree.digest):
-                    tree.take(path.removeprefix("tree/"), size_bytes, content)
+                    tree.copy_file(path.removeprefix("tree/"), size_bytes, content)
         finally:
             if tree is not None:
-                said(tree.digest, tree.end())
+                report(tree.digest, tree.end())
 
-    def _begin(self, folder: str, listing: bytes, said: Said) -> _Tree | None:
+    def _begin(self, folder: str, listing: bytes, report: ReportResult) -> _Tree | None:
         digest = digest_of(folder)
         if digest is None:
             return None
@@ -72,11 +72,11 @@ class Importer:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             manifest = None
         if manifest is None:
-            said(digest, "its listing is damaged or makes another digest")
+            report(digest, "its listing is damaged or makes another digest")
             return None
         places = (self.root.published / folder, self.root.imported / folder)
-        if any(read_marker(place, digest) for place in places):
-            said(digest, "")
+        if any(read_marker(destination, digest) for destination in places):
+            report(digest, "")
             return None
         return _Tree(self, manifest)
 
@@ -88,40 +88,40 @@ class _Tree:
         self.digest = manifest.digest
         self._importer = importer
         self._manifest = manifest
-        self._place = importer.root.imported / hex_of(self.digest)
-        self._part = self._place.with_suffix(".part")
+        self._destination = importer.root.imported / hex_of(self.digest)
+        self._part = self._destination.with_suffix(".part")
         (self._part / "tree").mkdir(parents=True, exist_ok=True)
         self._lock = os.open(self._part, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        self._wrong = ""
+        self._problem = ""
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            self._wrong = "another import of it is running"
+            self._problem = "another import of it is running"
             return
         self._missing = {e.path for e in manifest.entries if not self._has(e)}
         needed = sum(e.size_bytes for e in manifest.entries if e.path in self._missing)
         usage = importer.disk.usage(self._part)
         if needed > usage.total_bytes - usage.used_bytes:
-            self._wrong = f"{needed} bytes more do not fit on the cache's filesystem"
+            self._problem = f"{needed} bytes more do not fit on the cache's filesystem"
 
-    def take(self, path: str, size_bytes: int, content: IO[bytes]) -> None:
+    def copy_file(self, path: str, size_bytes: int, content: IO[bytes]) -> None:
         """Copy a file that is missing, and keep it if it is what the listing says."""
         entry = self._manifest.by_path.get(path)
-        if self._wrong or entry is None or path not in self._missing:
+        if self._problem or entry is None or path not in self._missing:
             return
-        fresh = self._part / "file"
+        temporary = self._part / "file"
         hasher = self._importer.hashing.start(entry.algorithm, entry.size_bytes)
-        with fresh.open("wb") as file:
+        with temporary.open("wb") as file:
             while size_bytes == entry.size_bytes and (piece := self._read(path, content)):
                 hasher.update(piece)
                 file.write(piece)
         if size_bytes != entry.size_bytes or hasher.hexdigest() != entry.hex:
-            self._wrong = self._wrong or f"{path!r} is damaged on the medium"
+            self._problem = self._problem or f"{path!r} is damaged on the medium"
             return
-        self._importer.disk.sync_file(fresh)
-        place = self._part / "tree" / path
-        place.parent.mkdir(parents=True, exist_ok=True)
-        fresh.replace(place)
+        self._importer.disk.sync_file(temporary)
+        destination = self._part / "tree" / path
+        destination.parent.mkdir(parents=True, exist_ok=True)
+        temporary.replace(destination)
         self._missing.remove(path)
 
     def _read(self, path: str, content: IO[bytes]) -> bytes:
@@ -129,17 +129,17 @@ class _Tree:
         try:
             return content.read(COPY_BYTES)
         except OSError as error:
-            self._wrong = f"{path!r} cannot be read: {error.strerror}"
+            self._problem = f"{path!r} cannot be read: {error.strerror}"
             return b""
 
     def end(self) -> str:
         """Finish the tree if it is whole; return what is wrong with it, "" if nothing is."""
         try:
-            if not self._wrong and self._missing:
-                self._wrong = f"{len(self._missing)} of its files are missing on the medium"
-            if not self._wrong:
+            if not self._problem and self._missing:
+                self._problem = f"{len(self._missing)} of its files are missing on the medium"
+            if not self._problem:
                 self._finish()
-            return self._wrong
+            return self._problem
         finally:
             os.close(self._lock)
 
@@ -150,13 +150,13 @@ class _Tree:
             manifest.digest, manifest.size_bytes, manifest.file_count, importer.clock.now()
         )
         seal(self._part, manifest, marker, importer.disk)
-        clear(self._place)
-        self._part.rename(self._place)
+        clear(self._destination)
+        self._part.rename(self._destination)
         importer.disk.sync_directory(importer.root.imported)
 
     def _has(self, entry: ManifestEntry) -> bool:
         """Say whether an earlier import has brought a file: its name proves its digest."""
         with suppress(OSError):
-            facts = (self._part / "tree" / entry.path).lstat()
-            return stat.S_ISREG(facts.st_mode) and facts.st_size == entry.size_bytes
+            info = (self._part / "tree" / entry.path).lstat()
+            return stat.S_ISREG(info.st_mode) and info.st_size == entry.size_bytes
         return False

@@ -54,7 +54,7 @@ class Inspection:
         Raises:
             OSError: it cannot be read.
         """
-        if self._changed_at and self._stands_still():
+        if self._changed_at and self._is_unchanged():
             return ""
         changed_at: dict[str, int] = {}
         now = self._clock.now()
@@ -62,20 +62,20 @@ class Inspection:
         remembered = (
             not found
             and len(changed_at) <= _REMEMBERED_DIRECTORIES
-            and all(abs(now - moment / 1e9) >= FRESH_SECONDS for moment in changed_at.values())
+            and all(abs(now - ctime_ns / 1e9) >= FRESH_SECONDS for ctime_ns in changed_at.values())
         )
         self._changed_at = changed_at if remembered else {}
         return found
 
-    def _stands_still(self) -> bool:
+    def _is_unchanged(self) -> bool:
         """Say that nothing differs, without listing; if something may, the long look names it."""
         try:
             return all(
                 os.lstat(directory).st_ctime_ns == before
                 for directory, before in self._changed_at.items()
             ) and all(
-                (facts := os.lstat(f"{self._tree}/{entry.path}")).st_mode == _FILE
-                and facts.st_size == entry.size_bytes
+                (info := os.lstat(f"{self._tree}/{entry.path}")).st_mode == _FILE
+                and info.st_size == entry.size_bytes
                 for entry in self.manifest.entries
             )
         except OSError:
@@ -93,12 +93,12 @@ class Inspection:
         while pending:
             with os.scandir(pending.pop()) as listing:
                 for found in listing:
-                    facts = found.stat(follow_symlinks=False)
-                    if facts.st_mode == _DIRECTORY:
-                        changed_at[found.path] = facts.st_ctime_ns
+                    info = found.stat(follow_symlinks=False)
+                    if info.st_mode == _DIRECTORY:
+                        changed_at[found.path] = info.st_ctime_ns
                         pending.append(found.path)
-                    elif facts.st_mode != _FILE:
+                    elif info.st_mode != _FILE:
                         return f"a file's or directory's mode has changed: {found.path}"
-                    elif sizes.pop(found.path[start:], None) != facts.st_size:
+                    elif sizes.pop(found.path[start:], None) != info.st_size:
                         return f"a file is foreign or its size has changed: {found.path}"
         return f"a file is missing: {next(iter(sizes))!r}" if sizes else ""

@@ -93,7 +93,7 @@ class Linker:
         self._cancellation = cancellation
         self._hashing = Hashing()
         self._hashers = threading.Semaphore(_HASHERS)
-        self._over = False  # the hub refuses or is silent: the download will say it
+        self._hub_failed = False  # the hub refuses or is silent: the download will say it
 
     def link(self, targets: Sequence[TargetFile]) -> bool:
         """Link those targets that a published tree has; say whether there were any.
@@ -101,11 +101,11 @@ class Linker:
         Raises:
             AttemptFault: `Canceled`.
         """
-        there = linked(self._state, (target.entry for target in targets))
+        already_linked = linked(self._state, (target.entry for target in targets))
         wanted: dict[_Content, list[TargetFile]] = defaultdict(list)
         for target in targets:
             entry = target.entry
-            if entry.size_bytes > SAMPLE_BYTES and entry.path not in there:
+            if entry.size_bytes > SAMPLE_BYTES and entry.path not in already_linked:
                 wanted[entry.digest, entry.size_bytes].append(target)
         copies = _find_copies(wanted, self._trees)
         if copies:
@@ -119,7 +119,7 @@ class Linker:
         waiting = deque(jobs)
 
         def work() -> None:
-            while not (self._over or self._cancellation.requested):
+            while not (self._hub_failed or self._cancellation.requested):
                 try:
                     targets, copies = waiting.popleft()
                 except IndexError:
@@ -142,16 +142,16 @@ class Linker:
     def _link(self, targets: Sequence[TargetFile], copies: Sequence[_Copy]) -> None:
         """Link the files of one content to the first copy of it that is whole."""
         state, first = self._state, targets[0].entry
-        place = link_of(state, first.path)
+        link = link_of(state, first.path)
         try:
-            if not self._linked(targets[0], copies, place):
+            if not self._try_link(targets[0], copies, link):
                 return
             for other in targets[1:]:
-                os.link(place, link_of(state, other.entry.path))
+                os.link(link, link_of(state, other.entry.path))
         except OSError as error:  # no links here, or no more of them
             _log.info("not linked, will be downloaded: path=%a error=%s", first.path, error)
 
-    def _linked(self, target: TargetFile, copies: Sequence[_Copy], place: Path) -> bool:
+    def _try_link(self, target: TargetFile, copies: Sequence[_Copy], link: Path) -> bool:
         """Link one file if the hub would send it and a copy is whole."""
         begin = secrets.randbelow(target.entry.size_bytes - SAMPLE_BYTES)
         try:
@@ -159,29 +159,31 @@ class Linker:
                 target, (begin, begin + SAMPLE_BYTES), self._credential, self._cancellation
             )
         except AttemptFault as fault:
-            self._over = fault.reason is not FailureReason.INTEGRITY_MISMATCH
+            self._hub_failed = fault.reason is not FailureReason.INTEGRITY_MISMATCH
             return False
-        fresh = place.with_suffix(".new")
+        temporary = link.with_suffix(".new")
         for copy in copies:
-            fresh.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
             with suppress(FileNotFoundError):  # collected meanwhile
-                os.link(copy.path, fresh)  # from here on it stays, whatever becomes of its tree
-                if _piece(fresh, begin) == sample and self._is_whole(copy, fresh, target):
-                    fresh.rename(place)
+                os.link(copy.path, temporary)  # from here on it stays, whatever becomes of its tree
+                if _read_sample(temporary, begin) == sample and self._is_intact(
+                    copy, temporary, target
+                ):
+                    temporary.rename(link)
                     return True
-        fresh.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         return False
 
-    def _is_whole(self, copy: _Copy, fresh: Path, target: TargetFile) -> bool:
+    def _is_intact(self, copy: _Copy, temporary: Path, target: TargetFile) -> bool:
         """Say whether a copy has its digest; a tree that holds a damaged one is taken out."""
         cancellation = self._cancellation
         with self._hashers:
-            damage = compare(fresh, target.entry, self._hashing, lambda: cancellation.requested)
+            damage = compare(temporary, target.entry, self._hashing, lambda: cancellation.requested)
         if damage and not cancellation.requested:
-            self._trees.distrust(copy.tree, f"{target.entry.path!r}: {damage}")
+            self._trees.discard_damaged(copy.tree, f"{target.entry.path!r}: {damage}")
         return not damage
 
 
-def _piece(path: Path, begin: int) -> bytes:
+def _read_sample(path: Path, begin: int) -> bytes:
     with path.open("rb") as file:
         return os.pread(file.fileno(), SAMPLE_BYTES, begin)

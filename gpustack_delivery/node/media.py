@@ -50,15 +50,15 @@ class _FolderWriter:
         self._folder = folder
 
     def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
-        place = self._folder / name
-        place.parent.mkdir(parents=True, exist_ok=True)
-        fresh = place.parent / ".unfinished"
-        with fresh.open("wb") as file:
-            while piece := content.read(COPY_BYTES):
-                file.write(piece)
+        path = self._folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        temporary = path.parent / ".unfinished"
+        with temporary.open("wb") as file:
+            while chunk := content.read(COPY_BYTES):
+                file.write(chunk)
             file.flush()
             os.fsync(file.fileno())
-        fresh.replace(place)
+        temporary.replace(path)
 
 
 class _ArchiveWriter:
@@ -93,13 +93,13 @@ def write_medium(target: str) -> Iterator[MediumWriter]:
             yield _ArchiveWriter(archive)
         sys.stdout.buffer.flush()
     elif target.endswith(".tar"):
-        fresh = Path(f"{target}.unfinished")
-        with fresh.open("wb") as file:
+        temporary = Path(f"{target}.unfinished")
+        with temporary.open("wb") as file:
             with tarfile.open(fileobj=file, mode="w|") as archive:
                 yield _ArchiveWriter(archive)
             file.flush()
             os.fsync(file.fileno())
-        fresh.replace(target)
+        temporary.replace(target)
     else:
         try:
             Path(target).mkdir(parents=True, exist_ok=True)
@@ -121,10 +121,10 @@ class _FolderReader:
             yield f"{tree.name}/{LISTING}", len(content), io.BytesIO(content)
             for folder, _, files in os.walk(tree / "tree"):
                 for path in (Path(folder, name) for name in sorted(files)):
-                    facts = path.lstat()
-                    if stat.S_ISREG(facts.st_mode):  # a link or a pipe is as good as missing
+                    info = path.lstat()
+                    if stat.S_ISREG(info.st_mode):  # a link or a pipe is as good as missing
                         with path.open("rb", buffering=0) as file:
-                            yield str(path.relative_to(self._folder)), facts.st_size, file
+                            yield str(path.relative_to(self._folder)), info.st_size, file
 
 
 class _ArchiveReader:

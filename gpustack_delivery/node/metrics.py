@@ -84,13 +84,13 @@ class Metrics:
         """Count bytes that arrived."""
         self._received.labels(source=source.value.lower()).inc(size_bytes)
 
-    def answered(self, result: str) -> None:
+    def mount_call(self, result: str) -> None:
         """Count a mount call by its result, one of `MOUNT_RESULTS`."""
         self._mounts.labels(result=result).inc()
 
     def mounted(self, waited_seconds: float | None) -> None:
         """Count a mount, and how long its Pod waited; None if the first call mounted."""
-        self.answered("hit" if waited_seconds is None else "materialized")
+        self.mount_call("hit" if waited_seconds is None else "materialized")
         self._waits.observe(waited_seconds or 0.0)
 
     def count_waiting(self, count: Callable[[], int]) -> None:

@@ -31,8 +31,8 @@ from gpustack_delivery.decisions.authorization import (
     KubeletDirectory,
     MountRequest,
     authorize,
-    check_form,
-    lies_in,
+    check_required_fields,
+    is_under,
 )
 from gpustack_delivery.decisions.waiting import Patience
 from gpustack_delivery.errors import (
@@ -55,7 +55,7 @@ from gpustack_delivery.ports import Clock, Mount, Mounts
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 
-_MOST_STACKED: Final = 64
+_MAX_STACKED_MOUNTS: Final = 64
 _log = logging.getLogger(__name__)
 
 
@@ -67,7 +67,7 @@ class Caller(Protocol):
         """Return how much longer the caller waits for an answer."""
 
     @property
-    def gone(self) -> bool:
+    def cancelled(self) -> bool:
         """Say whether nobody waits for the answer any more."""
 
     def waiting(self) -> AbstractContextManager[None]:
@@ -86,7 +86,7 @@ class _KeyedLocks:
         self._locks: dict[str, tuple[threading.Lock, int]] = {}
 
     @contextmanager
-    def turn(self, name: str) -> Iterator[None]:
+    def locked(self, name: str) -> Iterator[None]:
         """Hold a name's lock."""
         with self._lock:
             lock, waiting = self._locks.get(name, (threading.Lock(), 0))
@@ -137,63 +137,63 @@ class Mounting:
             Pending, NotReady: not yet; ask again.
             HostFault: the kernel or the filesystem failed; nothing is mounted.
         """
-        check_form(request)
+        check_required_fields(request)
         try:
             self._publish_or_wait(request, token, caller)
         except ExpectedError:
             raise
         except Exception:
-            self.metrics.answered("failed")
+            self.metrics.mount_call("failed")
             raise
 
     def _publish_or_wait(self, request: MountRequest, token: Token | None, caller: Caller) -> None:
-        told_at = self.cache.waiting.told_at(request.resolved_target)
+        last_pending_at = self.cache.waiting.last_pending_at(request.resolved_target)
         pending = self._publish(request, token, caller)
-        if pending and told_at is not None and self._wait(request, caller, told_at):
+        if pending and last_pending_at is not None and self._wait(request, caller, last_pending_at):
             pending = self._publish(request, token, caller, waited=True)
         if pending:
-            self._tell_to_wait(request)
+            self._mark_pending(request)
             raise pending
 
     def _publish(
         self, request: MountRequest, token: Token | None, caller: Caller, *, waited: bool = False
     ) -> Pending | None:
         """Mount, or return how far the download is."""
-        with self._targets.turn(request.resolved_target):
-            if self._shows(Path(request.resolved_target), request.manifest_digest):
+        with self._targets.locked(request.resolved_target):
+            if self._is_mounted(Path(request.resolved_target), request.manifest_digest):
                 # A plugin that was killed after the mount had no time for it.
                 self.cache.waiting.forget(request.resolved_target)
                 return None
-            if caller.gone:  # it may have unmounted the volume since, or may be about to
+            if caller.cancelled:  # it may have unmounted the volume since, or may be about to
                 raise Pending("nobody waits for this mount any more")
-            if waited and not self._awaited(request):
+            if waited and not self._is_waiting(request):
                 raise Pending("the volume was unmounted while its mount waited")
             if not self.artifacts.synced:
                 raise NotReady("the plugin is starting and has not read the ModelArtifacts yet")
             if not self.cache.references.rebuilt:
-                raise NotReady(self.health.trouble)
+                raise NotReady(self.health.problem)
             try:
-                self._judge_and_mount(request, token)
+                self._authorize_and_mount(request, token)
             except Refused:
-                self.metrics.answered("denied")
+                self.metrics.mount_call("denied")
                 self.artifacts.look_again()  # for one that was made a moment ago, say
                 raise
             except NotReady:
-                self._tell_to_wait(request)
+                self._mark_pending(request)
                 raise
             except Pending as pending:
                 return pending
         return None
 
-    def _wait(self, request: MountRequest, caller: Caller, told_at: float) -> bool:
+    def _wait(self, request: MountRequest, caller: Caller, last_pending_at: float) -> bool:
         """Wait for a digest's download as long as that helps; say whether that was possible."""
         began = self.clock.monotonic()
-        patience = Patience(caller.deadline_seconds, began - told_at)
+        patience = Patience(caller.deadline_seconds, began - last_pending_at)
         if not patience.waits:
             return False
 
         def seconds_left(needed: float | None) -> float:
-            if caller.gone or not self._awaited(request):
+            if caller.cancelled or not self._is_waiting(request):
                 return 0.0
             return patience.seconds_left(self.clock.monotonic() - began, needed)
 
@@ -205,13 +205,13 @@ class Mounting:
             return False
         return True
 
-    def _awaited(self, request: MountRequest) -> bool:
+    def _is_waiting(self, request: MountRequest) -> bool:
         """Say whether the volume still waits: it may have been unmounted meanwhile."""
-        return self.cache.waiting.told_at(request.resolved_target) is not None
+        return self.cache.waiting.last_pending_at(request.resolved_target) is not None
 
-    def _tell_to_wait(self, request: MountRequest) -> None:
-        self.cache.waiting.told(request, self.clock)
-        self.metrics.answered("pending")
+    def _mark_pending(self, request: MountRequest) -> None:
+        self.cache.waiting.mark_pending(request, self.clock)
+        self.metrics.mount_call("pending")
 
     def unpublish(self, volume_id: str, target: str) -> None:
         """Take a volume off its target; a target that was never mounted is a success.
@@ -223,12 +223,12 @@ class Mounting:
         if not volume_id or not target:
             raise Malformed("the request has no volume id or no target path")
         path = Path(follow(target))
-        if not lies_in(str(path), self.kubelet.resolved):
+        if not is_under(str(path), self.kubelet.resolved):
             _log.warning(
                 "unpublish outside the kubelet directory, nothing is mounted: %r", target[:1000]
             )
             return
-        with self._targets.turn(str(path)):
+        with self._targets.locked(str(path)):
             self._clear(path)
             # Only an empty directory goes: whatever else stands there, we did not put it there.
             with suppress(OSError):
@@ -236,10 +236,10 @@ class Mounting:
             self.cache.waiting.forget(str(path))
             reference = self.cache.references.drop(str(path))
             if reference is not None:
-                self._used(reference.digest)
+                self._record_use(reference.digest)
                 self.changed()
 
-    def _judge_and_mount(self, request: MountRequest, token: Token | None) -> None:
+    def _authorize_and_mount(self, request: MountRequest, token: Token | None) -> None:
         artifact = self.artifacts.get(request.artifact, request.pod_namespace)
         grant = authorize(request, self.kubelet, artifact)
         if os.path.islink(request.resolved_target):  # noqa: PTH114 - never raises
@@ -247,16 +247,16 @@ class Mounting:
                 "the target path must lie under the kubelet directory, symlinks followed: it is "
                 "itself a symlink"
             )
-        self.cache.root.lay_out()
-        # The tree may be published between `hold` and `ask`; the second pass then mounts it.
+        self.cache.root.ensure_layout()
+        # The tree may be published between `hold` and `start_or_join`; the second pass then mounts it.
         for _ in range(2):
             with self.cache.trees.hold(grant.digest) as tree:
                 if tree is not None:
-                    commit, shown = grant.resolved.revision, tree
+                    commit, source = grant.resolved.revision, tree
                     if request.layout == HUB_CACHE:
-                        shown = self._views.view(tree, grant.source, commit)
-                    return self._mount(request, grant.digest, shown)
-            self.attempts.ask(grant, token)
+                        source = self._views.view(tree, grant.source, commit)
+                    return self._mount(request, grant.digest, source)
+            self.attempts.start_or_join(grant, token)
         raise NotReady("the published tree was damaged; it is delivered again")
 
     def _mount(self, request: MountRequest, digest: str, tree: Path) -> None:
@@ -283,27 +283,27 @@ class Mounting:
             raise
         since, now = self.cache.waiting.forget(str(target)), self.clock.now()
         self.metrics.mounted(None if since is None else max(now - since, 0.0))
-        self._used(digest)
+        self._record_use(digest)
         self.changed()
 
-    def _used(self, digest: str) -> None:
+    def _record_use(self, digest: str) -> None:
         """Note a use; a ledger that cannot be written costs an age, not a mount."""
         cache, now = self.cache, self.clock.now()
         try:
-            if cache.references.names(digest):
-                cache.digest_records.used(digest, now)
+            if cache.references.is_referenced(digest):
+                cache.digest_records.mark_used(digest, now)
             else:  # the last one: the grace is counted from it, after a restart too
-                cache.digest_records.remember(digest, used_at=now)
+                cache.digest_records.update(digest, used_at=now)
         except HostFault as fault:
             _log.error("last use not recorded: digest=%s detail=%s", digest, fault.detail)
 
-    def _at(self, target: Path) -> list[Mount]:
+    def _mounts_at(self, target: Path) -> list[Mount]:
         return [mount for mount in self.mounts.table() if mount.target == target]
 
-    def _shows(self, target: Path, digest: str) -> bool:
+    def _is_mounted(self, target: Path, digest: str) -> bool:
         """Say whether the topmost mount of a target shows a digest, read-only."""
-        found = self._at(target)
-        return bool(found) and self.cache.references.shows_ours(found[-1], digest)
+        found = self._mounts_at(target)
+        return bool(found) and self.cache.references.is_own_mount(found[-1], digest)
 
     def _clear(self, target: Path) -> None:
         """Take every mount off a target, stacked ones included.
@@ -311,8 +311,8 @@ class Mounting:
         Raises:
             HostFault: the kernel refused, or mounts keep coming back.
         """
-        for _ in range(_MOST_STACKED):
-            if not self._at(target):
+        for _ in range(_MAX_STACKED_MOUNTS):
+            if not self._mounts_at(target):
                 return
             self.mounts.unmount(target)
         raise HostFault("the target has more mounts on it than can be taken off")

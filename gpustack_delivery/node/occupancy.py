@@ -46,7 +46,7 @@ class Occupancy:
         once: set[tuple[int, int]] = set()
         total = 0
         for marker in markers:
-            shared = self._of(marker)
+            shared = self._shared_files(marker)
             total += marker.size_bytes - _size(shared)
             once |= shared.keys()
         return total + sum(size for _, size in once)
@@ -56,22 +56,22 @@ class Occupancy:
         others = [other for other in markers if other.digest != marker.digest]
         return self.total_bytes([marker, *others]) - self.total_bytes(others)
 
-    def _of(self, marker: Marker) -> Counter[tuple[int, int]]:
+    def _shared_files(self, marker: Marker) -> Counter[tuple[int, int]]:
         """Return a tree's files that have other names, each as often as it stands there."""
         with self._lock:
-            looked_at = self._shared
-            known = looked_at.get(marker.digest)
+            cached = self._shared
+            known = cached.get(marker.digest)
         if known is not None:
             return known
         found: Counter[tuple[int, int]] = Counter()
         with suppress(OSError):  # taken out meanwhile, or a disk in trouble that others tell of
             for file in walk(self._published / hex_of(marker.digest) / "tree"):
                 if file.is_file(follow_symlinks=False):
-                    facts = file.stat(follow_symlinks=False)
-                    if facts.st_nlink > 1:
-                        found[facts.st_ino, facts.st_size] += 1
+                    info = file.stat(follow_symlinks=False)
+                    if info.st_nlink > 1:
+                        found[info.st_ino, info.st_size] += 1
             with self._lock:
-                looked_at[marker.digest] = found
+                cached[marker.digest] = found
         return found
 
 

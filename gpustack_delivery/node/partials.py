@@ -44,18 +44,18 @@ class Partials:
         """
         parent = self._root.partial / hex_of(digest)
         with as_host_fault("the download cannot be prepared"):
-            _remove_other(parent)
+            _remove_non_directory(parent)
             parent.mkdir(mode=0o755, exist_ok=True)
-            newest = max(_numbered(parent), default=0)
+            newest = max(_attempt_numbers(parent), default=0)
             number = max(last_attempt, newest) + 1
             workspace = Workspace(parent / str(number), number)
-            _remove_other(workspace.path)
+            _remove_non_directory(workspace.path)
             if newest:
                 (parent / str(newest)).rename(workspace.path)
             for directory in (workspace.tree, workspace.state):
-                _remove_other(directory)
+                _remove_non_directory(directory)
                 directory.mkdir(mode=0o755, parents=True, exist_ok=True)
-            _keep_files(workspace.state)
+            _remove_non_files(workspace.state)
             (workspace.path / "marker").unlink(missing_ok=True)  # of a publication that was cut
         with self._lock:
             self._known[digest] = workspace
@@ -80,7 +80,7 @@ class Partials:
     def discard_orphans(self, recorded: Set[str]) -> None:
         """Delete what belongs to no attempt: foreign names, unrecorded digests, older attempts."""
         for path in directories(self._root.partial):
-            numbers = sorted(_numbered(path))
+            numbers = sorted(_attempt_numbers(path))
             if digest_of(path.name) not in recorded or not numbers:
                 _log.info("partial download of no attempt removed: path=%s", path)
                 clear(path)
@@ -94,18 +94,18 @@ class Partials:
         parent = self._root.partial / hex_of(digest)
         with self._lock:
             if digest not in self._known:
-                newest = max(_numbered(parent), default=0)
+                newest = max(_attempt_numbers(parent), default=0)
                 self._known[digest] = Workspace(parent / str(newest), newest)
             return self._known[digest]
 
 
-def _remove_other(path: Path) -> None:
+def _remove_non_directory(path: Path) -> None:
     """Delete what stands in a directory's place and is none: a link, whatever it leads to."""
     if path.is_symlink() or (path.exists() and not path.is_dir()):
         path.unlink()
 
 
-def _keep_files(folder: Path) -> None:
+def _remove_non_files(folder: Path) -> None:
     """Delete what is no plain file in a folder that holds nothing else."""
     with os.scandir(folder) as listing:
         odd = [Path(found.path) for found in listing if not found.is_file(follow_symlinks=False)]
@@ -113,7 +113,7 @@ def _keep_files(folder: Path) -> None:
         delete_tree(path)
 
 
-def _numbered(parent: Path) -> list[int]:
+def _attempt_numbers(parent: Path) -> list[int]:
     """Return the attempt numbers among a directory's children."""
     names = (child.name for child in directories(parent))
     return [int(name) for name in names if name.isascii() and name.isdecimal() and name[0] != "0"]

@@ -29,7 +29,7 @@ from gpustack_delivery.node.markers import Marker, read_marker
 from gpustack_delivery.node.occupancy import Occupancy
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.records import read_record
-from gpustack_delivery.node.references import shown_digest
+from gpustack_delivery.node.references import digest_of_mount
 from gpustack_delivery.node.trees import directories
 from gpustack_delivery.ports import Disk, FilesystemUsage, Mount
 from gpustack_delivery.vocabulary.node_store import NodeStoreSpec, Watermarks
@@ -60,7 +60,7 @@ class CollectionInputs:
     now: float
 
 
-def watermarks_in_force(spec: NodeStoreSpec, disk: Disk, kubelet: Path, cache: Path) -> Watermarks:
+def effective_watermarks(spec: NodeStoreSpec, disk: Disk, kubelet: Path, cache: Path) -> Watermarks:
     """Return a node's watermarks, held below kubelet's thresholds where both share a filesystem."""
     if not kubelet.is_dir() or disk.device(kubelet) != disk.device(cache):
         return spec.watermarks
@@ -115,12 +115,12 @@ def _trees(
         )
         for marker in markers.values()
     ]
-    lately = {digest for digest, record in records.items() if record.is_kept(inputs.now)}
-    pinned = inputs.pinned | lately
-    facts = {"referenced": referenced, "pinned": pinned, "downloading": frozenset[str]()}
+    recently_pinned = {digest for digest, record in records.items() if record.is_pinned(inputs.now)}
+    pinned = inputs.pinned | recently_pinned
+    protected = {"referenced": referenced, "pinned": pinned, "downloading": frozenset[str]()}
     usage, occupancy, left = inputs.usage, Occupancy(root.published), dict(markers)
     collects = not fits(usage, -freed_bytes, inputs.watermarks.high_percent)
-    for tree in choose_trees(trees, **facts, now=inputs.now):
+    for tree in choose_trees(trees, **protected, now=inputs.now):
         if not collects:
             reason = "usage is not above the high watermark"
         elif fits(usage, -freed_bytes, inputs.watermarks.low_percent):
@@ -135,7 +135,7 @@ def _trees(
             continue
         yield Verdict(tree.digest, TREE, reason, tree.size_bytes)
     for tree in sorted(trees, key=lambda tree: tree.digest):
-        if reason := why_kept(tree, **facts, now=inputs.now):
+        if reason := why_kept(tree, **protected, now=inputs.now):
             yield Verdict(tree.digest, TREE, reason, tree.size_bytes)
 
 
@@ -149,7 +149,7 @@ def _markers(root: CacheRoot) -> Iterator[Marker]:
 
 def _referenced(root: CacheRoot, mounts: Iterable[Mount]) -> frozenset[str]:
     """Return every digest that a mount shows, or a record says so: mounts may be out of sight."""
-    shown = {digest for mount in mounts if (digest := shown_digest(mount))}
+    mounted = {digest for mount in mounts if (digest := digest_of_mount(mount))}
     records = (read_record(path) for path in root.references.glob("*.json"))
     names = (digest_of(str(record.get("hex", ""))) for record in records if record)
-    return frozenset(shown | {digest for digest in names if digest})
+    return frozenset(mounted | {digest for digest in names if digest})

@@ -140,7 +140,7 @@ class Plugin:
         )
         limits = NodeDownloadLimits(clock)
         hubs = connect(limits, clock, disk)
-        self._configuration = Configuration(hubs, limits, self._beside_kubelet)
+        self._configuration = Configuration(hubs, limits, self._shares_kubelet_filesystem)
         self._collector = Collector(
             self._cache, self._configuration, self._metrics, clock=clock, disk=disk, mounts=mounts
         )
@@ -208,7 +208,7 @@ class Plugin:
 
     def stop(self) -> None:
         """Stop serving and let go of everything; mounts stay. Safe twice."""
-        self._attempts.answer_all()
+        self._attempts.release_waiters()
         self._socket.stop()
         self._endpoints.stop()
         self._artifacts.stop()
@@ -247,14 +247,14 @@ class Plugin:
             where = f"{self._options.host}:{self._options.secure_port}"
             raise ConfigurationFault(f"cannot listen on {where}: {error.strerror}") from error
 
-    def _beside_kubelet(self) -> bool:
+    def _shares_kubelet_filesystem(self) -> bool:
         disk = self._ports.disk
         return disk.device(self._cache.root.path) == disk.device(self._options.kubelet_dir)
 
     def _unready(self) -> str:
         if not self._artifacts.synced:
             return "the ModelArtifacts have not been read yet"
-        return "" if self._cache.references.rebuilt else self._health.trouble
+        return "" if self._cache.references.rebuilt else self._health.problem
 
 
 def _kubelet_directory(path: Path) -> KubeletDirectory:

@@ -24,7 +24,7 @@ from gpustack_delivery.ports import Disk
 from gpustack_delivery.vocabulary.resources import Json
 
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
-_PIECE_BYTES: Final = 64 << 10
+_CHUNK_BYTES: Final = 64 << 10
 _log = logging.getLogger(__name__)
 
 
@@ -44,11 +44,11 @@ def write_record(path: Path, record: Json, disk: Disk, *, mode: int = 0o600) -> 
 
 def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) -> None:
     """Write a small file in one step that outlives a power cut; see `write_record`."""
-    fresh = path.with_name(path.name + ".tmp")
+    temporary = path.with_name(path.name + ".tmp")
     with as_host_fault("a record cannot be written"):
-        write_afresh(fresh, content, mode)
-        disk.sync_file(fresh)
-        fresh.replace(path)
+        write_afresh(temporary, content, mode)
+        disk.sync_file(temporary)
+        temporary.replace(path)
         disk.sync_directory(path.parent)
 
 
@@ -85,7 +85,7 @@ def content_of(path: Path) -> bytes:
     """
     descriptor = open_nofollow(path)
     try:
-        return b"".join(iter(partial(os.read, descriptor, _PIECE_BYTES), b""))
+        return b"".join(iter(partial(os.read, descriptor, _CHUNK_BYTES), b""))
     finally:
         os.close(descriptor)
 
@@ -97,7 +97,7 @@ def read_record(path: Path) -> Json | None:
         HostFault: this process can open nothing more, which says nothing of the record.
     """
     try:
-        with not_exhausted():
+        with raise_if_exhausted():
             record = msgspec.json.decode(content_of(path))
     except FileNotFoundError:
         return None
@@ -111,7 +111,7 @@ def read_record(path: Path) -> Json | None:
 
 
 @contextmanager
-def not_exhausted() -> Iterator[None]:
+def raise_if_exhausted() -> Iterator[None]:
     """Tell what this process lacks from what is wrong with a file.
 
     Raises:

@@ -29,7 +29,7 @@ from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import present
 
 # Also one that was taken out since: whoever shows it keeps it.
-_SHOWN_TREE: Final = re.compile(r"/(?:published|trash)/([0-9a-f]{64})(?:-[0-9-]+)?/tree$")
+_MOUNTED_TREE: Final = re.compile(r"/(?:published|trash)/([0-9a-f]{64})(?:-[0-9-]+)?/tree$")
 _POD_VOLUME: Final = re.compile(r"/pods/([^/]+)/volumes/kubernetes\.io~csi/([^/]+)/mount$")
 _log = logging.getLogger(__name__)
 
@@ -91,7 +91,7 @@ class References:
         self._kubelet = kubelet
         self._lock = threading.Lock()
         self._by_target: dict[str, Reference] = {}
-        self._gone: set[str] = set()  # dropped before the references were known
+        self._dropped_early: set[str] = set()  # dropped before the references were known
         self._rebuilt = False
 
     @property
@@ -116,7 +116,9 @@ class References:
                 self._remove(path)
             if reference is not None:
                 recorded[reference.target] = reference
-        live = {str(mount.target): shown for mount in table if (shown := self.shown_by(mount))}
+        live = {
+            str(mount.target): digest for mount in table if (digest := self.mounted_digest(mount))
+        }
         lost = recorded.keys() - live.keys()
         for target in lost:
             _log.info("reference without a mount dropped: target=%s", target)
@@ -129,31 +131,31 @@ class References:
                 _log.info("mount without a reference adopted: target=%s digest=%s", target, digest)
                 reference, kept = _adopted(target, digest), False
             if not kept:
-                with _left_to_the_next_start():
+                with _log_write_failure():
                     write_record(self._path(target), reference.to_wire(), self._disk)
             found[target] = reference
         with self._lock:
-            for target in self._gone & found.keys():  # unmounted since the table was read
+            for target in self._dropped_early & found.keys():  # unmounted since the table was read
                 del found[target]
                 self._remove(self._path(target))
             self._by_target = found
             self._rebuilt = True
         return frozenset(recorded[target].digest for target in lost)
 
-    def shown_by(self, mount: Mount) -> str | None:
+    def mounted_digest(self, mount: Mount) -> str | None:
         """Return the digest whose published tree a mount shows, or None for any other mount.
 
         The device is not asked: some filesystems have several numbers, and it is better to keep a
         tree too long than to take one from under a Pod.
         """
         below = any(directory in mount.target.parents for directory in self._kubelet)
-        return shown_digest(mount) if below else None
+        return digest_of_mount(mount) if below else None
 
-    def shows_ours(self, mount: Mount, digest: str) -> bool:
+    def is_own_mount(self, mount: Mount, digest: str) -> bool:
         """Say whether a mount shows this very cache's tree of a digest, read-only."""
         return (
             mount.read_only
-            and self.shown_by(mount) == digest
+            and self.mounted_digest(mount) == digest
             and mount.device == self._disk.device(self._root.path)
         )
 
@@ -175,7 +177,7 @@ class References:
         with self._lock:
             reference = self._by_target.pop(target, None)
             if not self._rebuilt:
-                self._gone.add(target)
+                self._dropped_early.add(target)
             if reference is not None:
                 self._remove(self._path(target))
         return reference
@@ -185,26 +187,26 @@ class References:
         with self._lock:
             return frozenset(reference.digest for reference in self._by_target.values())
 
-    def names(self, digest: str) -> bool:
+    def is_referenced(self, digest: str) -> bool:
         """Say whether some target shows a digest."""
         return digest in self.digests()
 
     def _remove(self, path: Path) -> None:
-        with _left_to_the_next_start():
+        with _log_write_failure():
             remove_record(path, self._disk)
 
     def _path(self, target: str) -> Path:
         return self._root.references / record_name(target)
 
 
-def shown_digest(mount: Mount) -> str | None:
+def digest_of_mount(mount: Mount) -> str | None:
     """Return the digest whose published tree a mount shows, wherever that is, or None."""
-    match = _SHOWN_TREE.search(mount.root)
+    match = _MOUNTED_TREE.search(mount.root)
     return f"sha256:{match[1]}" if match else None
 
 
 @contextmanager
-def _left_to_the_next_start() -> Iterator[None]:
+def _log_write_failure() -> Iterator[None]:
     try:
         yield
     except HostFault as fault:

@@ -21,7 +21,7 @@ from gpustack_delivery.node.socket_server import SocketServer, driver_name
 
 VERSIONS: Final = ("1.0.0",)
 DRIVER_SECONDS: Final = 30.0
-_LOOK_SECONDS: Final = 2.0
+_POLL_SECONDS: Final = 2.0
 _log = logging.getLogger(__name__)
 
 
@@ -71,7 +71,7 @@ class Registrar:
         at a socket where a registration failed. A new socket waits until the driver answers.
         """
         self.start()
-        while not end.wait(_LOOK_SECONDS):
+        while not end.wait(_POLL_SECONDS):
             if self.refused:
                 self.stop()
                 self.start()

@@ -41,12 +41,12 @@ def run(args: argparse.Namespace) -> int:
     start_log("info")
     registrar = Registrar(address, registry, path)
     with ending() as end:
-        over = threading.Event()
-        end.told = over.set
+        stopping = threading.Event()
+        end.told = stopping.set
         if end.come:  # before anybody listened
-            over.set()
+            stopping.set()
         try:
-            registrar.run(over)
+            registrar.run(stopping)
         finally:
             registrar.stop()
     return 0

@@ -102,7 +102,7 @@ class Reporter:
         self._resuming = resuming
         self._metrics = metrics
         own = ListSelection(NODE_MODEL_STORES, field_selector=f"metadata.name={node_name}")
-        self._stores: Informer[Json] = Informer(kube, clock, own, _own)
+        self._stores: Informer[Json] = Informer(kube, clock, own, _checked_store)
         self._bundles: Informer[str] = Informer(
             kube, clock, ListSelection(CONFIG_MAPS, namespace), ca_bundle_of
         )
@@ -110,7 +110,7 @@ class Reporter:
         self._bundles.subscribe(lambda key, old, new: changes.add())
         self._stores.when_synced(changes.add)
         self._bundles.when_synced(changes.add)
-        self._said_absent_at: float | None = None
+        self._missing_logged_at: float | None = None
         self._capacity = Capacity()
         self._written: Json | None = None
         self._written_at = -inf
@@ -138,8 +138,8 @@ class Reporter:
         retry, pause = FIRST_RETRY_SECONDS, 0.0
         while self._changes.wait(pause):
             try:
-                self._round()
-                retry, pause = FIRST_RETRY_SECONDS, self._pause()
+                self._reconcile()
+                retry, pause = FIRST_RETRY_SECONDS, self._interval()
             except (ApiFault, HostFault) as fault:
                 _log.warning("report failed: %s detail=%s", fault, fault.detail)
                 pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
@@ -147,31 +147,31 @@ class Reporter:
                 _log.error("report failed by a mistake of ours: %s", describe_defect(error))
                 pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
 
-    def _pause(self) -> float:
-        soon = self._attempts.running() or self._health.trouble
+    def _interval(self) -> float:
+        soon = self._attempts.running() or self._health.problem
         return DOWNLOADING_SECONDS if soon else ROUND_SECONDS
 
-    def _round(self) -> None:
-        self._health.look()
-        if not self._health.trouble:
-            self._cache.trees.take_imported()
+    def _reconcile(self) -> None:
+        self._health.check()
+        if not self._health.problem:
+            self._cache.trees.publish_imported()
         body = self._current()
         if body is None and self._stores.synced:
-            self._say_absent()
+            self._log_missing_store()
         if body is not None and self._bundles.synced:
             spec = NodeModelStore.from_wire(body | {"status": {}}).spec
             self._configuration.apply(spec, self._bundle_of)
-            self._resuming.look()
+            self._resuming.resume()
             # While the cache fails a removal would too, and say so in every round.
-            hindered = self._health.trouble and self._cache.references.rebuilt
-            self._report(body, FAILED if hindered else self._collector.collect())
+            cache_failed = self._health.problem and self._cache.references.rebuilt
+            self._report(body, FAILED if cache_failed else self._collector.collect())
 
-    def _say_absent(self) -> None:
+    def _log_missing_store(self) -> None:
         """Say what the plugin waits for: at first that is usual, after a while it is a mistake."""
-        now, before = self._clock.monotonic(), self._said_absent_at
+        now, before = self._clock.monotonic(), self._missing_logged_at
         if before is not None and now - before < ROUND_SECONDS:
             return  # a change woke the reporter, and the wait is no longer by that
-        self._said_absent_at = now
+        self._missing_logged_at = now
         level = logging.INFO if before is None else logging.WARNING
         _log.log(
             level,
@@ -214,7 +214,7 @@ class Reporter:
         self._changes.add()
 
     def _facts(self, body: Json, collection: CollectionResult) -> ReportFacts:
-        markers, trouble = self._cache.trees.markers(), self._health.trouble
+        markers, trouble = self._cache.trees.markers(), self._health.problem
         cap_note = ""
         try:
             cap_note = self._measure()
@@ -286,7 +286,7 @@ def _stored_status(body: Json) -> NodeStoreStatus:
         return NodeStoreStatus()
 
 
-def _own(body: Json) -> Json:
+def _checked_store(body: Json) -> Json:
     """Check that the spec can be read, and keep the whole object: a write needs all of it."""
     NodeModelStore.from_wire(body | {"status": {}})
     return body

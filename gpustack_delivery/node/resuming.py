@@ -29,7 +29,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Resuming:
-    """Asks again for the downloads of one node; one thread calls `look`."""
+    """Asks again for the downloads of one node; one thread calls `resume`."""
 
     cache: NodeCache
     kubelet: KubeletDirectory
@@ -39,7 +39,7 @@ class Resuming:
     clock: Clock
     _hub_client: HubClient | None = field(default=None, init=False)
 
-    def look(self) -> None:
+    def resume(self) -> None:
         """Ask for what Pods wait for if the way to the hubs is new."""
         if not (self.artifacts.synced and self.cache.references.rebuilt):
             return
@@ -49,10 +49,10 @@ class Resuming:
             return
         if hub_client is self._hub_client:
             return
-        corrected, self._hub_client = self._hub_client is not None, hub_client
+        reconfigured, self._hub_client = self._hub_client is not None, hub_client
         since = -inf
-        if corrected:
-            self.attempts.end_pauses()
+        if reconfigured:
+            self.attempts.clear_hub_backoffs()
             # kubelet asks more often for every Pod that still waits.
             since = self.clock.monotonic() - ABANDONED_SECONDS
         for request in self.cache.waiting.requests(since):
@@ -60,7 +60,7 @@ class Resuming:
             try:
                 grant = authorize(request, self.kubelet, artifact)
                 if not grant.source.secret_name and Path(request.target).parent.is_dir():
-                    self.attempts.ask(grant, None)
+                    self.attempts.start_or_join(grant, None)
             except Pending as pending:
                 _log.info("a Pod waits, so its download goes on: %s", pending)
             except (Refused, NotReady, HostFault) as reason:

@@ -27,7 +27,7 @@ from gpustack_delivery.redaction import Token
 
 _LIMIT_BYTES: Final = 1 << 20
 """What is read of a hub that ignores ranges; larger files are downloaded from it."""
-_PAUSES: Final = (1.0, 3.0)
+_RETRY_DELAYS: Final = (1.0, 3.0)
 
 
 class Sampler:
@@ -50,16 +50,16 @@ class Sampler:
         Raises:
             AttemptFault: the hub refuses, fails three times in a row, or has another file.
         """
-        for pause in (*_PAUSES, None):
+        for pause in (*_RETRY_DELAYS, None):
             try:
-                return self._ask(target, span, credential(), cancellation)
-            except RetryableFailure as again:
+                return self._request(target, span, credential(), cancellation)
+            except RetryableFailure as failure:
                 if pause is None:
-                    raise AttemptFault(again.reason, str(again)) from None
-                cancellation.pause(self._clock, max(pause, again.wish_seconds))
+                    raise AttemptFault(failure.reason, str(failure)) from None
+                cancellation.pause(self._clock, max(pause, failure.wish_seconds))
         raise AssertionError("the last pause is None")
 
-    def _ask(
+    def _request(
         self,
         target: TargetFile,
         span: tuple[int, int],
@@ -68,14 +68,14 @@ class Sampler:
     ) -> bytes:
         begin, end = span
         headers = {"Range": f"bytes={begin}-{end - 1}", "Accept-Encoding": "identity"}
-        over = partial(getattr, cancellation, "requested")
+        cancelled = partial(getattr, cancellation, "requested")
         try:
             with (
                 cancellation.attached(self._limits.wake),
                 cancellation.ends_requests(),
-                self._limits.slot(over),
+                self._limits.slot(cancelled),
             ):
-                answer = self._http.call(
+                response = self._http.call(
                     "GET", target.url, token=token, headers=headers, limit_bytes=_LIMIT_BYTES
                 )
         except CredentialFault as fault:
@@ -84,9 +84,11 @@ class Sampler:
             raise RetryableFailure(str(fault)) from None
         except DownloadEnded:
             raise AttemptFault(FailureReason.CANCELED) from None
-        redirected = not same_place(target.url, answer.url)
+        redirected = not same_place(target.url, response.url)
         size = target.entry.size_bytes
         body = check_response(
-            answer.status, answer.headers, RangeRequest(begin, size, redirected, self._clock.now())
+            response.status,
+            response.headers,
+            RangeRequest(begin, size, redirected, self._clock.now()),
         )
-        return answer.body[begin - body.start : end - body.start]
+        return response.body[begin - body.start : end - body.start]

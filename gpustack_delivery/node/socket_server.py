@@ -50,7 +50,7 @@ class SocketServer:
             ConfigurationFault: something else stands at the path, or it cannot be used.
         """
         _prepare_path(self._path)
-        pool = self._pool = _staffed(self._path.name)
+        pool = self._pool = _start_threads(self._path.name)
         server = grpc.server(pool)
         server.add_generic_rpc_handlers(
             tuple(service_handler(*service) for service in self._services.items())
@@ -62,10 +62,10 @@ class SocketServer:
         server.start()
         self._server = server
 
-    def replaced(self) -> AbstractContextManager[None]:
-        """Have another thread answer while this one waits; see `CallThreads.replaced`."""
+    def extra_thread(self) -> AbstractContextManager[None]:
+        """Have another thread answer while this one waits; see `CallThreads.extra_thread`."""
         assert self._pool is not None  # noqa: S101 - a call has begun, so there is one
-        return self._pool.replaced()
+        return self._pool.extra_thread()
 
     def stop(self) -> None:
         """Let running calls end, then close and remove the socket; safe twice."""
@@ -113,7 +113,7 @@ def driver_name(path: Path, *, timeout_seconds: float) -> str:
     return name
 
 
-def _staffed(name: str) -> CallThreads:
+def _start_threads(name: str) -> CallThreads:
     """Return the threads that answer on a socket.
 
     Raises:

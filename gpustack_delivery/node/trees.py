@@ -36,7 +36,7 @@ from gpustack_delivery.node.markers import (
     read_marker,
 )
 from gpustack_delivery.node.occupancy import Occupancy
-from gpustack_delivery.node.records import not_exhausted
+from gpustack_delivery.node.records import raise_if_exhausted
 from gpustack_delivery.node.sealing import seal
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.manifest import Manifest
@@ -74,7 +74,7 @@ class Trees:
         with self._lock:
             self._markers = found
 
-    def discard_strays(self, mounted: Set[str]) -> None:
+    def discard_unmarked(self, mounted: Set[str]) -> None:
         """Take out what stands among the published trees and is none, unless it is mounted."""
         for directory in directories(self._root.published):
             digest = digest_of(directory.name)
@@ -121,7 +121,7 @@ class Trees:
         with self._lock:
             self._held[digest] += 1
         try:
-            yield self._sound_tree(digest)
+            yield self._intact_tree(digest)
         finally:
             with self._lock:
                 self._held[digest] -= 1
@@ -131,7 +131,7 @@ class Trees:
         inspection = self._inspection(digest)
         return None if inspection is None else inspection.manifest
 
-    def distrust(self, digest: str, damage: str) -> None:
+    def discard_damaged(self, digest: str, damage: str) -> None:
         """Take out a tree in which damage was seen; what mounts it keeps it.
 
         Raises:
@@ -140,7 +140,7 @@ class Trees:
         with self._lock:
             marker = self._markers.get(digest)
         if marker is not None:
-            self._set_aside(marker, damage)
+            self._trash_damaged(marker, damage)
 
     def publish(self, workspace: Path, manifest: Manifest, marker: Marker) -> None:
         """Make a verified download the published tree of its digest.
@@ -165,7 +165,7 @@ class Trees:
         with suppress(OSError):  # another attempt's leftovers stand there; the collector knows them
             workspace.parent.rmdir()
 
-    def take_imported(self) -> None:
+    def publish_imported(self) -> None:
         """Publish what another process has imported: sealed trees that need no more than a rename.
 
         Raises:
@@ -189,8 +189,8 @@ class Trees:
         with self._lock:
             if self._held[digest] or digest not in self._markers or in_use(digest):
                 return False
-            gone = self._move_out(digest)
-        clear(gone)
+            trashed = self._move_out(digest)
+        clear(trashed)
         return True
 
     def empty_trash(self, mounted_roots: Iterable[str]) -> None:
@@ -199,16 +199,16 @@ class Trees:
         Args:
             mounted_roots: the roots of all live mounts, as the mount table writes them.
         """
-        shown = {match[1] for root in mounted_roots if (match := _TRASHED.search(root))}
+        mounted = {match[1] for root in mounted_roots if (match := _TRASHED.search(root))}
         for path in directories(self._root.trash):
-            if path.name not in shown:
+            if path.name not in mounted:
                 clear(path)
 
-    def _sound_tree(self, digest: str) -> Path | None:
+    def _intact_tree(self, digest: str) -> Path | None:
         """Return the published tree if it is whole; set a damaged one aside."""
         if not self.has(digest):
             with suppress(HostFault):  # the reporter tells of it
-                self.take_imported()
+                self.publish_imported()
         with self._lock:
             marker = self._markers.get(digest)
         if marker is None:
@@ -219,10 +219,10 @@ class Trees:
             return directory / "tree"
         # Where nothing can be read, nothing was seen to be damaged.
         self._root.probe(writable=False)
-        self._set_aside(marker, damage)
+        self._trash_damaged(marker, damage)
         return None
 
-    def _set_aside(self, marker: Marker, damage: str) -> None:
+    def _trash_damaged(self, marker: Marker, damage: str) -> None:
         digest = marker.digest
         _log.error("published tree is damaged, delivering again: digest=%s %s", digest, damage)
         with self._lock:
@@ -237,7 +237,7 @@ class Trees:
         if inspection is None:
             return "its listing is missing or makes another digest"
         try:
-            with not_exhausted():
+            with raise_if_exhausted():
                 return inspection.difference()
         except OSError as error:
             return f"it cannot be read: {error}"
@@ -277,23 +277,25 @@ class Trees:
         clear(workspace)
 
     def _move_out(self, digest: str) -> Path:
-        gone = self._discard(self._root.published / hex_of(digest))
+        trashed = self._discard(self._root.published / hex_of(digest))
         self._markers.pop(digest, None)
         self._inspections.pop(digest, None)
         self._occupancy.removed(digest)
-        return gone
+        return trashed
 
     def _discard(self, path: Path) -> Path:
-        gone = self._root.trash / f"{path.name}-{int(self._clock.now() * 1e9)}-{next(self._serial)}"
+        trashed = (
+            self._root.trash / f"{path.name}-{int(self._clock.now() * 1e9)}-{next(self._serial)}"
+        )
         try:
-            path.rename(gone)
+            path.rename(trashed)
             self._disk.sync_directory(path.parent)
         except FileNotFoundError:
             _log.warning("a tree vanished by another hand: path=%s", path)
         except OSError as error:
             message = f"a tree cannot be taken out: {error.strerror}"
             raise HostFault(message, detail=str(error)) from error
-        return gone
+        return trashed
 
 
 def directories(parent: Path) -> list[Path]:

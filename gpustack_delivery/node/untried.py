@@ -17,7 +17,7 @@ from gpustack_delivery.node.attempt import Attempt
 from gpustack_delivery.redaction import Token
 
 
-class Untried:
+class UntriedCredentials:
     """The untried credentials of one node, by digest; its user holds a lock of its own."""
 
     def __init__(self) -> None:

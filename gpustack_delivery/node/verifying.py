@@ -82,24 +82,24 @@ def examine(
     digest: str,
     hashing: Hashing,
     shared: Shared | None = None,
-    told: Callable[[int, int], None] = lambda done_bytes, total_bytes: None,
+    progress: Callable[[int, int], None] = lambda done_bytes, total_bytes: None,
 ) -> TreeReport | None:
     """Hash a published tree; None when it is not published, or no more at the end.
 
     Args:
         shared: what was found of files that other trees link; kept by the caller between calls.
-        told: hears after each file how many bytes of how many are done.
+        progress: hears after each file how many bytes of how many are done.
 
     Raises:
         ConfigurationFault: what belongs to the plugin alone may not be read by this user.
     """
     directory = cache_root / "published" / hex_of(digest)
-    before = _identity(directory)
+    before = _inode(directory)
     if before is None:
         return None
     _check_access(directory)
-    finding = _examine(directory, digest, hashing, {} if shared is None else shared, told)
-    return finding if _identity(directory) == before else None
+    finding = _examine(directory, digest, hashing, {} if shared is None else shared, progress)
+    return finding if _inode(directory) == before else None
 
 
 def _examine(
@@ -107,7 +107,7 @@ def _examine(
     digest: str,
     hashing: Hashing,
     shared: Shared,
-    told: Callable[[int, int], None],
+    progress: Callable[[int, int], None],
 ) -> TreeReport:
     damages = []
     if read_marker(directory, digest) is None:
@@ -118,7 +118,7 @@ def _examine(
         return TreeReport(digest, 0, 0, tuple(damages))
     tree = directory / "tree"
     try:
-        damages += _foreign(tree, manifest)
+        damages += _unlisted(tree, manifest)
     except OSError as error:
         damages.append(Damage("", f"a directory cannot be read: {error.strerror}"))
     done_bytes = 0
@@ -132,7 +132,7 @@ def _examine(
         if what:
             damages.append(Damage(entry.path, what))
         done_bytes += entry.size_bytes
-        told(done_bytes, manifest.size_bytes)
+        progress(done_bytes, manifest.size_bytes)
     return TreeReport(digest, manifest.file_count, manifest.size_bytes, tuple(damages))
 
 
@@ -147,31 +147,31 @@ def _shared_file(path: Path) -> int:
 
 def _check_access(directory: Path) -> None:
     """Take nothing for damaged that the plugin can read and we cannot."""
-    ways = {directory: os.R_OK | os.X_OK}
-    ways |= dict.fromkeys((directory / "marker", directory / "manifest.json"), os.R_OK)
-    for path, way in ways.items():
-        if os.path.lexists(path) and not os.access(path, way, effective_ids=True):
+    modes = {directory: os.R_OK | os.X_OK}
+    modes |= dict.fromkeys((directory / "marker", directory / "manifest.json"), os.R_OK)
+    for path, mode in modes.items():
+        if os.path.lexists(path) and not os.access(path, mode, effective_ids=True):
             raise ConfigurationFault(f"{path} may not be read: run this as root, as the plugin is")
 
 
-def _identity(directory: Path) -> int | None:
+def _inode(directory: Path) -> int | None:
     try:
         return directory.lstat().st_ino
     except FileNotFoundError:
         return None
 
 
-def _foreign(tree: Path, manifest: Manifest) -> Iterator[Damage]:
+def _unlisted(tree: Path, manifest: Manifest) -> Iterator[Damage]:
     """Yield what stands in a tree and not in its listing, and directories with another mode."""
     listed = {entry.path for entry in manifest.entries}
     folders = Folders(manifest.entries)
     for folder, names, files in os.walk(tree, onerror=_raise):
         here = Path(folder)
-        shown = str(here.relative_to(tree))
-        if here != tree and shown not in folders:
-            yield Damage(shown, "the directory is not listed")
+        relative = str(here.relative_to(tree))
+        if here != tree and relative not in folders:
+            yield Damage(relative, "the directory is not listed")
         elif stat.S_IMODE(here.lstat().st_mode) != DIRECTORY_MODE:
-            yield Damage(shown, "the directory's mode has changed")
+            yield Damage(relative, "the directory's mode has changed")
         links = [name for name in names if (here / name).is_symlink()]
         for path in (str((here / name).relative_to(tree)) for name in [*files, *links]):
             if path not in listed:
@@ -193,12 +193,15 @@ def _difference(path: Path, entry: ManifestEntry, hashing: Hashing) -> str:
 
 
 def compare(
-    path: Path, entry: ManifestEntry, hashing: Hashing, over: Callable[[], bool] = lambda: False
+    path: Path,
+    entry: ManifestEntry,
+    hashing: Hashing,
+    cancelled: Callable[[], bool] = lambda: False,
 ) -> str:
     """Return how a file differs from its entry, "" if it does not.
 
     Args:
-        over: ends the reading early, with some difference.
+        cancelled: ends the reading early, with some difference.
 
     Raises:
         OSError: it cannot be read.
@@ -211,7 +214,7 @@ def compare(
             return f"it has {facts.st_size} bytes in place of {entry.size_bytes}"
         hasher = hashing.start(entry.algorithm, entry.size_bytes)
         buffer = memoryview(bytearray(READ_BYTES))
-        while not over() and (count := file.readinto(buffer)):
+        while not cancelled() and (count := file.readinto(buffer)):
             hasher.update(buffer[:count])
     if hasher.hexdigest() != entry.hex:
         return f"its content does not have its {entry.algorithm} digest"

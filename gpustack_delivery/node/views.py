@@ -63,7 +63,7 @@ class HubCacheViews:
         place = published / "views" / key
         view = place / "published" / published.name / "tree"
         with self._lock, as_host_fault("the files cannot be linked into a hub cache's layout"):
-            if not _is_whole(view / name, tree, references):
+            if not _is_intact(view / name, tree, references):
                 _set_aside(place)
                 _build(view / name, tree, references)
         return view
@@ -88,7 +88,7 @@ def _build(repository: Path, tree: Path, references: Mapping[str, str]) -> None:
         folder.chmod(DIRECTORY_MODE)
 
 
-def _is_whole(repository: Path, tree: Path, references: Mapping[str, str]) -> bool:
+def _is_intact(repository: Path, tree: Path, references: Mapping[str, str]) -> bool:
     """Say whether a view has the tree's very files and nothing else."""
     try:
         for name, commit in references.items():

@@ -46,7 +46,7 @@ class _Wait:
 
     request: MountRequest
     since: float
-    told_at: float
+    last_pending_at: float
 
 
 class WaitingVolumes:
@@ -63,13 +63,13 @@ class WaitingVolumes:
         for path in sorted(self._folder.glob("*.json")):
             wait = _read(path)
             if wait is None or not Path(wait.request.target).parent.is_dir():
-                with _left_behind():
+                with _log_write_failure():
                     remove_record(path, self._disk)
                 continue
             with self._lock:
                 self._waits.setdefault(wait.request.resolved_target, wait)
 
-    def told(self, request: MountRequest, clock: Clock) -> None:
+    def mark_pending(self, request: MountRequest, clock: Clock) -> None:
         """Note that a mount was told to wait just now."""
         target, now = request.resolved_target, clock.monotonic()
         with self._lock:
@@ -78,16 +78,16 @@ class WaitingVolumes:
             since = clock.now() if known is None or is_new else known.since
             self._waits[target] = _Wait(request, since, now)
         if is_new:
-            with _left_behind():
-                _make(self._folder)
+            with _log_write_failure():
+                _make_folder(self._folder)
                 record = _to_wire(request) | {_SINCE: since}
                 write_record(self._path(target), record, self._disk)
 
-    def told_at(self, target: str) -> float | None:
+    def last_pending_at(self, target: str) -> float | None:
         """Return when a volume was last told to wait, -inf by an earlier plugin; None for never."""
         with self._lock:
             known = self._waits.get(target)
-        return known.told_at if known else None
+        return known.last_pending_at if known else None
 
     def forget(self, target: str) -> float | None:
         """Note that a volume is mounted or unmounted; say since when it waited, None if it never
@@ -97,7 +97,7 @@ class WaitingVolumes:
             known = self._waits.pop(target, None)
         if known is None:
             return None
-        with _left_behind():
+        with _log_write_failure():
             remove_record(self._path(target), self._disk)
         return known.since
 
@@ -110,7 +110,9 @@ class WaitingVolumes:
     def requests(self, since: float = -inf) -> tuple[MountRequest, ...]:
         """Return the last mount request of every volume that was told to wait since a moment."""
         with self._lock:
-            return tuple(wait.request for wait in self._waits.values() if wait.told_at >= since)
+            return tuple(
+                wait.request for wait in self._waits.values() if wait.last_pending_at >= since
+            )
 
     def count_pods(self) -> int:
         """Return how many Pods wait."""
@@ -120,7 +122,7 @@ class WaitingVolumes:
         return self._folder / record_name(target)
 
 
-def _make(folder: Path) -> None:
+def _make_folder(folder: Path) -> None:
     """Make the folder of the records, which caches of earlier versions lack."""
     with as_host_fault("a folder cannot be made"):
         folder.mkdir(mode=0o700, exist_ok=True)
@@ -143,7 +145,7 @@ def _read(path: Path) -> _Wait | None:
 
 
 @contextmanager
-def _left_behind() -> Iterator[None]:
+def _log_write_failure() -> Iterator[None]:
     """Let a record that cannot be written or removed cost no more than an earlier start."""
     try:
         yield

@@ -21,7 +21,7 @@ from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.cache import walk
 from gpustack_delivery.vocabulary.manifest import Folders, ManifestEntry
 
-_SPARE: Final = 64
+_PATH_MARGIN_BYTES: Final = 64
 """The tree moves when it is published and when it is deleted, and its paths may grow with it."""
 _log = logging.getLogger(__name__)
 
@@ -54,7 +54,7 @@ class Workspace:
                     self._size_bytes = sum(
                         occupied_bytes(found.stat(follow_symlinks=False))
                         for found in walk(self.tree)
-                        if _is_ours(found.stat(follow_symlinks=False))
+                        if _is_unshared_file(found.stat(follow_symlinks=False))
                     )
                 except FileNotFoundError:  # the attempt has just moved it
                     return 0
@@ -90,7 +90,7 @@ class Workspace:
                     missing -= 1
                 else:
                     foreign.append(path)
-            elif name in listed and _is_ours(facts := found.stat(follow_symlinks=False)):
+            elif name in listed and _is_unshared_file(facts := found.stat(follow_symlinks=False)):
                 path.chmod(0o644)
                 missing -= 1
                 size_bytes += occupied_bytes(facts)
@@ -108,7 +108,9 @@ class Workspace:
 
     def _check_names(self, entries: Sequence[ManifestEntry]) -> None:
         name_bytes = os.pathconf(self.tree, "PC_NAME_MAX")
-        path_bytes = os.pathconf(self.tree, "PC_PATH_MAX") - len(os.fsencode(self.tree)) - _SPARE
+        path_bytes = (
+            os.pathconf(self.tree, "PC_PATH_MAX") - len(os.fsencode(self.tree)) - _PATH_MARGIN_BYTES
+        )
         for entry in entries:
             path = entry.path.encode()
             if len(path) > path_bytes or max(map(len, path.split(b"/"))) > name_bytes:
@@ -125,7 +127,7 @@ class Workspace:
             raise AttemptFault(FailureReason.INSUFFICIENT_CAPACITY, message)
 
 
-def _is_ours(facts: os.stat_result) -> bool:
+def _is_unshared_file(facts: os.stat_result) -> bool:
     """Say whether this is a plain file of one name: under another it may be a published one."""
     return stat.S_ISREG(facts.st_mode) and facts.st_nlink == 1
 

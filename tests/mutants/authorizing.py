@@ -62,28 +62,28 @@ def believes_the_pods_attributes(patch: Patch) -> None:
 @breaks("NS-AUT-10")
 def takes_content_for_permission(patch: Patch) -> None:
     """Mount what lies on the disk for whoever knows its digest."""
-    judge_and_mount = mounting.Mounting._judge_and_mount
+    authorize_and_mount = mounting.Mounting._authorize_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         with self.cache.trees.hold(request.manifest_digest) as tree:
             if tree is not None:
                 self._mount(request, request.manifest_digest, tree)
                 return
-        judge_and_mount(self, request, token)
+        authorize_and_mount(self, request, token)
 
-    patch.setattr(mounting.Mounting, "_judge_and_mount", mounted)
+    patch.setattr(mounting.Mounting, "_authorize_and_mount", mounted)
 
 
 @breaks("NS-AUT-11")
 def makes_the_target_first(patch: Patch) -> None:
     """Make the target directory before anybody is judged."""
-    judge_and_mount = mounting.Mounting._judge_and_mount
+    authorize_and_mount = mounting.Mounting._authorize_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         Path(request.resolved_target).mkdir(parents=True, exist_ok=True)
-        judge_and_mount(self, request, token)
+        authorize_and_mount(self, request, token)
 
-    patch.setattr(mounting.Mounting, "_judge_and_mount", mounted)
+    patch.setattr(mounting.Mounting, "_authorize_and_mount", mounted)
 
 
 @breaks("NS-AUT-01")
@@ -118,8 +118,12 @@ def needs_no_capability(patch: Patch) -> None:
         absent = request.access is AccessType.ABSENT
         return replace(request, access=AccessType.MOUNT) if absent else request
 
-    check_form = authorization.check_form
-    patch.setattr(mounting, "check_form", lambda request: check_form(mounting_one(request)))
+    check_required_fields = authorization.check_required_fields
+    patch.setattr(
+        mounting,
+        "check_required_fields",
+        lambda request: check_required_fields(mounting_one(request)),
+    )
     _judge_another(patch, mounting_one)
 
 
@@ -138,10 +142,10 @@ def follows_no_symlinks(patch: Patch) -> None:
 def works_no_dots_out(patch: Patch) -> None:
     """Judge a target by how it begins."""
 
-    def lies_in(target: str, directory: PurePosixPath) -> bool:
+    def is_under(target: str, directory: PurePosixPath) -> bool:
         return target.startswith(f"{directory}/")
 
-    patch.setattr(authorization, "lies_in", lies_in)
+    patch.setattr(authorization, "is_under", is_under)
     patch.setattr(mounting, "follow", str)
     patch.setattr(csi, "follow", str)
 
@@ -149,26 +153,26 @@ def works_no_dots_out(patch: Patch) -> None:
 @breaks("NS-AUT-03")
 def takes_a_neighbour_for_its_own(patch: Patch) -> None:
     """Forget where the name of kubelet's directory ends."""
-    lies_in = authorization.lies_in
+    is_under = authorization.is_under
 
     def near(target: str, directory: PurePosixPath) -> bool:
-        return lies_in(target, directory) or target.startswith(str(directory))
+        return is_under(target, directory) or target.startswith(str(directory))
 
-    patch.setattr(authorization, "lies_in", near)
+    patch.setattr(authorization, "is_under", near)
 
 
 @breaks("NS-AUT-04")
 def looks_in_every_namespace(patch: Patch) -> None:
     """Find an artifact by its UID, wherever it lives."""
-    judge_and_mount = Mounting._judge_and_mount
+    authorize_and_mount = Mounting._authorize_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         for (namespace, _), found in self.artifacts.items().items():
             if found.metadata.uid == request.artifact_uid:
                 request = replace(request, pod_namespace=namespace)
-        judge_and_mount(self, request, token)
+        authorize_and_mount(self, request, token)
 
-    patch.setattr(Mounting, "_judge_and_mount", mounted)
+    patch.setattr(Mounting, "_authorize_and_mount", mounted)
 
 
 @breaks("NS-AUT-06")
@@ -206,7 +210,7 @@ def keeps_the_rule_to_itself(patch: Patch) -> None:
 @breaks("NS-AUT-13")
 def judges_running_mounts_again(patch: Patch) -> None:
     """Treat every publish as a new mount."""
-    patch.setattr(Mounting, "_shows", never)
+    patch.setattr(Mounting, "_is_mounted", never)
 
 
 @breaks("NS-AUT-13")

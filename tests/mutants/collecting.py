@@ -60,10 +60,10 @@ def looks_once_an_hour(patch: Patch) -> None:
 @breaks("NS-GC-04")
 def ages_partials_from_the_first_ask(patch: Patch) -> None:
     """Note when a digest was first asked for, and no later mount."""
-    asked = DigestRecords.asked
+    asked = DigestRecords.mark_requested
     patch.setattr(
         DigestRecords,
-        "asked",
+        "mark_requested",
         lambda self, digest, now: asked(self, digest, self.get(digest).asked_at or now),
     )
 
@@ -71,14 +71,14 @@ def ages_partials_from_the_first_ask(patch: Patch) -> None:
 @breaks("NS-GC-05")
 def ages_failures_from_the_first(patch: Patch) -> None:
     """Note when a digest first failed, and no later failure."""
-    remember = DigestRecords.remember
+    remember = DigestRecords.update
 
     def remembered(self: Any, digest: str, **changes: Any) -> Any:
         if changes.get("failed_at"):
             changes["failed_at"] = self.get(digest).failed_at or changes["failed_at"]
         return remember(self, digest, **changes)
 
-    patch.setattr(DigestRecords, "remember", remembered)
+    patch.setattr(DigestRecords, "update", remembered)
 
 
 @breaks("NS-GC-08")

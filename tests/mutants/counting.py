@@ -21,7 +21,7 @@ def names_liveness_otherwise(patch: Patch) -> None:
 
     def renamed(self: Any, *given: Any) -> None:
         made(self, *given)
-        self._answers["/healthz"] = self._answers.pop("/livez")
+        self._handlers["/healthz"] = self._handlers.pop("/livez")
 
     patch.setattr(Endpoints, "__init__", renamed)
 
@@ -36,11 +36,11 @@ def counts_downloads_twice(patch: Patch) -> None:
 @breaks("NS-MET-03")
 def takes_every_mount_for_a_hit(patch: Patch) -> None:
     """Forget that a mount was told to wait."""
-    answered = Metrics.answered
+    mount_call = Metrics.mount_call
     patch.setattr(
         Metrics,
-        "answered",
-        lambda self, result: answered(self, "hit" if result == "materialized" else result),
+        "mount_call",
+        lambda self, result: mount_call(self, "hit" if result == "materialized" else result),
     )
 
 

@@ -100,7 +100,7 @@ def counts_in_thousands(patch: Patch) -> None:
 @breaks("NS-DL-02")
 def needs_one_call_more(patch: Patch) -> None:
     """Answer the first call after a publication as the one before."""
-    judge_and_mount = Mounting._judge_and_mount
+    authorize_and_mount = Mounting._authorize_and_mount
     told: set[str] = set()
 
     def mounted(self: Any, request: Any, token: Any) -> None:
@@ -108,9 +108,9 @@ def needs_one_call_more(patch: Patch) -> None:
         if self._cache.trees.has(digest) and digest not in told:
             told.add(digest)
             raise Pending(reporting.progress_message(digest, 1, 1))
-        judge_and_mount(self, request, token)
+        authorize_and_mount(self, request, token)
 
-    patch.setattr(Mounting, "_judge_and_mount", mounted)
+    patch.setattr(Mounting, "_authorize_and_mount", mounted)
 
 
 @breaks("NS-DL-04")
@@ -179,7 +179,7 @@ def keeps_the_room_of_the_cancelled(patch: Patch) -> None:
 
     def ended(self: Any, attempt: Any) -> AttemptFault | None:
         fault = outcome(self, attempt)
-        claims = self._collector._claims
+        claims = self._collector._reservations
         if (
             fault is not None
             and fault.reason is FailureReason.CANCELED
@@ -306,11 +306,11 @@ def writes_credentials_down(patch: Patch) -> None:
     """Keep the credential beside the download, for a resume after a restart."""
     run = delivery.Delivery.run
 
-    def remembered(self: Any, changed: Any) -> None:
+    def remembered(self: Any) -> None:
         token = self.attempt.credential(self.grant)
         if token:
             (self.workspace.path / "credential").write_text(token.reveal(), "utf-8")
-        run(self, changed)
+        run(self)
 
     patch.setattr(delivery.Delivery, "run", remembered)
 

@@ -33,14 +33,14 @@ def doubles_without_end(patch: Patch) -> None:
 @breaks("NS-DL-24")
 def never_forgives(patch: Patch) -> None:
     """Count failures on after a success."""
-    remember = DigestRecords.remember
+    remember = DigestRecords.update
 
     def remembered(self: Any, digest: str, **changes: Any) -> Any:
         if not changes.get("failures", 1):
             del changes["failures"]
         return remember(self, digest, **changes)
 
-    patch.setattr(DigestRecords, "remember", remembered)
+    patch.setattr(DigestRecords, "update", remembered)
 
 
 @breaks("NS-DL-25")
@@ -94,20 +94,20 @@ def holds_back_the_misconfigured(patch: Patch) -> None:
 @breaks("NS-DL-29")
 def cancels_by_age(patch: Patch) -> None:
     """Count five minutes from the first mount that asked."""
-    patch.setattr(Attempt, "asked", property(lambda attempt: attempt.started))
+    patch.setattr(Attempt, "requested_at", property(lambda attempt: attempt.started))
 
 
 @breaks("NS-DL-29", "NS-FR-06")
 def clears_up_after_the_cancelled(patch: Patch) -> None:
     """Remove what a cancelled attempt had brought."""
-    conclude = Attempts._conclude
+    conclude = Attempts._record_outcome
 
     def concluded(self: Any, attempt: Any, fault: Any) -> None:
         conclude(self, attempt, fault)
         if fault is not None and fault.reason is FailureReason.CANCELED:
             self._cache.partials.discard(attempt.digest)
 
-    patch.setattr(Attempts, "_conclude", concluded)
+    patch.setattr(Attempts, "_record_outcome", concluded)
 
 
 @breaks("NS-FR-01")

@@ -44,7 +44,7 @@ def stacks_mounts(patch: Patch) -> None:
             del self._clear
 
     patch.setattr(mounting.Mounting, "_mount", mounted)
-    patch.setattr(mounting.Mounting, "_shows", lambda *_: False)
+    patch.setattr(mounting.Mounting, "_is_mounted", lambda *_: False)
 
 
 @breaks("NS-MNT-03")
@@ -95,7 +95,7 @@ def records_after_the_bind(patch: Patch) -> None:
 
     @contextmanager
     def look(self: Any, digest: str) -> Iterator[Path | None]:
-        yield self._sound_tree(digest)
+        yield self._intact_tree(digest)
 
     made: Any = Mounting.__init__
 

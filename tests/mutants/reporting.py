@@ -209,11 +209,11 @@ def overlooks_a_missing_bundle(patch: Patch) -> None:
 @breaks("NS-RES-23")
 def mounts_nothing_while_invalid(patch: Patch) -> None:
     """Let every mount wait for a configuration that can be executed."""
-    judge_and_mount = Mounting._judge_and_mount
+    authorize_and_mount = Mounting._authorize_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         if fault := self.attempts._configuration.fault:
             raise NotReady(fault)
-        judge_and_mount(self, request, token)
+        authorize_and_mount(self, request, token)
 
-    patch.setattr(Mounting, "_judge_and_mount", mounted)
+    patch.setattr(Mounting, "_authorize_and_mount", mounted)

@@ -95,7 +95,7 @@ def keeps_a_tree_for_its_mounts(patch: Patch) -> None:
         unpublish(self, *given)
         store = self.cache
         for marker in store.trees.markers():
-            store.trees.remove(marker.digest, in_use=store.references.names)
+            store.trees.remove(marker.digest, in_use=store.references.is_referenced)
 
     patch.setattr(Mounting, "unpublish", emptied)
 

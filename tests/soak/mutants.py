@@ -127,7 +127,7 @@ def _reference_dropped_before_unmount(patch: Patch) -> None:
 
 def _mounts_without_looking(patch: Patch) -> None:
     """Bind at every call, whatever is at the target already."""
-    patch.setattr(mounting.Mounting, "_shows", lambda *_: False)
+    patch.setattr(mounting.Mounting, "_is_mounted", lambda *_: False)
     patch.setattr(mounting.Mounting, "_clear", _idle)
 
 

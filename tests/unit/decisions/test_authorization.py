@@ -12,8 +12,8 @@ from gpustack_delivery.decisions.authorization import (
     KubeletDirectory,
     MountRequest,
     authorize,
-    check_form,
-    lies_in,
+    check_required_fields,
+    is_under,
 )
 from gpustack_delivery.errors import Malformed, Refused
 from gpustack_delivery.vocabulary.artifact import (
@@ -86,12 +86,12 @@ def test_a_request_that_keeps_every_rule_is_granted() -> None:
 def test_a_request_without_its_parts_is_malformed(change: dict[str, object], missing: str) -> None:
     """The CSI specification's required fields are told apart from our own rules."""
     with pytest.raises(Malformed, match=missing):
-        check_form(replace(REQUEST, **change))  # type: ignore[arg-type]
+        check_required_fields(replace(REQUEST, **change))  # type: ignore[arg-type]
 
 
 def test_a_whole_request_is_well_formed() -> None:
     """A request with all its parts passes the first door, whatever the rules say later."""
-    check_form(replace(REQUEST, ephemeral=False))
+    check_required_fields(replace(REQUEST, ephemeral=False))
 
 
 @pytest.mark.parametrize(
@@ -176,4 +176,4 @@ def test_a_symlinked_kubelet_directory_is_accepted() -> None:
 )
 def test_lies_in_works_dots_out(path: str, *, inside: bool) -> None:
     """Strictly below the directory, and absolute."""
-    assert lies_in(path, PurePosixPath("/a/b")) is inside
+    assert is_under(path, PurePosixPath("/a/b")) is inside

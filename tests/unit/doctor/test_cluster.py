@@ -34,7 +34,7 @@ def arguments(*given: str) -> argparse.Namespace:
     return parser.parse_args(given)
 
 
-def examined(cluster: Cluster, capsys: pytest.CaptureFixture[str], *flags: str) -> dict[str, str]:
+def run_doctor(cluster: Cluster, capsys: pytest.CaptureFixture[str], *flags: str) -> dict[str, str]:
     """Return what doctor says of each check, with what to do; "" where all is well."""
     kubeconfig = flags or (f"--kubeconfig={cluster.kubeconfig()}",)
     status = doctor.run(arguments(*kubeconfig, "--output=json"), cluster.clock)
@@ -60,7 +60,7 @@ CONTAINER = {"name": "main", "image": "x", "imageID": "", "ready": False, "resta
 
 
 @pytest.fixture(scope="module")
-def world() -> Iterator[Installation]:
+def installation() -> Iterator[Installation]:
     """An installation with one node; its Deployment and DaemonSet have what controllers bring."""
     with installed(kubernetes="1.33") as installation:
         cluster = installation.cluster
@@ -78,53 +78,55 @@ def world() -> Iterator[Installation]:
         yield installation
 
 
-def test_a_healthy_cluster(world: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_healthy_cluster(installation: Installation, capsys: pytest.CaptureFixture[str]) -> None:
     """One line a check, nothing to do, status 0, and nothing is changed."""
-    before = world.cluster.client.list(API, "ModelArtifact")
-    given = arguments(f"--kubeconfig={world.cluster.kubeconfig()}")
-    assert doctor.run(given, world.clock) == 0, capsys.readouterr().out
+    before = installation.cluster.client.list(API, "ModelArtifact")
+    given = arguments(f"--kubeconfig={installation.cluster.kubeconfig()}")
+    assert doctor.run(given, installation.clock) == 0, capsys.readouterr().out
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == 10
     assert all(line.startswith("ok ") for line in lines)
-    assert world.cluster.client.list(API, "ModelArtifact") == before
+    assert installation.cluster.client.list(API, "ModelArtifact") == before
 
 
-def test_clocks_that_differ(world: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+def test_clocks_that_differ(installation: Installation, capsys: pytest.CaptureFixture[str]) -> None:
     """The cluster lives in another year than this machine."""
-    assert main(["doctor", f"--kubeconfig={world.cluster.kubeconfig()}"]) == 1
+    assert main(["doctor", f"--kubeconfig={installation.cluster.kubeconfig()}"]) == 1
     (line,) = (line for line in capsys.readouterr().out.splitlines() if "PROBLEM" in line)
     assert line.startswith("PROBLEM clock: this machine is ")
     assert line.endswith("have NTP set both clocks")
 
 
-def test_a_hub_that_is_silent(world: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_hub_that_is_silent(
+    installation: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     """What the worker met is repeated with the artifact's name."""
-    world.hub.faults.add(Status(503), at="any")
-    world.artifact("qwen", "team-a")
+    installation.hub.faults.add(Status(503), at="any")
+    installation.artifact("qwen", "team-a")
 
     def waits() -> bool:
-        world.clock.advance(1)
-        found = world.cluster.client.get(API, "ModelArtifact", "qwen", namespace="team-a")
+        installation.clock.advance(1)
+        found = installation.cluster.client.get(API, "ModelArtifact", "qwen", namespace="team-a")
         conditions = (found.get("status") or {}).get("conditions") or ()
         return any(one["reason"] == "SourceUnavailable" for one in conditions)
 
     eventually(waits)
-    said = examined(world.cluster, capsys)["hubs"]
-    assert said.startswith("the worker does not reach them for team-a/qwen: ")
-    assert "HTTP 503" in said
-    assert "; correct the Settings of endpoint, proxy and CA bundle" in said
-    world.hub.faults.clear()
+    output = run_doctor(installation.cluster, capsys)["hubs"]
+    assert output.startswith("the worker does not reach them for team-a/qwen: ")
+    assert "HTTP 503" in output
+    assert "; correct the Settings of endpoint, proxy and CA bundle" in output
+    installation.hub.faults.clear()
 
 
 def test_settings_that_are_not_used(
-    world: Installation, capsys: pytest.CaptureFixture[str]
+    installation: Installation, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A value that fails its check, and a name with a slip."""
-    client = world.cluster.client
+    client = installation.cluster.client
     before = client.get("v1", "Secret", "gpustack-settings", namespace=NAMESPACE)["data"]
     wrong = {"model-store-low-watermark": "NjAl", "model-store-high-watermarks": "ODU="}
     client.patch("v1", "Secret", "gpustack-settings", {"data": wrong}, namespace=NAMESPACE)
-    assert examined(world.cluster, capsys)["Settings"] == (
+    assert run_doctor(installation.cluster, capsys)["Settings"] == (
         "there is no Setting model-store-high-watermarks; "
         "model-store-low-watermark must be a whole number from 1 to 94; "
         "correct the Secret gpustack-settings: docs/operations.md lists the Settings"
@@ -133,11 +135,15 @@ def test_settings_that_are_not_used(
     client.patch("v1", "Secret", "gpustack-settings", {"data": gone}, namespace=NAMESPACE)
 
 
-def test_somebody_who_may_not_ask(world: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+def test_somebody_who_may_not_ask(
+    installation: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Each check that is refused says so; the others are made."""
-    said = examined(world.cluster, capsys, f"--kubeconfig={world.cluster.kubeconfig('ann')}")
-    assert not said["API server"] + said["clock"]
-    refused = {name: text for name, text in said.items() if name not in ("API server", "clock")}
+    output = run_doctor(
+        installation.cluster, capsys, f"--kubeconfig={installation.cluster.kubeconfig('ann')}"
+    )
+    assert not output["API server"] + output["clock"]
+    refused = {name: text for name, text in output.items() if name not in ("API server", "clock")}
     assert len(refused) == 8
     for text in refused.values():
         assert 'is forbidden: User "ann" cannot' in text
@@ -147,7 +153,7 @@ def test_somebody_who_may_not_ask(world: Installation, capsys: pytest.CaptureFix
 def test_a_cluster_without_anything(capsys: pytest.CaptureFixture[str]) -> None:
     """What is not installed is named with the command or value that installs it."""
     with Cluster() as cluster:
-        assert examined(cluster, capsys) == {
+        assert run_doctor(cluster, capsys) == {
             "API server": "",
             "clock": "",
             "definitions": "not installed: ModelArtifact, ModelPrefetch, ModelStoreBinding, "
@@ -158,9 +164,13 @@ def test_a_cluster_without_anything(capsys: pytest.CaptureFixture[str]) -> None:
             "public API": "",
         }
         cluster.apply(CHART / "crds")
-        said = examined(cluster, capsys)
-        assert said["webhooks"] == "none is registered; install the chart, with worker.enabled=true"
-        assert said["nodes"].startswith("no node has a NodeModelStore; see whether a worker leads")
+        output = run_doctor(cluster, capsys)
+        assert (
+            output["webhooks"] == "none is registered; install the chart, with worker.enabled=true"
+        )
+        assert output["nodes"].startswith(
+            "no node has a NodeModelStore; see whether a worker leads"
+        )
 
 
 def test_definitions_of_an_older_release(capsys: pytest.CaptureFixture[str]) -> None:
@@ -171,7 +181,7 @@ def test_definitions_of_an_older_release(capsys: pytest.CaptureFixture[str]) -> 
         schema = old["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
         del schema["properties"]["spec"]["properties"]["download"]
         cluster.apply(old)
-        assert examined(cluster, capsys)["definitions"] == (
+        assert run_doctor(cluster, capsys)["definitions"] == (
             f"older than this version: ModelStore lacks spec.download; {APPLY}"
         )
 
@@ -181,22 +191,22 @@ def test_a_chart_whose_processes_do_not_run(capsys: pytest.CaptureFixture[str]) 
     with Cluster() as cluster:
         Embedded(cluster).install()
         cluster.settle()
-        said = examined(cluster, capsys)
-        assert "failed calling webhook" in said["webhooks"]
-        assert said["public API"].startswith("v1.worker.gpustack.ai is not available: ")
-        assert "no namespace of the cluster is removed" in said["public API"]
+        output = run_doctor(cluster, capsys)
+        assert "failed calling webhook" in output["webhooks"]
+        assert output["public API"].startswith("v1.worker.gpustack.ai is not available: ")
+        assert "no namespace of the cluster is removed" in output["public API"]
         for name in ("webhooks", "public API"):
-            assert f"kubectl describe pods -n {NAMESPACE} -l app.kub" in said[name]
-        assert not said["worker"] + said["model-manager"]  # no controller has judged them yet
+            assert f"kubectl describe pods -n {NAMESPACE} -l app.kub" in output[name]
+        assert not output["worker"] + output["model-manager"]  # no controller has judged them yet
         store(cluster, pod("w-1", "worker"), READY)
-        said = examined(cluster, capsys)
-        assert "let the control plane reach port 9443 of the worker" in said["webhooks"]
-        assert "let the control plane reach port 9444 of the worker" in said["public API"]
+        output = run_doctor(cluster, capsys)
+        assert "let the control plane reach port 9443 of the worker" in output["webhooks"]
+        assert "let the control plane reach port 9444 of the worker" in output["public API"]
         port = int(cluster.url.rpartition(":")[2])  # a server that the webhooks do not trust
         cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-worker"] = ("127.0.0.1", port)
-        said = examined(cluster, capsys)
-        assert "x509" in said["webhooks"]
-        assert "renew that Secret" in said["webhooks"]
+        output = run_doctor(cluster, capsys)
+        assert "x509" in output["webhooks"]
+        assert "renew that Secret" in output["webhooks"]
 
 
 def test_values_that_do_not_do_what_was_meant(capsys: pytest.CaptureFixture[str]) -> None:
@@ -210,10 +220,10 @@ def test_values_that_do_not_do_what_was_meant(capsys: pytest.CaptureFixture[str]
         status = dict.fromkeys((*names, "numberReady"), 0)
         status["observedGeneration"] = found["metadata"]["generation"]
         cluster.client.update_status(found | {"status": status})
-        said = examined(cluster, capsys)
-        assert said["model-manager"].startswith("it selects no node; correct the chart's value ")
+        output = run_doctor(cluster, capsys)
+        assert output["model-manager"].startswith("it selects no node; correct the chart's value ")
         remedy = "GPUSTACK_MODEL_STORE_HIGH_WATERMARK; correct the chart's value worker.env"
-        assert said["Settings"].endswith(f"the nearest that does is {remedy}")
+        assert output["Settings"].endswith(f"the nearest that does is {remedy}")
 
 
 REFUSED = 'Error creating: pods "w" is forbidden: violates PodSecurity "baseline:latest": hostPath'
@@ -228,7 +238,7 @@ def store(cluster: Cluster, body: dict[str, Any], status: dict[str, Any] | None 
 
 
 @pytest.fixture
-def crowded() -> Iterator[Cluster]:
+def half_ready() -> Iterator[Cluster]:
     """A cluster with a Deployment of two workers, one of which is ready."""
     with Cluster() as cluster:
         store(cluster, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
@@ -260,23 +270,25 @@ def crowded() -> Iterator[Cluster]:
     ],
 )
 def test_a_pod_that_is_not_ready(
-    crowded: Cluster, capsys: pytest.CaptureFixture[str], status: dict[str, Any], why: str
+    half_ready: Cluster, capsys: pytest.CaptureFixture[str], status: dict[str, Any], why: str
 ) -> None:
     """It is named with the reason, and where to read on."""
-    store(crowded, pod("w-2", "worker"), status)
-    assert examined(crowded, capsys)["worker"] == (
+    store(half_ready, pod("w-2", "worker"), status)
+    assert run_doctor(half_ready, capsys)["worker"] == (
         f"1 of 2 Pods are not ready, such as w-2 on n: {why}; kubectl describe pod -n "
         f"{NAMESPACE} w-2, and kubectl logs -n {NAMESPACE} w-2"
     )
 
 
-def test_pods_that_admission_refuses(crowded: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_pods_that_admission_refuses(
+    half_ready: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Only events say so; what lets them in is a command to paste."""
     event = {"apiVersion": "v1", "kind": "Event", "reason": "FailedCreate", "message": REFUSED}
     about = {"kind": "ReplicaSet", "name": "w-5d", "namespace": NAMESPACE}
     metadata = {"name": "w-5d.17", "namespace": NAMESPACE}
-    store(crowded, event | {"metadata": metadata, "involvedObject": about, "type": "Warning"})
-    assert examined(crowded, capsys)["worker"] == (
+    store(half_ready, event | {"metadata": metadata, "involvedObject": about, "type": "Warning"})
+    assert run_doctor(half_ready, capsys)["worker"] == (
         f"1 Pods are missing: {REFUSED}; kubectl label namespace {NAMESPACE} "
         "pod-security.kubernetes.io/enforce=privileged"
     )
@@ -304,7 +316,7 @@ def test_a_node_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
                     "conditions": list(conditions),
                 },
             )
-        assert examined(cluster, capsys)["nodes"] == (
+        assert run_doctor(cluster, capsys)["nodes"] == (
             "a, c: its plugin has not reported yet; b: NothingToRemove; "
             "run doctor in the plugin's Pod on such a node"
         )
@@ -333,8 +345,8 @@ def test_versions_and_servers_that_will_not_do(
     """Nothing else is asked of them."""
     with Cluster(kubernetes="1.29") as cluster:
         monkeypatch.setattr(checks, "_OLDEST_MINOR", 30)
-        said = examined(cluster, capsys)
-        assert said == {"API server": "Kubernetes v1.29.0 is too old; upgrade it to 1.30"}
+        output = run_doctor(cluster, capsys)
+        assert output == {"API server": "Kubernetes v1.29.0 is too old; upgrade it to 1.30"}
         kubeconfig = cluster.kubeconfig()
         gone = tmp_path / "kubeconfig"
         gone.write_bytes(kubeconfig.read_bytes())

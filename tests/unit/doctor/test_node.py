@@ -17,37 +17,37 @@ from gpustack_delivery import doctor
 from gpustack_delivery.adapters.host import KernelDisk, KernelMounts
 from gpustack_delivery.ports import FilesystemUsage
 from spec_tests.waiting import eventually
-from tests.unit.doctor.test_cluster import arguments, examined
+from tests.unit.doctor.test_cluster import arguments, run_doctor
 from tests.unit.fakes import refusing_address
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed
 
 SETTINGS = "; correct the Settings of endpoint, proxy and CA bundle, or let the node out"
 
 
-class Place:
+class DoctorOnNode:
     """A node with a running plugin, and doctor in the plugin's Pod."""
 
-    def __init__(self, world: Installation, node: Node, plugin: EmbeddedPlugin) -> None:
-        self.world, self.node, self.plugin = world, node, plugin
+    def __init__(self, installation: Installation, node: Node, plugin: EmbeddedPlugin) -> None:
+        self.installation, self.node, self.plugin = installation, node, plugin
         self.account = f"system:serviceaccount:{NAMESPACE}:{PLUGIN_ACCOUNT}"
 
     def flags(self, **changed: object) -> list[str]:
         """Return doctor's flags, some of them changed."""
         given = {
-            "kubeconfig": self.world.cluster.kubeconfig(self.account),
+            "kubeconfig": self.installation.cluster.kubeconfig(self.account),
             "node-name": self.node.name,
             "kubelet-dir": self.node.kubelet_dir,
             "cache-root": self.node.cache_root,
         } | {name.replace("_", "-"): value for name, value in changed.items()}
         return [f"--{name}={value}" for name, value in given.items()]
 
-    def said(self, capsys: pytest.CaptureFixture[str], **changed: object) -> dict[str, str]:
+    def findings(self, capsys: pytest.CaptureFixture[str], **changed: object) -> dict[str, str]:
         """Return what doctor says."""
-        return examined(self.world.cluster, capsys, *self.flags(**changed))
+        return run_doctor(self.installation.cluster, capsys, *self.flags(**changed))
 
-    def reach(self, endpoint: str, ca_bundle: str = "") -> None:
+    def set_hub_settings(self, endpoint: str, ca_bundle: str = "") -> None:
         """Change the Settings of the way to the hubs, and wait until they are in force."""
-        client, clock = self.world.cluster.client, self.world.clock
+        client, clock = self.installation.cluster.client, self.installation.clock
         settings = {
             "model-artifact-huggingface-endpoint": endpoint,
             "model-artifact-ca-bundle": ca_bundle,
@@ -65,18 +65,18 @@ class Place:
 
 
 @pytest.fixture(scope="module")
-def running() -> Iterator[Place]:
+def running() -> Iterator[DoctorOnNode]:
     """One node for all tests: none of them changes it for good."""
-    with installed(kubernetes="1.33") as world:
-        node = world.cluster.add_node("node-a")
-        plugin = world.embedded.start_plugin(node)
-        world.clock.advance(60)
-        world.cluster.settle()
-        yield Place(world, node, plugin)
+    with installed(kubernetes="1.33") as installation:
+        node = installation.cluster.add_node("node-a")
+        plugin = installation.embedded.start_plugin(node)
+        installation.clock.advance(60)
+        installation.cluster.settle()
+        yield DoctorOnNode(installation, node, plugin)
 
 
 @pytest.fixture
-def place(running: Place, monkeypatch: pytest.MonkeyPatch) -> Place:
+def doctor_on_node(running: DoctorOnNode, monkeypatch: pytest.MonkeyPatch) -> DoctorOnNode:
     """The node, whose folders lie on a shared mount and on a disk that is half full."""
     monkeypatch.setattr(KernelMounts, "is_shared", lambda _self, _path: True)
     monkeypatch.setattr(KernelDisk, "usage", lambda _self, _path: FilesystemUsage(2**40, 2**39))
@@ -86,60 +86,68 @@ def place(running: Place, monkeypatch: pytest.MonkeyPatch) -> Place:
     return running
 
 
-def test_a_healthy_node(place: Place, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_healthy_node(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]) -> None:
     """The plugin's own rights are enough for all of it."""
-    assert doctor.run(arguments(*place.flags()), place.world.clock) == 0
+    assert doctor.run(arguments(*doctor_on_node.flags()), doctor_on_node.installation.clock) == 0
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == 9
     assert all(line.startswith("ok ") for line in lines)
     assert lines[-2] == ("ok      watermarks: 50.0% of 1.0 TiB used, the high watermark is 80%")
-    assert lines[-1] == f"ok      hub: {place.world.hub.url} answers without a proxy"
+    assert (
+        lines[-1] == f"ok      hub: {doctor_on_node.installation.hub.url} answers without a proxy"
+    )
 
 
 def test_kubelets_directory(
-    place: Place,
+    doctor_on_node: DoctorOnNode,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
     """Another folder, and one whose mounts reach nobody."""
-    said = place.said(capsys, kubelet_dir=tmp_path)
-    assert said["kubelet directory"].startswith(f"{tmp_path} is not kubelet's; name its --root-dir")
+    findings = doctor_on_node.findings(capsys, kubelet_dir=tmp_path)
+    assert findings["kubelet directory"].startswith(
+        f"{tmp_path} is not kubelet's; name its --root-dir"
+    )
     socket_path = tmp_path / "plugins" / "model.csi.gpustack.ai" / "csi.sock"
-    assert said["plugin"] == (
+    assert findings["plugin"] == (
         f"nobody answers at {socket_path}: No such file or directory; "
         "see the log of the container main of the model-manager's Pod here"
     )
-    assert said["registrar"].endswith("the container registrar of the model-manager's Pod here")
+    assert findings["registrar"].endswith("the container registrar of the model-manager's Pod here")
     monkeypatch.setattr(KernelMounts, "is_shared", lambda _self, _path: False)
-    said = place.said(capsys)
-    assert "lies on no shared mount" in said["kubelet directory"]
-    assert "; mount --make-rshared / on the node" in said["kubelet directory"]
+    findings = doctor_on_node.findings(capsys)
+    assert "lies on no shared mount" in findings["kubelet directory"]
+    assert "; mount --make-rshared / on the node" in findings["kubelet directory"]
 
 
 def test_the_caches_disk(
-    place: Place,
+    doctor_on_node: DoctorOnNode,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
     """Missing, read-only, without inodes, and too full."""
-    said = place.said(capsys, cache_root=tmp_path / "none")
-    assert said["cache"].startswith(f"{tmp_path}/none cannot be read: No such file or directory; ")
+    findings = doctor_on_node.findings(capsys, cache_root=tmp_path / "none")
+    assert findings["cache"].startswith(
+        f"{tmp_path}/none cannot be read: No such file or directory; "
+    )
     facts = SimpleNamespace(f_flag=os.ST_RDONLY, f_files=1000, f_favail=1000)
     monkeypatch.setattr(os, "statvfs", lambda _path: facts)
-    assert "is read-only; see the kernel's log" in place.said(capsys)["cache"]
+    assert "is read-only; see the kernel's log" in doctor_on_node.findings(capsys)["cache"]
     facts.f_flag, facts.f_favail = 0, 9
-    assert "has 9 inodes left; remove files" in place.said(capsys)["cache"]
+    assert "has 9 inodes left; remove files" in doctor_on_node.findings(capsys)["cache"]
     monkeypatch.setattr(KernelDisk, "usage", lambda _self, _path: FilesystemUsage(1000, 900))
-    assert place.said(capsys)["watermarks"].startswith(
+    assert doctor_on_node.findings(capsys)["watermarks"].startswith(
         "90.0% of 1000 B used, above the high watermark of 80%; see what stays and why: "
     )
 
 
-def test_what_the_cluster_lacks(place: Place, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_the_cluster_lacks(
+    doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Rights that somebody took away, and a configuration that nobody wrote."""
-    cluster = place.world.cluster
+    cluster = doctor_on_node.installation.cluster
     cluster.client.create(
         {
             "apiVersion": "v1",
@@ -148,20 +156,20 @@ def test_what_the_cluster_lacks(place: Place, capsys: pytest.CaptureFixture[str]
         }
     )
     bare = cluster.kubeconfig(f"system:serviceaccount:{NAMESPACE}:bare")
-    assert place.said(capsys, kubeconfig=bare)["rights"] == (
+    assert doctor_on_node.findings(capsys, kubeconfig=bare)["rights"] == (
         "this account may not list modelartifacts, get nodemodelstores, "
         "update nodemodelstores/status, list configmaps; "
         "bring the chart's roles and bindings back with helm upgrade"
     )
-    said = place.said(capsys, node_name="node-b")
-    assert said["configuration"].startswith(
+    findings = doctor_on_node.findings(capsys, node_name="node-b")
+    assert findings["configuration"].startswith(
         "there is no NodeModelStore node-b; see whether a worker"
     )
-    assert "hub" not in said
+    assert "hub" not in findings
 
 
 def test_a_machine_without_a_kubeconfig(
-    place: Place,
+    doctor_on_node: DoctorOnNode,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
@@ -169,55 +177,63 @@ def test_a_machine_without_a_kubeconfig(
     """What needs none is checked all the same."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("KUBECONFIG", raising=False)
-    given = [flag for flag in place.flags() if not flag.startswith("--kubeconfig")]
-    said = examined(place.world.cluster, capsys, *given)
-    assert said.pop("API server").endswith("; give --kubeconfig")
-    assert not any(said.values())
+    given = [flag for flag in doctor_on_node.flags() if not flag.startswith("--kubeconfig")]
+    findings = run_doctor(doctor_on_node.installation.cluster, capsys, *given)
+    assert findings.pop("API server").endswith("; give --kubeconfig")
+    assert not any(findings.values())
 
 
-def test_the_way_to_the_hub(place: Place, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_way_to_the_hub(
+    doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A hub that refuses connections, and a CA bundle that nobody made."""
-    endpoint = place.world.hub.url
+    endpoint = doctor_on_node.installation.hub.url
     with refusing_address() as address:
         refusing = f"http://{address}"
-        place.reach(refusing)
-        assert place.said(capsys)["hub"] == (
+        doctor_on_node.set_hub_settings(refusing)
+        assert doctor_on_node.findings(capsys)["hub"] == (
             f"{refusing} does not answer without a proxy: a connection that was refused{SETTINGS}"
         )
-    place.reach(endpoint, "hub-ca")
-    assert place.said(capsys)["hub"] == (
+    doctor_on_node.set_hub_settings(endpoint, "hub-ca")
+    assert doctor_on_node.findings(capsys)["hub"] == (
         f"the ConfigMap hub-ca, the CA bundle, has no ca.crt in {NAMESPACE}; kubectl create "
         f"configmap hub-ca -n {NAMESPACE} --from-file=ca.crt=FILE"
     )
-    place.reach(endpoint)
+    doctor_on_node.set_hub_settings(endpoint)
 
 
-def test_the_host_that_sends_files(place: Place, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_host_that_sends_files(
+    doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A hub may answer while the host that it sends downloads to is not reached."""
-    world = place.world
-    world.artifact("qwen", "team-a")
-    world.resolved("qwen", "team-a")
-    assert doctor.run(arguments(*place.flags()), world.clock) == 0
+    installation = doctor_on_node.installation
+    installation.artifact("qwen", "team-a")
+    installation.resolved("qwen", "team-a")
+    assert doctor.run(arguments(*doctor_on_node.flags()), installation.clock) == 0
     assert ", and 127.0.0.2:" in capsys.readouterr().out
-    world.hub.stop_content_host()
-    said = place.said(capsys)["hub"]
-    world.hub.start_content_host()
-    assert said.startswith("the hub answers, but 127.0.0.2:")
-    assert "does not send them: a connection that was refused; let the node reach " in said
+    installation.hub.stop_content_host()
+    findings = doctor_on_node.findings(capsys)["hub"]
+    installation.hub.start_content_host()
+    assert findings.startswith("the hub answers, but 127.0.0.2:")
+    assert "does not send them: a connection that was refused; let the node reach " in findings
 
 
 def test_the_way_through_a_proxy(
-    place: Place, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    doctor_on_node: DoctorOnNode,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The environment's counts where the Settings name none; its password is not said."""
-    hub = place.world.hub.url
+    hub = doctor_on_node.installation.hub.url
     port = int(hub.rpartition(":")[2])
     with Proxy(routes={"hub.example:80": ("127.0.0.1", port)}) as proxy:
         named = proxy.url.replace("://", "://ann:planted-password@")
         monkeypatch.setenv("HTTP_PROXY", named)
-        place.reach("http://hub.example")
-        assert doctor.run(arguments(*place.flags()), place.world.clock) == 0
+        doctor_on_node.set_hub_settings("http://hub.example")
+        assert (
+            doctor.run(arguments(*doctor_on_node.flags()), doctor_on_node.installation.clock) == 0
+        )
         out = capsys.readouterr().out
         assert f"http://hub.example answers through the proxy {proxy.url}" in out
         assert "planted-password" not in out
-    place.reach(hub)
+    doctor_on_node.set_hub_settings(hub)

@@ -134,7 +134,7 @@ class FakeHub:
                 self.fetching -= 1
 
 
-class FakeRoute:
+class FakeHubClient:
     """One way to the fake hub; counts its closing there."""
 
     def __init__(self, hub: FakeHub) -> None:

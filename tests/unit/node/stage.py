@@ -27,7 +27,7 @@ from gpustack_delivery.vocabulary.resources import (
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import FakeDisk, FakeMounts, ManualClock
-from tests.unit.node.fake_hub import FakeHub, FakeRoute, manifest_of
+from tests.unit.node.fake_hub import FakeHub, FakeHubClient, manifest_of
 
 NAMESPACE = "gpustack-system"
 NODE = "node-a"
@@ -69,23 +69,23 @@ class Stage:
         }
         return PluginOptions(**fields | changes)  # type: ignore[arg-type]
 
-    def _routes(
+    def _hub_client_factory(
         self, limits: NodeDownloadLimits, clock: Clock, disk: Disk
-    ) -> Callable[[HubAccess, str], FakeRoute]:
+    ) -> Callable[[HubAccess, str], FakeHubClient]:
         self.limits = limits
 
-        def connect(access: HubAccess, bundle: str) -> FakeRoute:
+        def connect(access: HubAccess, bundle: str) -> FakeHubClient:
             if self.connect_fault is not None:
                 raise self.connect_fault
             self.bundles.append(bundle)
-            return FakeRoute(self.hub)
+            return FakeHubClient(self.hub)
 
         return connect
 
     def start(self, *, synced: bool = True) -> None:
         """Start a plugin; wait until it answers mounts."""
         ports = PluginPorts(self.clock, self.kube, self.mounts, self.disk)
-        self.plugin = Plugin(self.options(), ports, self._routes)
+        self.plugin = Plugin(self.options(), ports, self._hub_client_factory)
         self.plugin.start()
         if synced:
             eventually(lambda: self.https("/readyz")[0] == 200, "readiness")
@@ -212,7 +212,7 @@ class Stage:
                 return error.code().name, error.details()
         return "OK", ""
 
-    def held_up(self) -> str:
+    def start_blocked_download(self) -> str:
         """Start, and have a Pod wait for a download that the gate holds up; return its digest."""
         digest = self.artifact()
         self.hub.gate.clear()
@@ -221,7 +221,7 @@ class Stage:
         eventually(lambda: self.hub.fetching == 1, "the download")
         return digest
 
-    def in_time(self, condition: Callable[[], object], what: str = "the condition") -> None:
+    def advance_until(self, condition: Callable[[], object], what: str = "the condition") -> None:
         """Let time pass in small steps until a condition holds."""
 
         def stepped() -> object:

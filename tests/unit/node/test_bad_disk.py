@@ -13,7 +13,7 @@ import pytest
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.digest_records import USED_STEP_SECONDS
 from spec_tests.waiting import eventually
-from tests.unit.node.apart import run_apart
+from tests.unit.node.mount_namespace import run_in_mount_namespace
 from tests.unit.node.stage import Stage
 
 
@@ -179,7 +179,7 @@ def test_a_folder_that_cannot_be_read_is_told_by_its_error(
         stage.start(synced=False)
         words = "cannot be read: Input/output error" if place == "partial" else "(EIO)"
         eventually(lambda: words in stage.condition("Ready").get("message", ""), "the report")
-    stage.in_time(lambda: stage.https("/readyz")[0] == 200, "the cache")
+    stage.advance_until(lambda: stage.https("/readyz")[0] == 200, "the cache")
     assert stage.publish(digest, "u2") == ("OK", "")
     assert "mistake of ours" not in caplog.text
 
@@ -216,7 +216,7 @@ def test_a_filesystem_that_cannot_be_measured_collects_nothing(
     stage.disk.fail_usage = False
     assert stage.unpublish("u1") == ("OK", "")
     assert stage.unpublish("u2") == ("OK", "")
-    stage.in_time(lambda: not stage.model(digest).get("referenced"))
+    stage.advance_until(lambda: not stage.model(digest).get("referenced"))
 
 
 _ON_A_READ_ONLY_CACHE = """
@@ -269,4 +269,4 @@ stage.close()
 @pytest.mark.needs("kernel-mounts")
 def test_a_cache_that_became_read_only_is_served() -> None:
     """Whatever a kill left there: mounts stay, unmounts work, and what is new hears why not."""
-    run_apart(_ON_A_READ_ONLY_CACHE)
+    run_in_mount_namespace(_ON_A_READ_ONLY_CACHE)

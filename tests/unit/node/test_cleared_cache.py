@@ -47,7 +47,7 @@ def test_a_container_that_sees_a_removed_root_says_so(tmp_path: Path) -> None:
     root.open()
     delete_tree(tmp_path / "cache")
     with pytest.raises(HostFault, match="was removed while this plugin ran: restart"):
-        root.lay_out()
+        root.ensure_layout()
     root.close()
     os.close(held)
 

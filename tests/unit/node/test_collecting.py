@@ -118,7 +118,7 @@ def test_a_tree_delivered_again_has_its_grace(
     stage.start()
     use(stage, digest, "a")
     stage.clock.advance(3 * DAY)
-    monkeypatch.setattr(Attempts, "_conclude", lambda *_: None)
+    monkeypatch.setattr(Attempts, "_record_outcome", lambda *_: None)
     (stage.tree(digest) / "weights").unlink()
     assert stage.publish(digest, "b", name="a")[0] == "ABORTED"
     eventually(lambda: published(stage, digest) == [True], "the publication")
@@ -201,7 +201,7 @@ def test_a_collection_that_must_not_run_removes_nothing_and_says_why(
     use(stage, digest, "a")
     if cause == "references":
         stage.mounts.fail = "table"
-        stage.in_time(lambda: "collection skipped" in stage.condition("Ready")["message"])
+        stage.advance_until(lambda: "collection skipped" in stage.condition("Ready")["message"])
     else:
         stage.configure(generation=2, watermarks={"highPercent": 20, "lowPercent": 20})
         eventually(lambda: stage.condition("Ready").get("reason") == "InvalidConfiguration")
@@ -211,7 +211,9 @@ def test_a_collection_that_must_not_run_removes_nothing_and_says_why(
     assert skipped
     assert published(stage, digest) == [True]
     assert (stage.cache / "partial" / partial.removeprefix("sha256:")).exists()
-    stage.in_time(lambda: f"collection skipped: {skipped}" in stage.condition("Ready")["message"])
+    stage.advance_until(
+        lambda: f"collection skipped: {skipped}" in stage.condition("Ready")["message"]
+    )
     stage.mounts.fail = ""
 
 

@@ -8,8 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from gpustack_delivery.node.plugin import Plugin
-from gpustack_delivery.node.reporter import PluginPorts
+from gpustack_delivery.node.plugin import Plugin, PluginPorts
 from spec_tests.waiting import eventually
 from tests.unit.node.stage import Stage
 from tests.unit.origin import Origin, Seen, Wire

@@ -108,7 +108,7 @@ def written(stage: Stage, value: object) -> object:
     return value.replace("{kubelet}", str(stage.kubelet)) if isinstance(value, str) else value
 
 
-def judged(stage: Stage, answer: tuple[str, str], codes: set[str], value: object) -> None:
+def check_response(stage: Stage, answer: tuple[str, str], codes: set[str], value: object) -> None:
     """Check an answer: its code, one line that says why, no secret, and nothing mounted."""
     shown = str(value)[:80]
     code, message = answer
@@ -129,7 +129,7 @@ def test_publish_with_a_wrong_field(stage: Stage, digest: str, field: str) -> No
     for value in values:
         changes: dict[str, Any] = {"token": CANARY} if field != "secrets" else {}
         changes |= {field: written(stage, value)}
-        judged(stage, stage.publish(digest, "kept2", **changes), codes, value)
+        check_response(stage, stage.publish(digest, "kept2", **changes), codes, value)
         stage.unpublish("kept2")
     if codes is REFUSED:
         made = {stage.target("kept2").parent, *stage.target("kept2").parents}
@@ -141,7 +141,7 @@ def test_publish_with_a_wrong_field(stage: Stage, digest: str, field: str) -> No
 def test_publish_where_the_filesystem_refuses(stage: Stage, digest: str, name: str) -> None:
     """A loop of links or a file among the directories is said in the system's words."""
     answer = stage.publish(digest, "new", target_path=str(stage.pods / name / "mount"))
-    judged(stage, answer, {"INTERNAL"}, name)
+    check_response(stage, answer, {"INTERNAL"}, name)
     assert answer[1].startswith("the target directory cannot be made: ")
     assert stage.unpublish("new", target_path=str(stage.pods / name / "mount")) == ("OK", "")
     assert stage.publish(digest, "new") == ("OK", "")
@@ -160,7 +160,7 @@ def test_publish_with_a_wrong_attribute(stage: Stage, digest: str, key: str) -> 
     missing = {name: value for name, value in good.items() if name != key}
     for context in (missing, *(good | {key: text} for text in TEXTS), good | {key: "TRUE"}):
         answer = stage.publish(digest, "new", volume_context=context)
-        judged(stage, answer, REFUSED, context.get(key))
+        check_response(stage, answer, REFUSED, context.get(key))
     assert stage.publish(digest, "new", volume_context={})[0] == "PERMISSION_DENIED"
     extra = good | {ODD: HUGE, "artifact ": "other", "csi.storage.k8s.io/pod.name": HUGE}
     assert stage.publish(digest, "new", volume_context=extra) == ("OK", "")
@@ -170,7 +170,7 @@ def test_what_means_nothing_is_served_and_survives_a_restart(stage: Stage, diges
     """Odd volume ids and capabilities are kubelet's affair; the references hold them whole."""
     for number, (field, value) in enumerate(HARMLESS):
         answer = stage.publish(digest, f"p{number}", **{field: value})  # type: ignore[arg-type]
-        judged(stage, answer, SERVED, value)
+        check_response(stage, answer, SERVED, value)
     stage.stop()
     stage.start()
     assert len(stage.mounts.mounts) == len(HARMLESS) + 1
@@ -184,11 +184,11 @@ def test_unpublish_with_a_wrong_field(stage: Stage, digest: str, field: str) -> 
     """Only an empty one is an error; whatever else was never mounted is a success."""
     values, codes = UNPUBLISH[field]
     for value in values:
-        judged(stage, stage.unpublish("kept", **{field: value}), codes, value)
+        check_response(stage, stage.unpublish("kept", **{field: value}), codes, value)
     for target in TARGETS:
         if target:
             answer = stage.unpublish("x", target_path=str(written(stage, target)))
-            judged(stage, answer, SERVED, target)
+            check_response(stage, answer, SERVED, target)
     assert [mount.target for mount in stage.mounts.mounts] == [stage.target("kept")]
     assert (stage.pods / "file").exists()
 

@@ -71,7 +71,7 @@ def test_removing_one_tree_frees_what_it_had_alone(stage: Stage, first: str) -> 
     stage.unpublish("u1")
     stage.clock.advance(700)
     stage.disk.used_bytes = 900_000_000
-    stage.in_time(lambda: not stage.tree(first).exists(), "the first tree is collected")
+    stage.advance_until(lambda: not stage.tree(first).exists(), "the first tree is collected")
     removed = "gpustack_model_manager_gc_removed_bytes_total"
     eventually(lambda: stage.metric(removed) == len(b"{}"), "the bytes that became free")
     assert contents(stage.tree(second)) == SECOND

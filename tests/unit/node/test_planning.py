@@ -10,7 +10,7 @@ import pytest
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.node import gc_command
 from gpustack_delivery.node.cache import CacheRoot
-from gpustack_delivery.node.planning import CollectionInputs, plan, watermarks_in_force
+from gpustack_delivery.node.planning import CollectionInputs, effective_watermarks, plan
 from gpustack_delivery.ports import FilesystemUsage
 from gpustack_delivery.vocabulary.node_store import (
     DownloadLimits,
@@ -55,7 +55,9 @@ def test_a_collection_removes_what_was_said(stage: Stage) -> None:
         "a Pod used it in the last 10 minutes",
     ]
     stage.disk.total_bytes, stage.disk.used_bytes = usage.total_bytes, usage.used_bytes
-    stage.in_time(lambda: not any(stage.tree(digest).exists() for digest in removed), "the removal")
+    stage.advance_until(
+        lambda: not any(stage.tree(digest).exists() for digest in removed), "the removal"
+    )
     assert all(stage.tree(digests[name]).exists() for name in ("mounted", "pinned"))
 
 
@@ -116,6 +118,6 @@ def test_one_filesystem_is_told_by_its_device(tmp_path: Path) -> None:
     hub = HubAccess("https://hub.example")
     spec = NodeStoreSpec(Watermarks(90, 80), DownloadLimits(8), hub)
     disk, cache = FakeDisk(), Path("/dev/shm")  # another number than the folder's
-    assert watermarks_in_force(spec, disk, tmp_path, cache) == Watermarks(80, 79)
+    assert effective_watermarks(spec, disk, tmp_path, cache) == Watermarks(80, 79)
     disk.devices[cache] = "8:2"
-    assert watermarks_in_force(spec, disk, tmp_path, cache) == Watermarks(90, 80)
+    assert effective_watermarks(spec, disk, tmp_path, cache) == Watermarks(90, 80)

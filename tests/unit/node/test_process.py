@@ -69,13 +69,13 @@ def test_signals_and_core_files_of_a_process(stage: Stage, kubeconfig: Path) -> 
     with plugin(stage, kubeconfig) as process:
         tasks = list(Path(f"/proc/{process.pid}/task").iterdir())
         assert len(tasks) > 5
-        assert len([task for task in tasks if ENDING - held_back(task)]) == 1
+        assert len([task for task in tasks if ENDING - blocked_signals(task)]) == 1
         limits = Path(f"/proc/{process.pid}/limits").read_text().splitlines()
         (cores,) = (one.split()[4:6] for one in limits if one.startswith("Max core file size"))
         assert cores == ["0", "unlimited"]
 
 
-def held_back(task: Path) -> set[int]:
+def blocked_signals(task: Path) -> set[int]:
     """Return the signals that a thread does not take; every signal for one that has ended."""
     try:
         status = (task / "status").read_text()

@@ -17,7 +17,7 @@ from tests.unit.node.test_waiting_calls import open_call
 @pytest.fixture
 def digest(stage: Stage) -> str:
     """Return a digest that a Pod waits for, whose plugin has ended in the middle."""
-    found = stage.held_up()
+    found = stage.start_blocked_download()
     stage.stop()
     return found
 

@@ -59,7 +59,7 @@ def test_anything_else_proves_nothing(
     status: int, body: bytes, reason: FailureReason, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A refusal, a page in place of the file, and a hub that fails again and again."""
-    monkeypatch.setattr(sampling, "_PAUSES", (0.0,))
+    monkeypatch.setattr(sampling, "_RETRY_DELAYS", (0.0,))
 
     def answer(seen: Seen, wire: Wire) -> None:
         wire.respond(status, body)

@@ -248,13 +248,13 @@ def test_a_store_that_is_missing_is_not_said_at_every_change(
     stage.kube.remove(NODE_MODEL_STORES, NODE)
     caplog.set_level(logging.INFO)
     rounds: list[int] = []
-    said = Reporter._say_absent
+    said = Reporter._log_missing_store
 
     def counted(reporter: Reporter) -> None:
         said(reporter)
         rounds.append(len(rounds))
 
-    monkeypatch.setattr(Reporter, "_say_absent", counted)
+    monkeypatch.setattr(Reporter, "_log_missing_store", counted)
     stage.start()
     assert stage.plugin is not None
     changes = stage.plugin._reporter._changes

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from gpustack_delivery.errors import ConfigurationFault, Conflict
-from gpustack_delivery.node.changes import AT_ONCE
+from gpustack_delivery.node.changes import BURST
 from gpustack_delivery.node.digest_records import USED_STEP_SECONDS
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
@@ -127,7 +127,7 @@ def test_many_changes_at_once_are_few_reports(stage: Stage) -> None:
         stage.mounted(digest, f"u{number}")
         stage.unpublish(f"u{number}")
     stage.mounted(digest, "last")
-    assert writes(stage) <= AT_ONCE + 2
+    assert writes(stage) <= BURST + 2
     stage.clock.advance(1)
     eventually(lambda: stage.model(digest).get("referenced"), "the reference of the last")
 

@@ -36,7 +36,7 @@ def verify(stage: Stage, *digests: str) -> int:
     return main(["verify", "--cache-root", str(stage.cache), *digests])
 
 
-def facts(root: Path) -> dict[str, tuple[int, int, int, float]]:
+def snapshot(root: Path) -> dict[str, tuple[int, int, int, float]]:
     """Return what would show that something was written."""
     return {
         str(path): ((s := path.lstat()).st_ino, s.st_mode, s.st_size, s.st_mtime_ns)
@@ -50,14 +50,14 @@ def test_whole_trees_are_whole_while_the_plugin_runs(
     """One line of sums; by default every tree, and only those that are named."""
     other = stage.artifact("other", repository="org/o", files={"a": b"1"})
     stage.mounted(other, "u2", name="other")
-    before = facts(stage.cache / "published")
+    before = snapshot(stage.cache / "published")
     assert verify(stage) == 0
     assert capsys.readouterr().out.startswith("2 trees, 4 files, ")
     assert verify(stage, digest, digest) == 0
     assert capsys.readouterr().out.startswith("1 tree, 3 files, ")
     assert verify(stage, other) == 0
     assert capsys.readouterr().out.startswith("1 tree, 1 file, ")
-    assert facts(stage.cache / "published") == before
+    assert snapshot(stage.cache / "published") == before
 
 
 @pytest.mark.parametrize("closed", ["marker", "manifest.json", "."])

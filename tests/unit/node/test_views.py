@@ -16,7 +16,7 @@ from spec_tests.waiting import eventually
 from tests.unit.node.stage import COMMIT, FILES, Stage
 
 
-def shown(stage: Stage, pod: str = "u1") -> Path:
+def mount_source(stage: Stage, pod: str = "u1") -> Path:
     """Return the directory that a Pod's mount shows."""
     (mount,) = [m for m in stage.mounts.table() if m.target == stage.target(pod)]
     assert mount.read_only
@@ -26,7 +26,7 @@ def shown(stage: Stage, pod: str = "u1") -> Path:
 def mount(stage: Stage, digest: str, pod: str = "u1") -> Path:
     """Mount an artifact in the hub cache's layout; return what the mount shows."""
     stage.mounted(digest, pod, layout="HuggingFaceCache")
-    return shown(stage, pod)
+    return mount_source(stage, pod)
 
 
 def test_the_hubs_client_finds_a_model_by_its_name(stage: Stage) -> None:
@@ -60,7 +60,7 @@ def test_the_tree_stays_and_takes_no_more_room(stage: Stage) -> None:
     assert after == before
     assert main(["verify", "--cache-root", str(stage.cache)]) == 0
     stored = sum(map(len, FILES.values()))
-    stage.in_time(lambda: stage.status()["capacity"]["storedBytes"] == stored, "counted once")
+    stage.advance_until(lambda: stage.status()["capacity"]["storedBytes"] == stored, "counted once")
 
 
 def test_a_shown_tree_is_in_use_after_a_restart_and_goes_with_its_view(stage: Stage) -> None:
@@ -74,11 +74,13 @@ def test_a_shown_tree_is_in_use_after_a_restart_and_goes_with_its_view(stage: St
     stage.start()
     stage.disk.used_bytes = 900_000_000
     stage.clock.advance(700)
-    stage.in_time(lambda: stage.condition("CapacityLow").get("status") == "True", "a collection")
+    stage.advance_until(
+        lambda: stage.condition("CapacityLow").get("status") == "True", "a collection"
+    )
     assert stage.tree(digest).exists()
     stage.unpublish()
     stage.clock.advance(700)
-    stage.in_time(lambda: not stage.tree(digest).exists(), "the tree is collected")
+    stage.advance_until(lambda: not stage.tree(digest).exists(), "the tree is collected")
     eventually(lambda: not list((stage.cache / "trash").iterdir()), "the trash is empty")
     assert not list(stage.cache.rglob("model.bin"))
 
@@ -92,7 +94,7 @@ def test_a_view_that_somebody_changed_is_made_anew(stage: Stage) -> None:
     config.parent.chmod(0o755)
     config.unlink()
     mount(stage, digest, "u2")
-    assert next(shown(stage, "u2").rglob("config.json")).read_bytes() == FILES["config.json"]
+    assert next(mount_source(stage, "u2").rglob("config.json")).read_bytes() == FILES["config.json"]
     assert len(list((stage.tree(digest).parent / "views").iterdir())) == 2
 
 
@@ -104,7 +106,7 @@ def test_only_known_layouts_are_mounted(stage: Stage) -> None:
     assert code == "PERMISSION_DENIED"
     assert "Files or HuggingFaceCache" in message
     stage.mounted(digest, layout="Files")
-    assert shown(stage) == stage.tree(digest)
+    assert mount_source(stage) == stage.tree(digest)
 
 
 @pytest.mark.parametrize(

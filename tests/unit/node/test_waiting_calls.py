@@ -36,14 +36,14 @@ def waiting() -> int:
 @pytest.fixture
 def digest(stage: Stage) -> str:
     """Return a digest whose download is held up until the gate opens; one Pod was told to wait."""
-    return stage.held_up()
+    return stage.start_blocked_download()
 
 
 def test_a_call_answers_after_half_a_minute(stage: Stage, digest: str) -> None:
     """With how much has arrived."""
     answer = open_call(stage, digest)
     began = stage.clock.now()
-    stage.in_time(answer, "an answer")
+    stage.advance_until(answer, "an answer")
     code, message = answer() or ("", "")
     assert (code, "received" in message) == ("ABORTED", True)
     assert stage.clock.now() - began >= 30

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 
-def run_apart(script: str) -> None:
+def run_in_mount_namespace(script: str) -> None:
     """Run a scene; its failure is this test's.
 
     Raises:

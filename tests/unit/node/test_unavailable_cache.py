@@ -18,7 +18,7 @@ from gpustack_delivery.errors import DeliveryError, HostFault
 from gpustack_delivery.node.cache import CacheRoot
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
-from tests.unit.node.apart import run_apart
+from tests.unit.node.mount_namespace import run_in_mount_namespace
 from tests.unit.node.stage import Stage
 
 _CALLS = ("open", "stat", "lstat", "statvfs", "scandir", "mkdir", "rename", "replace", "unlink")
@@ -56,7 +56,7 @@ def dead(stage: Stage, number: int) -> Iterator[list[str]]:
         yield tried
 
 
-def told(caplog: pytest.LogCaptureFixture) -> list[str]:
+def logged_errors(caplog: pytest.LogCaptureFixture) -> list[str]:
     """Return what was said at the level of errors."""
     return [r.getMessage() for r in caplog.records if r.levelno >= logging.ERROR]
 
@@ -91,16 +91,16 @@ def test_a_plugin_on_a_dead_cache_unmounts_and_takes_it_when_it_answers(
         assert stage.unpublish() == ("OK", "")
         assert [mount.target for mount in stage.mounts.mounts] == [stage.target("u2")]
         looks = len(tried)
-        stage.in_time(lambda: len(tried) >= looks + 3, "more looks")
-        assert len(told(caplog)) == 1
-    stage.in_time(lambda: stage.https("/readyz")[0] == 200, "the cache")
-    stage.in_time(lambda: stage.condition("Ready").get("status") == "True", "the report")
+        stage.advance_until(lambda: len(tried) >= looks + 3, "more looks")
+        assert len(logged_errors(caplog)) == 1
+    stage.advance_until(lambda: stage.https("/readyz")[0] == 200, "the cache")
+    stage.advance_until(lambda: stage.condition("Ready").get("status") == "True", "the report")
     assert stage.model(digest)["referenced"]
     assert stage.publish(digest, "u3") == ("OK", "")
     assert stage.unpublish("u2") == ("OK", "")
     assert len(list((stage.cache / "ledger" / "refs").iterdir())) == 1
     assert len(stage.hub.listed) == listed
-    assert len(told(caplog)) == 1
+    assert len(logged_errors(caplog)) == 1
 
 
 def test_a_tree_on_a_cache_that_died_at_work_is_not_called_damaged(
@@ -129,7 +129,7 @@ def test_a_disk_that_only_syncs_no_more_is_waited_for_too(stage: Stage) -> None:
     eventually(lambda: "(EIO)" in stage.publish(digest, "u2")[1], "the refusal")
     assert stage.unpublish() == ("OK", "")
     stage.disk.fail_sync = lambda path: False
-    stage.in_time(lambda: stage.https("/readyz")[0] == 200, "the cache")
+    stage.advance_until(lambda: stage.https("/readyz")[0] == 200, "the cache")
     assert stage.publish(digest, "u2") == ("OK", "")
     assert len(list((stage.cache / "ledger" / "refs").iterdir())) == 1
 
@@ -170,7 +170,7 @@ def test_a_tree_is_no_stray_because_the_disk_died_while_markers_were_read(
         patch.setattr(io, "open", dying(io.open))
         stage.start(synced=False)
         assert "marker" in read
-    stage.in_time(lambda: stage.https("/readyz")[0] == 200, "the cache")
+    stage.advance_until(lambda: stage.https("/readyz")[0] == 200, "the cache")
     assert stage.publish(digest) == ("OK", "")
 
 
@@ -212,15 +212,15 @@ def test_a_cache_that_has_become_read_only_is_told_of(
         removed = stage.cache / "trash" / "removed"
         removed.mkdir()
         stage.clock.advance(300)
-        stage.in_time(lambda: stage.condition("Ready").get("status") == "False", "the report")
+        stage.advance_until(lambda: stage.condition("Ready").get("status") == "False", "the report")
         ready = stage.condition("Ready")
         assert ready["reason"] == "InvalidConfiguration"
         assert "has become read-only" in ready["message"]
         assert ready["message"].endswith("; collection skipped: the filesystem failed")
-        stage.in_time(lambda: len(looked) >= 4, "more looks")
-        assert len(told(caplog)) == 1
+        stage.advance_until(lambda: len(looked) >= 4, "more looks")
+        assert len(logged_errors(caplog)) == 1
         assert removed.exists()
-    stage.in_time(lambda: stage.condition("Ready").get("status") == "True", "the report")
+    stage.advance_until(lambda: stage.condition("Ready").get("status") == "True", "the report")
     assert not removed.exists()
 
 
@@ -259,7 +259,7 @@ stage.mounted(digest)
 stage.mounted(digest, "u2")
 os.sync()
 kill()
-stage.in_time(lambda: "does not answer (EIO)" in stage.condition("Ready").get("message", ""))
+stage.advance_until(lambda: "does not answer (EIO)" in stage.condition("Ready").get("message", ""))
 code, message = stage.publish(digest, "u3")
 assert code == "INTERNAL"
 assert "does not answer (EIO)" in message
@@ -271,9 +271,9 @@ answered(digest, "does not answer (EIO)", "u3")
 assert stage.unpublish("u2") == ("OK", "")
 subprocess.run(["umount", stage.cache], check=True)
 mount()
-stage.in_time(lambda: stage.https("/readyz")[0] == 200)
+stage.advance_until(lambda: stage.https("/readyz")[0] == 200)
 assert stage.publish(digest, "u3") == ("OK", "")
-stage.in_time(lambda: stage.condition("Ready")["status"] == "True")
+stage.advance_until(lambda: stage.condition("Ready")["status"] == "True")
 assert len(list((stage.cache / "ledger" / "refs").iterdir())) == 1
 assert len(stage.hub.listed) == 1
 stage.stop()
@@ -285,4 +285,4 @@ stage.close()
 @pytest.mark.needs("kernel-mounts", "loop-mounts")
 def test_a_filesystem_that_really_died() -> None:
     """An ext4 that was shut down, under a plugin and at its start, and mounted anew."""
-    run_apart(_ON_A_REAL_ONE)
+    run_in_mount_namespace(_ON_A_REAL_ONE)

@@ -86,7 +86,7 @@ def test_a_mistake_in_a_round_does_not_silence_the_node(
     stage.mounted(digest)
     eventually(lambda: "a mistake of ours" in caplog.text)
     del partials.sizes
-    stage.in_time(lambda: stage.model(digest).get("state") == "Ready")
+    stage.advance_until(lambda: stage.model(digest).get("state") == "Ready")
 
 
 def test_a_reference_that_was_told_is_taken_back_when_the_mount_fails(stage: Stage) -> None:

@@ -13,27 +13,27 @@ from gpustack_delivery.vocabulary.node_store import HubAccess
 
 
 @pytest.fixture
-def router() -> HubClientFactory:
+def factory() -> HubClientFactory:
     """Return a router on the real machine."""
     clock = SystemClock()
     return HubClientFactory(NodeDownloadLimits(clock), clock, KernelDisk())
 
 
-def test_each_kind_of_source_has_its_hub(router: HubClientFactory) -> None:
+def test_each_kind_of_source_has_its_hub(factory: HubClientFactory) -> None:
     """A ModelScope artifact on a node without that endpoint is a configuration error."""
-    route = router(HubAccess("https://hub.example", "https://scope.example"), "")
+    client = factory(HubAccess("https://hub.example", "https://scope.example"), "")
     assert (
-        route.hub(HubKind.HUGGING_FACE)
+        client.hub(HubKind.HUGGING_FACE)
         .file_url("o/n", "c", "a b")
         .startswith("https://hub.example/o/n/resolve/c/a%20b")
     )
     assert (
-        route.hub(HubKind.MODEL_SCOPE)
+        client.hub(HubKind.MODEL_SCOPE)
         .file_url("o/n", "c", "a")
         .startswith("https://scope.example/")
     )
-    route.close()
-    bare = router(HubAccess("https://hub.example"), "")
+    client.close()
+    bare = factory(HubAccess("https://hub.example"), "")
     with pytest.raises(ConfigurationFault, match="ModelScope endpoint"):
         bare.hub(HubKind.MODEL_SCOPE)
     bare.close()
@@ -47,8 +47,8 @@ def test_each_kind_of_source_has_its_hub(router: HubClientFactory) -> None:
     ],
 )
 def test_what_cannot_be_executed_is_refused_when_it_is_applied(
-    router: HubClientFactory, access: HubAccess, bundle: str
+    factory: HubClientFactory, access: HubAccess, bundle: str
 ) -> None:
     """Before any download asks for it."""
     with pytest.raises(ConfigurationFault):
-        router(access, bundle)
+        factory(access, bundle)

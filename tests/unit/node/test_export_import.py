@@ -21,7 +21,7 @@ OTHER = {"a/b": b"1" * 3000, "ünï ćode": b"2" * 70_000}
 
 
 @pytest.fixture
-def far(stage: Stage) -> Iterator[Stage]:
+def offline(stage: Stage) -> Iterator[Stage]:
     """Yield a node of another cluster, whose plugin runs and whose hub is away."""
     made = Stage()
     made.configure()
@@ -49,31 +49,35 @@ def run(command: str, stage: Stage, *arguments: object) -> int:
 
 @pytest.mark.parametrize("medium", ["folder", "models.tar"])
 def test_trees_are_mounted_without_any_hub(
-    stage: Stage, digests: list[str], far: Stage, tmp_path: Path, medium: str
+    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path, medium: str
 ) -> None:
     """By artifacts with an expected digest, at once, while the plugin runs."""
     assert run("export", stage, tmp_path / medium) == 0
-    assert run("import", far, tmp_path / medium) == 0
+    assert run("import", offline, tmp_path / medium) == 0
     for name, digest, files in zip(("one", "two"), digests, (FILES, OTHER), strict=True):
-        assert far.artifact(name, files=files, revision="") == digest
-        assert far.publish(digest, name, name=name) == ("OK", "")
-        tree = far.tree(digest)
+        assert offline.artifact(name, files=files, revision="") == digest
+        assert offline.publish(digest, name, name=name) == ("OK", "")
+        tree = offline.tree(digest)
         found = {str(p.relative_to(tree)): p for p in tree.rglob("*") if p.is_file()}
         assert {path: file.read_bytes() for path, file in found.items()} == files
         assert {file.stat().st_mode & 0o777 for file in found.values()} == {0o444}
-    assert far.hub.listed == []
-    assert run("verify", far) == 0
-    assert run("import", far, tmp_path / medium) == 0
+    assert offline.hub.listed == []
+    assert run("verify", offline) == 0
+    assert run("import", offline, tmp_path / medium) == 0
 
 
 def test_an_imported_tree_is_published_once(
-    stage: Stage, digests: list[str], far: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    stage: Stage,
+    digests: list[str],
+    offline: Stage,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Two mounts that find it at the same moment do not take it from each other."""
-    assert far.plugin is not None
-    far.plugin._reporter.stop()
+    assert offline.plugin is not None
+    offline.plugin._reporter.stop()
     assert run("export", stage, tmp_path, digests[0]) == 0
-    assert run("import", far, tmp_path) == 0
+    assert run("import", offline, tmp_path) == 0
     both, move_in = threading.Barrier(2, timeout=20), Trees._move_in
 
     def move_in_together(self: Trees, workspace: Path, marker: Marker) -> None:
@@ -81,56 +85,58 @@ def test_an_imported_tree_is_published_once(
         move_in(self, workspace, marker)
 
     monkeypatch.setattr(Trees, "_move_in", move_in_together)
-    takers = [threading.Thread(target=far.plugin._cache.trees.take_imported) for _ in range(2)]
+    takers = [
+        threading.Thread(target=offline.plugin._cache.trees.publish_imported) for _ in range(2)
+    ]
     for taker in takers:
         taker.start()
     for taker in takers:
         taker.join()
-    assert far.tree(digests[0]).is_dir()
+    assert offline.tree(digests[0]).is_dir()
 
 
 def test_an_import_mends_a_tree_whose_marker_was_removed(
-    stage: Stage, digests: list[str], far: Stage, tmp_path: Path
+    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
     """So a damaged tree is replaced where no hub is, also if the plugin looks before a mount."""
-    digest = far.artifact("one", files=FILES, revision="")
+    digest = offline.artifact("one", files=FILES, revision="")
     assert run("export", stage, tmp_path, digest) == 0
-    assert run("import", far, tmp_path) == 0
-    far.mounted(digest, name="one")
-    (far.tree(digest).parent / "marker").unlink()
-    assert run("import", far, tmp_path) == 0
-    assert far.plugin is not None
-    far.plugin._cache.trees.take_imported()
-    assert far.publish(digest, "next", name="one") == ("OK", "")
+    assert run("import", offline, tmp_path) == 0
+    offline.mounted(digest, name="one")
+    (offline.tree(digest).parent / "marker").unlink()
+    assert run("import", offline, tmp_path) == 0
+    assert offline.plugin is not None
+    offline.plugin._cache.trees.publish_imported()
+    assert offline.publish(digest, "next", name="one") == ("OK", "")
 
 
 def test_an_import_stays_when_the_download_ends(
-    stage: Stage, digests: list[str], far: Stage, tmp_path: Path
+    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
     """Pods mount it by then; what was downloaded beside it is deleted."""
-    digest = far.artifact("one", files=FILES)
-    far.hub.gate.clear()
-    assert far.publish(digest, name="one")[0] == "ABORTED"
+    digest = offline.artifact("one", files=FILES)
+    offline.hub.gate.clear()
+    assert offline.publish(digest, name="one")[0] == "ABORTED"
     assert run("export", stage, tmp_path, digest) == 0
-    assert run("import", far, tmp_path) == 0
-    far.mounted(digest, name="one")
-    mounted = far.tree(digest).stat()
-    far.hub.gate.set()
-    eventually(lambda: not list((far.cache / "partial").iterdir()), "the download's end")
-    assert far.tree(digest).stat().st_ino == mounted.st_ino
+    assert run("import", offline, tmp_path) == 0
+    offline.mounted(digest, name="one")
+    mounted = offline.tree(digest).stat()
+    offline.hub.gate.set()
+    eventually(lambda: not list((offline.cache / "partial").iterdir()), "the download's end")
+    assert offline.tree(digest).stat().st_ino == mounted.st_ino
 
 
 def test_a_status_tells_neighbours_of_an_imported_tree(
-    stage: Stage, digests: list[str], far: Stage, tmp_path: Path
+    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
     """No Pod has to ask for it first: that is where other nodes look for it."""
     assert run("export", stage, tmp_path / "m", digests[0]) == 0
-    assert run("import", far, tmp_path / "m") == 0
-    far.in_time(lambda: far.model(digests[0]).get("state") == "Ready", "the entry")
+    assert run("import", offline, tmp_path / "m") == 0
+    offline.advance_until(lambda: offline.model(digests[0]).get("state") == "Ready", "the entry")
 
 
 def test_an_archive_may_be_a_pipe(
-    stage: Stage, digests: list[str], far: Stage, monkeypatch: pytest.MonkeyPatch
+    stage: Stage, digests: list[str], offline: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """From one Pod to another by `kubectl exec`, with nothing in between."""
     pipe = io.TextIOWrapper(io.BytesIO())
@@ -139,12 +145,16 @@ def test_an_archive_may_be_a_pipe(
         assert run("export", stage, "-", digests[1]) == 0
     content = io.TextIOWrapper(io.BytesIO(pipe.buffer.getvalue()))
     monkeypatch.setattr(sys, "stdin", content)
-    assert run("import", far, "-") == 0
-    assert (far.cache / "imported" / digests[1].removeprefix("sha256:") / "marker").exists()
+    assert run("import", offline, "-") == 0
+    assert (offline.cache / "imported" / digests[1].removeprefix("sha256:") / "marker").exists()
 
 
 def test_an_archive_that_ends_early_gives_what_is_whole(
-    stage: Stage, digests: list[str], far: Stage, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    stage: Stage,
+    digests: list[str],
+    offline: Stage,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     """The second tree is not mounted, and the whole archive then brings the rest of it."""
     archive = tmp_path / "models.tar"
@@ -152,20 +162,20 @@ def test_an_archive_that_ends_early_gives_what_is_whole(
     content = archive.read_bytes()
     archive.write_bytes(content[: content.rindex(b"2" * 600)])
     capsys.readouterr()
-    assert run("import", far, archive) != 0
+    assert run("import", offline, archive) != 0
     assert capsys.readouterr().out.splitlines() == [
         f"{digests[0]}: imported",
         f"{digests[1]}: not imported, 1 of its files are missing on the medium",
     ]
-    far.artifact("two", files=OTHER, revision="")
-    assert far.publish(digests[1], name="two")[0] == "ABORTED"
+    offline.artifact("two", files=OTHER, revision="")
+    assert offline.publish(digests[1], name="two")[0] == "ABORTED"
     archive.write_bytes(content)
-    assert run("import", far, archive) == 0
+    assert run("import", offline, archive) == 0
 
 
 @pytest.mark.parametrize("harm", ["changed", "longer", "missing", "listing", "link"])
 def test_a_damaged_medium_is_refused(
-    stage: Stage, digests: list[str], far: Stage, tmp_path: Path, harm: str
+    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path, harm: str
 ) -> None:
     """Only the damaged tree: the other one is imported."""
     assert run("export", stage, tmp_path / "m") == 0
@@ -182,11 +192,11 @@ def test_a_damaged_medium_is_refused(
         file.symlink_to("/etc/hostname")
     else:
         (damaged / "manifest.json").write_text('{"entries": []}')
-    assert run("import", far, tmp_path / "m") == 1
+    assert run("import", offline, tmp_path / "m") == 1
     for name, digest, files in zip(("one", "two"), digests, (FILES, OTHER), strict=True):
-        far.artifact(name, files=files, revision="")
+        offline.artifact(name, files=files, revision="")
         expected = "OK" if name == "one" else "ABORTED"
-        assert far.publish(digest, name, name=name)[0] == expected
+        assert offline.publish(digest, name, name=name)[0] == expected
 
 
 def test_a_damaged_tree_is_not_exported(
@@ -201,16 +211,16 @@ def test_a_damaged_tree_is_not_exported(
     assert not (tmp_path / "m.tar").exists()
 
 
-def test_foreign_members_are_passed_over(far: Stage, tmp_path: Path) -> None:
+def test_foreign_members_are_passed_over(offline: Stage, tmp_path: Path) -> None:
     """Nothing of an archive is written but what a listing names."""
     with tarfile.open(tmp_path / "x.tar", "w") as archive:
         for name in ("../../out", "/out", f"{'0' * 64}/tree/out", "f" * 64 + "/manifest.json"):
             member = tarfile.TarInfo(name)
             member.size = 3
             archive.addfile(member, io.BytesIO(b"bad"))
-    assert run("import", far, tmp_path / "x.tar") == 1
-    assert not list(far.root.rglob("out*"))
-    assert run("import", far, tmp_path / "nothing") == 2
+    assert run("import", offline, tmp_path / "x.tar") == 1
+    assert not list(offline.root.rglob("out*"))
+    assert run("import", offline, tmp_path / "nothing") == 2
 
 
 @pytest.mark.parametrize(
