@@ -3,7 +3,7 @@
 Two families, and nothing else leaves a package:
 
     DeliveryError
-    ├── ExpectedError           a correct answer that is not yes; nothing is broken
+    ├── ExpectedError           a negative response; nothing is broken
     │   ├── Malformed           the request lacks what every request has       -> INVALID_ARGUMENT
     │   ├── Refused             a rule says no; the message names the rule     -> PERMISSION_DENIED
     │   ├── Pending             work is under way; ask again                   -> ABORTED
@@ -13,7 +13,7 @@ Two families, and nothing else leaves a package:
         │   └── DiskFault       by the node's own disk: no source is to blame
         ├── HubFault            a hub refused or failed, with its ResolutionReason
         ├── HostFault           the kernel or the filesystem failed            -> INTERNAL
-        ├── ConfigurationFault  a flag, a Setting or a spec that cannot be executed
+        ├── ConfigurationFault  an invalid flag, Setting or spec
         └── ApiFault            the Kubernetes API said no
             ├── NotFound · AlreadyExists · Conflict · Gone · Forbidden · Invalid
             └── Unreachable     no answer, or an answer that says try again
@@ -72,7 +72,7 @@ class DeliveryError(Exception):
 
 
 class ExpectedError(DeliveryError):
-    """A correct answer that is not yes. The caller hears it; nothing is retried on our side."""
+    """A negative response that is no failure; it goes to the caller and is not retried here."""
 
 
 class Malformed(ExpectedError):
@@ -116,15 +116,15 @@ class AttemptFault(Fault):
 
 
 class DiskFault(AttemptFault):
-    """The node's own disk ended a download attempt; another source would have met the same."""
+    """The node's own disk failed a download attempt, so another source would not help."""
 
 
 class HubFault(Fault):
     """A hub refused, failed or described something that cannot be a manifest.
 
     Args:
-        answered: whether the hub said something; silence and errors of its own (5xx) are none.
-        pause_seconds: for how long it wants no further request.
+        answered: False after a timeout, a connection error or a 5xx response.
+        pause_seconds: how long the hub asks clients to wait before the next request.
     """
 
     def __init__(
@@ -147,7 +147,7 @@ class HostFault(Fault):
 
 
 class ConfigurationFault(Fault):
-    """A flag, a Setting or a spec cannot be executed; the message says which, and what would do."""
+    """A flag, a Setting or a spec is invalid; the message says which, and what is accepted."""
 
 
 class ApiFault(Fault):
@@ -156,7 +156,7 @@ class ApiFault(Fault):
     Args:
         code: the HTTP status, 0 when there was none.
         reason: the Status reason, such as `NotFound`; empty when the answer was no Status.
-        retry_after_seconds: the server's own wish, 0.0 when it had none.
+        retry_after_seconds: the server's Retry-After, 0.0 without one.
     """
 
     def __init__(
@@ -183,7 +183,7 @@ class AlreadyExists(ApiFault):
 
 
 class Conflict(ApiFault):
-    """409 Conflict: the object moved on; read it again."""
+    """409 Conflict: the object has changed; read it again."""
 
 
 class Gone(ApiFault):
@@ -191,7 +191,7 @@ class Gone(ApiFault):
 
 
 class Forbidden(ApiFault):
-    """401 or 403: the identity may not."""
+    """401 or 403: not authenticated, or not authorized."""
 
 
 class Invalid(ApiFault):
@@ -203,7 +203,7 @@ class Unreachable(ApiFault):
 
 
 class ReadTimeout(Unreachable):
-    """An answer that had begun told nothing for longer than its reader wanted to wait."""
+    """A response had started, and no more data arrived within the read timeout."""
 
 
 @contextmanager

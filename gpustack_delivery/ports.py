@@ -1,9 +1,8 @@
-"""What we need from the world, as Protocols: clock, kube, hub, mounts and disk.
+"""The external dependencies as Protocols: clock, Kubernetes API, hub, mounts and disk.
 
-Decisions never see these. Rooms above (`node`, `worker`, `informer`) take them in their
-constructors; the real ones stand in `adapters`, and tests bring their own. Units stand in names;
-every failure
-leaves as a class of `errors`.
+`node`, `worker` and `informer` take them in their constructors; `decisions` never uses them. The
+real implementations are in `adapters`. Names carry their units, and every failure is raised as a
+class of `errors`.
 """
 
 from __future__ import annotations
@@ -29,8 +28,7 @@ class Clock(Protocol):
         """Return seconds that never go back; only differences mean anything."""
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
-        """Wait on a condition the caller holds until it is notified or `seconds` have passed on
-        this clock.
+        """Wait on a held condition until it is notified or `seconds` have passed on this clock.
 
         May return early: callers loop on their own predicate and deadline. None waits for the
         notification alone.
@@ -68,7 +66,7 @@ class Kube(Protocol):
     """The Kubernetes API. Every call may raise a class of `errors.ApiFault`."""
 
     def within(self, seconds: float) -> Kube:
-        """Return the same API for somebody in a hurry: silence is given up after so long."""
+        """Return the same client with a timeout of `seconds`."""
 
     def get(self, resource: Resource, name: str, namespace: str = "") -> Json:
         """Return one object as the server holds it."""
@@ -80,7 +78,7 @@ class Kube(Protocol):
         """Open a watch with bookmarks after `resource_version`."""
 
     def create(self, resource: Resource, body: Json, namespace: str = "") -> Json:
-        """Create an object, or ask a review."""
+        """Create an object, or submit a review such as a TokenReview."""
 
     def update(self, resource: Resource, body: Json, *, subresource: str = "") -> Json:
         """Replace an object by its metadata's name, namespace and resourceVersion."""
@@ -108,13 +106,13 @@ class Kube(Protocol):
         """Return the body of a path outside the resources, such as a node's proxied configz.
 
         Args:
-            server: the base URL of a kubelet that is asked instead; the cluster's authority has to
-                vouch for it.
+            server: the base URL of a kubelet to call instead; its certificate must be signed by the
+                cluster's CA.
         """
 
 
 class Watch(Protocol):
-    """An open watch; it ends by the server, by `close` from another thread, or in silence."""
+    """An open watch; ended by the server, by `close` from another thread, or by a timeout."""
 
     def __iter__(self) -> Iterator[WatchEvent]:
         """Yield changes.
@@ -125,7 +123,7 @@ class Watch(Protocol):
         """
 
     def close(self) -> None:
-        """End the watch; safe from any thread, and twice."""
+        """End the watch; thread-safe and idempotent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +135,7 @@ class ForwardedRequest:
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = field(default=b"", repr=False)
     server: str = ""
-    """The base URL of whoever is asked instead of the API server."""
+    """The base URL of a server to call instead of the API server."""
 
 
 class ForwardedReply(Protocol):
@@ -155,22 +153,22 @@ class ForwardedReply(Protocol):
         """Yield the body's lines as they come; `close` from another thread ends it.
 
         Raises:
-            ReadTimeout: none came for as long as `pass_on` was told to wait.
+            ReadTimeout: no line arrived within the timeout given to `pass_on`.
             Unreachable: the connection broke.
         """
 
     def close(self) -> None:
-        """End the exchange; safe from any thread, and twice."""
+        """End the exchange; thread-safe and idempotent."""
 
 
 class ApiForwarder(Protocol):
-    """The way to the Kubernetes API for requests that are somebody else's."""
+    """Forwards other clients' requests to the Kubernetes API."""
 
     def pass_on(self, forwarded: ForwardedRequest, *, timeout_seconds: float) -> ForwardedReply:
-        """Send a request as ourselves; a bad answer is an answer too.
+        """Send a request with our own credentials; an error status is returned, not raised.
 
         Args:
-            timeout_seconds: the longest silence that is waited through.
+            timeout_seconds: the read timeout.
 
         Raises:
             ApiFault: there is no answer, or our own identity was refused.
@@ -178,7 +176,7 @@ class ApiForwarder(Protocol):
 
 
 class PluginDownloads(Protocol):
-    """The plugins' own ports, as far as running downloads are concerned."""
+    """Reads the running downloads from a plugin's HTTPS port."""
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
         """Return the JSON of one plugin's running downloads.
@@ -214,7 +212,7 @@ class Hub(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """One line of the mount table: where it is, which part of which device it shows, and how."""
+    """One line of /proc/self/mountinfo; `root` is the mounted path within its filesystem."""
 
     target: Path
     root: str
@@ -229,7 +227,7 @@ class Mounts(Protocol):
         """Return every live mount, stacked ones repeated, in mount order."""
 
     def bind_read_only(self, source: Path, target: Path) -> None:
-        """Bind a directory read-only, nosuid and nodev; all of it holds or nothing is mounted."""
+        """Bind a directory read-only, nosuid and nodev; on failure nothing stays mounted."""
 
     def unmount(self, target: Path) -> None:
         """Take the topmost mount off a target; one that is not mounted is no error."""
@@ -244,7 +242,7 @@ class FilesystemUsage:
 
 
 class Disk(Protocol):
-    """Facts of filesystems, and the calls that make bytes outlive a power cut.
+    """Filesystem usage, device numbers and fsync.
 
     Failures are `errors.HostFault`.
     """

@@ -1,12 +1,11 @@
-"""Whether a mount request is a request at all, and whether its Pod may have what it asks for.
+"""Validates a NodePublishVolume request and decides whether its Pod may mount the artifact.
 
-Two kinds of no. A request without its volume id, target or capability is malformed: kubelet would
-never send it. Anything else that breaks a rule is refused, and the message names the rule, because
-kubelet shows it to the Pod's owner as a FailedMount event. Nothing here looks at the node's
-content: a digest that lies on the disk is no permission.
+A request without its volume id, target or capability is malformed: kubelet would never send it.
+Anything else that breaks a rule is refused, and the message names the rule, because kubelet shows
+it to the Pod's owner as a FailedMount event. Nothing here looks at the node's content: a cached
+digest grants no access.
 
-The namespace judged is the one kubelet wrote into the request over whatever the Pod's own
-attributes said.
+The namespace is the one that kubelet sets in the request; it overrides the Pod's own attributes.
 
 Rules: NS-AUT-01..10, NS-AUT-12, NS-MNT-03.
 """
@@ -35,7 +34,7 @@ _MAX_PATH_BYTES: Final = 4095
 FILES: Final = "Files"
 HUB_CACHE: Final = "HuggingFaceCache"
 LAYOUTS: Final = ("", FILES, HUB_CACHE)
-"""How a volume shows its files: as the repository has them, or as the hub's client keeps them."""
+"""A volume's layout: that of the repository, or that of the Hugging Face client's cache."""
 
 
 class AccessType(Enum):
@@ -49,7 +48,7 @@ class AccessType(Enum):
 
 @dataclass(frozen=True, slots=True)
 class MountRequest:
-    """One publish call, its credential apart.
+    """A NodePublishVolume request without its secrets.
 
     `target` is the path as kubelet sent it and `resolved_target` the same path with the symlinks of
     its parent followed. The pod fields are kubelet's, the artifact fields the Pod author's.
@@ -99,7 +98,7 @@ class MountGrant:
 
 
 def check_required_fields(request: MountRequest) -> None:
-    """Check that a request has what every publish call has.
+    """Check the fields that the CSI specification requires.
 
     Raises:
         Malformed: no volume id, no target that can be a path, or no capability.
@@ -117,7 +116,7 @@ def check_required_fields(request: MountRequest) -> None:
 def authorize(
     request: MountRequest, kubelet: KubeletDirectory, artifact: ModelArtifact | None
 ) -> MountGrant:
-    """Judge a well-formed request against every rule, in the order they are documented.
+    """Check a well-formed request against every rule, in the order they are documented.
 
     Args:
         request: the publish call.
@@ -139,7 +138,7 @@ def _too_long(target: str) -> bool:
 
 
 def is_under(target: str, directory: PurePosixPath) -> bool:
-    """Say whether an absolute path lies below a directory, `.` and `..` worked out on paper."""
+    """Say whether an absolute path lies below a directory, `.` and `..` resolved lexically."""
     # normpath keeps two leading slashes apart from one; for a target they mean the same.
     plain = PurePosixPath("/" + os.path.normpath(target).lstrip("/"))
     return target.startswith("/") and "\0" not in target and directory in plain.parents

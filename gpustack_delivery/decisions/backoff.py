@@ -1,8 +1,8 @@
 """When a digest that failed may be tried again.
 
-One minute after the first failure, doubling to one hour. A configuration that cannot be executed
-and a canceled attempt are nobody's failure: they count nothing and the next mount starts at once.
-The node's attempts record what this decides, and a plugin restart reads it back.
+One minute after the first failure, doubling to one hour. An invalid configuration and a canceled
+attempt do not count as failures, and the next mount starts at once. The node's attempts record what
+this decides, and a plugin restart reads it back.
 
 Rules: NS-DL-24, NS-DL-26, NS-DL-27, NS-DL-28.
 """
@@ -21,7 +21,7 @@ FREE_OF_BACKOFF: Final = frozenset({FailureReason.INVALID_REQUEST, FailureReason
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """What a failure leaves behind: how many in a row, and the earliest next attempt (epoch)."""
+    """The number of consecutive failures, and the earliest next attempt (epoch seconds)."""
 
     failures: int
     retry_at: float
@@ -29,7 +29,7 @@ class Backoff:
 
 def delay_seconds(failures: int) -> float:
     """Return how long the n-th consecutive failure holds a digest back, n counted from 1."""
-    # The exponent is bounded first: a record may hold any number, and a float does not.
+    # Bound the exponent first: a damaged record's count could overflow a float.
     return min(FIRST_SECONDS * 2.0 ** min(failures - 1, 16), LONGEST_SECONDS)
 
 
@@ -44,8 +44,8 @@ def backoff_after(reason: FailureReason, earlier_failures: int, now: float) -> B
 def holds_back(reason: FailureReason | None, last: Backoff, now: float) -> bool:
     """Say whether a recorded failure still refuses a new attempt.
 
-    A time further off than its own backoff lasts is a damaged record's, or was written before the
-    clock was set back; it refuses nothing. A minute more is what a clock may be corrected by.
+    A retry time further ahead than its backoff is ignored: the record is damaged, or the clock was
+    set back. One extra minute allows for clock corrections.
     """
     counts = reason is not None and reason not in FREE_OF_BACKOFF
     return counts and now < last.retry_at <= now + delay_seconds(last.failures) + FIRST_SECONDS

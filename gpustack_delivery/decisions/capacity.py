@@ -1,9 +1,9 @@
-"""Whether bytes fit under a watermark, and how high the watermark may be beside kubelet.
+"""Whether bytes fit under a watermark, and the watermarks' cap on kubelet's filesystem.
 
-Usage is the whole filesystem's, by everything on it. Beside kubelet on one filesystem the high
-watermark stays five points below the lowest line at which kubelet would evict Pods or collect
-images, so that the cache gives way first. All arithmetic is exact; a boundary that is met exactly
-still fits.
+Usage is the whole filesystem's, by everything on it. On a filesystem shared with kubelet, the high
+watermark stays five points below the lowest threshold at which kubelet would evict Pods or collect
+images, so that the cache is collected first. All arithmetic is exact; a boundary that is met
+exactly still fits.
 
 Rules: NS-DL-06, NS-DL-08, NS-GC-10, NS-REQ-03, OP-CAP-01.
 """
@@ -39,7 +39,7 @@ class DiskUsage(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Reservation:
-    """A running download's claim: what it will hold in the end, and what it has written already."""
+    """The space reserved for a running download: its final size, and what it has written."""
 
     size_bytes: int
     written_bytes: int
@@ -52,7 +52,7 @@ class Reservation:
 
 @dataclass(frozen=True, slots=True)
 class EffectiveWatermarks:
-    """The watermarks in force, and what the Ready condition should say of them; "" if nothing."""
+    """The effective watermarks, and what the Ready condition should say of them; "" if nothing."""
 
     watermarks: Watermarks
     note: str = ""
@@ -79,7 +79,7 @@ def used_percent(usage: DiskUsage) -> int:
 def effective(
     configured: Watermarks, thresholds: KubeletThresholds | None, total_bytes: int
 ) -> EffectiveWatermarks:
-    """Return the watermarks in force on a filesystem that the cache shares with kubelet.
+    """Return the effective watermarks on a filesystem that the cache shares with kubelet.
 
     Args:
         configured: the watermarks of the spec.
@@ -122,7 +122,7 @@ def _cap(thresholds: KubeletThresholds | None, total_bytes: int) -> tuple[int, l
 
 
 def _share(name: str, text: str, default_percent: int, total_bytes: int) -> tuple[int, str]:
-    """Return a threshold in whole percent, rounded up, and a note if it was set aside."""
+    """Return a threshold in whole percent, rounded up, and a note if it cannot be parsed."""
     if not text:
         return default_percent, ""
     try:

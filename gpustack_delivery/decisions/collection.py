@@ -2,7 +2,7 @@
 
 The order is oldest use first. A tree is a candidate when no Pod references it, it is not pinned,
 nothing downloads it, and it has been unreferenced for ten minutes. Partial downloads and failure
-records go by age alone, whatever the usage is. How much to remove is no question of this room: the
+records go by age alone, whatever the usage is. How much to remove is not decided here: the
 collector removes one candidate at a time and measures again.
 
 Rules: NS-GC-02..07.
@@ -60,7 +60,7 @@ def choose_trees(
     downloading: Set[str],
     now: float,
 ) -> tuple[StoredTree, ...]:
-    """Return the trees that may go, oldest use first, equals by digest."""
+    """Return the trees that may go, oldest use first, ties by digest."""
     kept = {"referenced": referenced, "pinned": pinned, "downloading": downloading}
     candidates = (tree for tree in trees if not why_kept(tree, **kept, now=now))
     return tuple(sorted(candidates, key=lambda tree: (tree.last_used, tree.digest)))
@@ -115,8 +115,7 @@ def choose_failures(
 def _age(noted: float, now: float) -> float:
     """Return how long ago something was noted.
 
-    A time ahead of the clock was written before the clock was set back. Nobody knows how long ago
-    that was, and it must not keep anything until its date: how far ahead it lies is as good an age
-    as any.
+    A future time was written before the clock was set back, so its real age is unknown. Using the
+    distance keeps it from protecting anything until that date.
     """
     return abs(now - noted)

@@ -107,7 +107,7 @@ def check_clock(kube: KubeClient, clock: Clock) -> str:
 
 
 def _webhooks(kube: KubeClient, namespace: str) -> str:
-    """Have the API server ask them about an artifact that it does not store."""
+    """Call the webhooks by creating a ModelArtifact with dryRun."""
     labels = "app.kubernetes.io/name=gpustack-delivery"
     if not kube.list_page(ListSelection(_WEBHOOKS, label_selector=labels)).items:
         raise Problem("none is registered", "install the chart, with worker.enabled=true")
@@ -136,7 +136,7 @@ def _webhooks(kube: KubeClient, namespace: str) -> str:
 
 
 def _public_api(kube: Kube) -> str:
-    """Look at the APIServices: namespaces that end wait for each of them, ours or not."""
+    """Check the APIServices: an unavailable one blocks the deletion of every namespace."""
     found = 0
     for name in _PUBLIC_APIS:
         try:
@@ -188,7 +188,7 @@ def store_problem(store: NodeModelStore) -> str:
 
 
 def _hubs(kube: Kube) -> str:
-    """Read what the worker met when it asked the hubs, which it does from another place."""
+    """Report the hubs that the worker cannot reach, from the artifacts' conditions."""
     unreachable = [
         f"{item['metadata']['namespace']}/{item['metadata']['name']}: {one.message}"
         for item in list_all(kube, MODEL_ARTIFACTS)
@@ -204,7 +204,7 @@ def _hubs(kube: Kube) -> str:
 
 
 def _settings(kube: Kube) -> str:
-    """Judge what is stored and seeded: a wrong value is not used, a misspelled name not read."""
+    """Check the Settings in the Secret and the environment for bad values and unknown names."""
     worker = find_workload(kube, WORKER)
     namespace = worker["metadata"]["namespace"]
     selection = ListSelection(SECRETS, namespace, field_selector=f"metadata.name={SECRET_NAME}")

@@ -1,6 +1,6 @@
-"""Whether the cluster has the definitions of our kinds, as new as this version's.
+"""Checks that the CRDs are installed and have all fields of this version.
 
-Helm never upgrades definitions, and an older one silently drops the fields that it does not know.
+Helm never upgrades CRDs, and an older one silently drops the fields that it does not know.
 """
 
 from __future__ import annotations

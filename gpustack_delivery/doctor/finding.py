@@ -11,7 +11,7 @@ from gpustack_delivery.redaction import withhold
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What was looked at and how it is; `remedy` is what to do where it is not `ok`."""
+    """The result of one check; `remedy` says what to do when it is not `ok`."""
 
     check: str
     ok: bool
@@ -28,7 +28,7 @@ class Problem(Exception):
 
 
 def check(name: str, run: Callable[[], str]) -> Finding:
-    """Run a check, which returns how things are or raises; whatever fails is a finding."""
+    """Run a check and turn its message, or any exception, into a finding."""
     try:
         return Finding(name, ok=True, message=withhold(run()))
     except Problem as problem:

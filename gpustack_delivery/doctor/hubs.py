@@ -31,7 +31,7 @@ def check_hubs(kube: Kube, namespace: str, access: HubAccess) -> Iterator[Findin
     """Check each hub that artifacts name, Hugging Face when there is none."""
     try:
         artifacts = [ModelArtifact.from_wire(item) for item in list_all(kube, MODEL_ARTIFACTS)]
-    except ApiFault:  # the check of rights says so
+    except ApiFault:  # the permissions check reports it
         artifacts = []
     sources = [artifact.spec.source for artifact in artifacts]
     named = {source.hub for source in sources if isinstance(source, HubSource)}
@@ -51,7 +51,7 @@ def _hub(
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         hub = hub_client(kind, access, http)
         try:
-            # Nobody has this repository: a refusal means that the way is free.
+            # This repository does not exist: a refusal shows that the hub is reachable.
             hub.resolve("gpustack/doctor", "main", None)
         except HubFault as fault:
             if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE:

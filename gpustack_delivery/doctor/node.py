@@ -1,4 +1,4 @@
-"""Checks of one machine: what kubelet sees, the disk of the cache, and what the cluster gives."""
+"""Checks of one node: kubelet's directory, the sockets, the cache, RBAC and the NodeModelStore."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def check_machine(kubelet: Path, cache: Path) -> Iterator[Finding]:
 def check_node(
     kube: KubeClient, clock: Clock, namespace: str, name: str, kubelet: Path, cache: Path
 ) -> Iterator[Finding]:
-    """Check what a node has from its cluster."""
+    """Check a node's clock, permissions, configuration and access to the hubs."""
     yield check("clock", partial(check_clock, kube, clock))
     yield check("rights", partial(_permissions, kube, namespace))
     stores: list[NodeModelStore] = []
@@ -92,7 +92,7 @@ def _socket(path: Path, container: str) -> str:
 
 
 def _cache(folder: Path) -> str:
-    """Look at the filesystem itself; how full it may be is the cluster's to say."""
+    """Check that the filesystem is writable and has inodes; `_watermarks` checks its usage."""
     try:
         facts = os.statvfs(folder)
     except OSError as error:
@@ -114,14 +114,14 @@ def _cache(folder: Path) -> str:
 
 
 def _permissions(kube: Kube, namespace: str) -> str:
-    """Ask for each right that the chart gives the plugin."""
+    """Check each permission that the chart grants the plugin, by SelfSubjectAccessReview."""
     wanted = [
         ("list", MODEL_ARTIFACTS, "", ""),
         ("get", NODE_MODEL_STORES, "", ""),
         ("update", NODE_MODEL_STORES, "status", ""),
         ("list", CONFIG_MAPS, "", namespace),
     ]
-    if TOKEN_FILE.exists():  # it helps other nodes
+    if TOKEN_FILE.exists():  # peer sync is on
         wanted += [("create", TOKEN_REVIEWS, "", ""), ("list", PODS, "", namespace)]
     missing = []
     for verb, resource, subresource, where in wanted:

@@ -13,7 +13,7 @@ from gpustack_delivery.vocabulary.resources import EVENTS, PODS, Json, Resource
 WORKER: Final = Resource("apps", "v1", "deployments", "Deployment")
 MODEL_MANAGER: Final = Resource("apps", "v1", "daemonsets", "DaemonSet")
 _COMPONENTS: Final = {WORKER: "worker", MODEL_MANAGER: "model-manager"}
-# What the admission of a cluster says of Pods that it refuses, and what lets them in.
+# Parts of admission errors, and the command that gets such Pods admitted.
 _REFUSALS: Final = {
     "violates PodSecurity": (
         "kubectl label namespace {namespace} pod-security.kubernetes.io/enforce=privileged"
@@ -62,7 +62,7 @@ def unreachable_worker_remedy(kube: Kube, failure: str, port: int, value: str) -
     """Return what to do when the control plane gets no answer from the worker.
 
     Args:
-        failure: what the API server says of it.
+        failure: the API server's error message.
         port: where the worker listens for it.
         value: the chart's value that helps where that port cannot be reached.
     """
@@ -71,7 +71,7 @@ def unreachable_worker_remedy(kube: Kube, failure: str, port: int, value: str) -
         runs = any(not _not_ready(pod) for pod in _pods(kube, WORKER, namespace))
     except Problem as problem:
         return problem.remedy
-    except ApiFault:  # whoever asks may not see Pods
+    except ApiFault:  # the user may not list Pods
         runs = True
     if runs and "x509" in failure:
         return (
@@ -92,7 +92,7 @@ def _pods(kube: Kube, kind: Resource, namespace: str) -> list[Json]:
 
 
 def _is_observed(workload: Json) -> bool:
-    """Say whether the status is a controller's word on this spec, and not what came before."""
+    """Say whether the controller has observed the current generation."""
     observed = (workload.get("status") or {}).get("observedGeneration", 0)
     return bool(observed >= workload["metadata"].get("generation", 0))
 

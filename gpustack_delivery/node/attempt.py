@@ -1,9 +1,8 @@
 """One running download: who asked for it, with which credential, and how far it is.
 
 Every artifact that asks brings its own repository, commit, patterns and credential; all of them
-mean the same digest. Credentials live here and nowhere else, each is given out for its own source
-alone, and they go with the attempt. Mount calls join from many threads while the attempt's own
-thread works.
+mean the same digest. Credentials are kept in memory until the attempt ends, and each is used only
+for its own artifact. Mount calls join from many threads while the attempt's own thread works.
 
 Rules: NS-DL-03, NS-DL-21, NS-DL-22, NS-RES-09, NS-RES-11.
 """
@@ -49,12 +48,12 @@ class Attempt:
         self._size_bytes: int | None = None
         self._held_bytes = 0
         self._received: dict[ByteSource, int] = dict.fromkeys(ByteSource, 0)
-        self._measured: deque[tuple[float, int]] = deque()  # moments, and the bytes held at each
+        self._measured: deque[tuple[float, int]] = deque()  # (time, held bytes)
 
     def join(self, grant: MountGrant, token: Token | None, now: float) -> None:
         """Note that an artifact asks, at `now` on the monotonic clock.
 
-        Its newest credential counts; a Pod that brings none takes nothing from one that did.
+        Its newest credential is used; a call without one does not clear it.
         """
         with self._lock:
             self._requested_at = now
@@ -97,21 +96,21 @@ class Attempt:
             self._received[source] += size_bytes
 
     def roll_back(self, source: ByteSource, held_bytes: int) -> None:
-        """Note that after a failure no more than this is left; the source's own share shrinks."""
+        """Lower a source's count after a failure, so that the total is `held_bytes`."""
         with self._lock:
             total = self._held_bytes + sum(self._received.values())
             self._received[source] -= total - held_bytes
             self._measured.clear()
 
     def held_bytes(self) -> int:
-        """Return what the attempt holds, a resume's part included."""
+        """Return the bytes downloaded so far, including those of a resumed attempt."""
         with self._lock:
             return self._held_bytes + sum(self._received.values())
 
     def seconds_needed(self, now: float) -> float | None:
         """Return how long the rest takes at the speed that was measured; None: not known yet.
 
-        Each question is a measurement for later ones.
+        Each call adds a sample to the speed measurement.
         """
         held, measured = self.held_bytes(), self._measured
         with self._lock:

@@ -1,10 +1,9 @@
-"""Downloads in the background: at most one a digest, joined by every mount that asks for it.
+"""Background downloads: at most one per digest, shared by all mount calls for it.
 
-A mount call hears how far the attempt is, or why there is none and when there will be; whoever
-called before may wait for the end. The attempt runs on its own thread: it lists the files and binds
-the listing to the digest, reserves room, downloads, publishes, and writes down how it ended before
-it leaves. What it leaves behind, a tree, a partial or a failure with its backoff, is all that the
-next call or the next start needs to know.
+A mount call gets the attempt's progress, or the reason why none runs and the retry time; a repeated
+call may wait for the end. Each attempt has its own thread, which runs `delivery` and records the
+outcome. Later calls and restarts need only what is on disk: a tree, a partial download, or a
+failure with its backoff.
 
 Rules: NS-DL-01, NS-DL-09, NS-DL-21, NS-DL-24..29, NS-FR-01, NS-FR-06, NS-FR-07.
 """
@@ -46,7 +45,7 @@ from gpustack_delivery.redaction import Token
 
 ABANDONED_SECONDS: Final = 300.0
 POLL_SECONDS: Final = 5.0
-"""How often a call that waits looks whether it goes on waiting."""
+"""How often a waiting call checks whether to keep waiting."""
 _RETRIED_WITH_ANOTHER_HUB_CLIENT: Final = frozenset(
     {
         FailureReason.ACCESS_DENIED,
@@ -54,7 +53,7 @@ _RETRIED_WITH_ANOTHER_HUB_CLIENT: Final = frozenset(
         FailureReason.INTEGRITY_MISMATCH,
     }
 )
-"""What a wrong endpoint, proxy or CA may make of a download."""
+"""Failures that a wrong endpoint, proxy or CA can cause."""
 _log = logging.getLogger(__name__)
 
 
@@ -125,7 +124,7 @@ class Attempts:
         return tuple(sorted((a.progress() for a in attempts), key=lambda found: found.digest))
 
     def start_or_join(self, grant: MountGrant, token: Token | None) -> None:
-        """Ask for a digest that was not published a moment ago; return if it is by now.
+        """Start or join the attempt for a digest; return only if it is published by now.
 
         Raises:
             Pending: an attempt runs, perhaps from this call on; the message says how far it is.
@@ -165,13 +164,13 @@ class Attempts:
                 clock.wait(self._condition, min(left, POLL_SECONDS))
 
     def release_waiters(self) -> None:
-        """Let nobody wait any more: the plugin is about to stop."""
+        """Wake all waiting calls and let no new one wait: the plugin is about to stop."""
         with self._condition:
             self._waiters_released = True
             self._condition.notify_all()
 
     def clear_hub_backoffs(self) -> None:
-        """Let what a hub has failed be tried at once: the way there has changed."""
+        """End the backoff of digests that failed at a hub, after `spec.hub` has changed."""
         records, now = self._cache.digest_records, self._clock.now()
         for digest, record in records.all().items():
             if record.reason in _RETRIED_WITH_ANOTHER_HUB_CLIENT and (record.retry_at or 0.0) > now:
@@ -181,7 +180,7 @@ class Attempts:
                     _log.error("end of a pause not recorded: %s detail=%s", fault, fault.detail)
 
     def _mark_requested(self, digest: str) -> None:
-        """Note a question; where none can be written the attempt ends for that reason itself."""
+        """Record the request time; a failed write is only logged, as the attempt reports it too."""
         try:
             self._cache.digest_records.mark_requested(digest, self._clock.now())
         except HostFault as fault:
@@ -206,7 +205,7 @@ class Attempts:
             self._refuse_invalid(digest, fault)
 
     def _refuse_invalid(self, digest: str, fault: str) -> NoReturn:
-        """Record that the configuration stands in the way, once a fault, and say so."""
+        """Raise NotReady for an invalid configuration; each distinct fault is recorded once."""
         message = failure_message(FailureReason.INVALID_REQUEST, fault)
         record = self._cache.digest_records.get(digest)
         if (record.reason, record.message) != (FailureReason.INVALID_REQUEST, message):
@@ -224,7 +223,7 @@ class Attempts:
         return attempt, self._untried.join(attempt, waiting, now)
 
     def _retry_with_untried(self, digest: str) -> float:
-        """Begin an attempt with what was kept for it, if it may; return when to look again."""
+        """Start an attempt with untried credentials if due; return seconds to the next check."""
         left = (self._cache.digest_records.get(digest).retry_at or 0.0) - self._clock.now()
         if left > 0:
             return left
@@ -272,7 +271,7 @@ class Attempts:
             deliver(attempt, self._cache, self._new_delivery)
         except AttemptFault as fault:
             return fault
-        except Exception as error:  # noqa: BLE001 - the thread's last door: each end has a record
+        except Exception as error:  # noqa: BLE001 - every outcome must be recorded
             return AttemptFault(
                 FailureReason.SOURCE_UNAVAILABLE, "an internal error", detail=describe_defect(error)
             )

@@ -8,7 +8,7 @@
     partial/<hex>/<attempt>/          a download: tree/ and the engine's state/
     trash/<hex>-<nanoseconds>/        being deleted
     imported/<hex>/                   a sealed tree that `import` brought, until the plugin takes it
-    ledger/refs/, ledger/digests/     references, and what is remembered of a digest
+    ledger/refs/, ledger/digests/     references, and a record per digest
     ledger/waiting/                   volumes whose Pods wait for a download
 
 `<hex>` is the digest without its algorithm. A root that holds anything else is refused before a
@@ -35,7 +35,7 @@ from gpustack_delivery.vocabulary.manifest import is_digest
 LAYOUT: Final = b"gpustack-model-store v1\n"
 # What a fresh filesystem, or a start that was cut short, may have left in an otherwise empty root.
 _HARMLESS: Final = frozenset({"lost+found", "layout.tmp"})
-# What a filesystem answers that is broken, or whose disk or server is gone; it may come back.
+# Errors of a filesystem that is broken or has lost its disk or server; it may recover.
 _UNAVAILABLE_ERRNOS: Final = frozenset(
     {
         errno.EIO,
@@ -74,12 +74,12 @@ class CacheRoot:
         self._relocking = threading.Lock()  # several mounts may find at once that the root is new
 
     def open(self) -> None:
-        """Check the root, lay it out if it is empty, and take it.
+        """Lock and check the root, and create the layout if it is empty.
 
         Raises:
             ConfigurationFault: it holds something else, is in use, or cannot be used; it is
                 untouched.
-            HostFault: its filesystem does not answer; `is_unavailable`.
+            HostFault: its filesystem is unavailable; see `is_unavailable`.
         """
         try:
             self.path.mkdir(mode=0o755, parents=True, exist_ok=True)
@@ -87,7 +87,7 @@ class CacheRoot:
             self._check()
             self.ensure_layout()
             self._remove_temporary_files()
-            self._sync()  # a disk may answer from memory, and write nothing any more
+            self._sync()  # reads may come from the page cache while writes fail
         except ConfigurationFault:
             self.close()
             raise
@@ -101,16 +101,16 @@ class CacheRoot:
             ) from error
 
     def close(self) -> None:
-        """Give the root up; safe twice."""
+        """Release the lock; idempotent."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
 
     def probe(self, *, writable: bool = True) -> None:
-        """See whether the root's filesystem answers, and whether it can be written.
+        """Check that the root's filesystem is available and, if asked, writable.
 
         Raises:
-            HostFault: it does not, or cannot.
+            HostFault: it is unavailable or read-only.
         """
         try:
             (self.path / "layout").read_bytes()
@@ -153,9 +153,9 @@ class CacheRoot:
         write_durably(layout, LAYOUT, self._disk, mode=0o644)
 
     def _check_directories(self) -> None:
-        """Refuse a root whose directories lie elsewhere: what is cleared there is not ours.
+        """Refuse symlinks and mount points in the layout: cleanup could delete others' files.
 
-        Publishing is a rename, which no other filesystem takes.
+        Publishing is also a rename, which cannot cross filesystems.
         """
         for place in (*self._directories(), self.waiting):
             elsewhere = place.exists() and (
@@ -169,10 +169,10 @@ class CacheRoot:
                 )
 
     def ensure_layout(self) -> None:
-        """Make every directory to last: the first time, and whenever somebody has removed one.
+        """Create and sync missing directories: at the first start, or after one was deleted.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         layout, private = self.path / "layout", self.references.parent
         try:
@@ -198,7 +198,7 @@ class CacheRoot:
         self._sync()
 
     def _directories(self) -> tuple[Path, ...]:
-        """Return every directory of the layout, each after the one that it lies in."""
+        """Return every directory of the layout, parents first."""
         cache = (self.published, self.partial, self.trash)
         return (*cache, self.references.parent, self.references, self.digests)
 
@@ -225,7 +225,7 @@ class CacheRoot:
 
 
 def is_unavailable(error: OSError | HostFault) -> bool:
-    """Say whether an error means that a filesystem does not answer at all, for now at least."""
+    """Say whether an error means that a filesystem is unavailable, perhaps temporarily."""
     return _errno_of(error) in _UNAVAILABLE_ERRNOS
 
 
@@ -243,7 +243,7 @@ def digest_of(name: str) -> str | None:
 
 
 def hex_of(digest: str) -> str:
-    """Return the name under which a digest's files lie."""
+    """Return a digest's directory name: its hex digits."""
     return digest.removeprefix("sha256:")
 
 

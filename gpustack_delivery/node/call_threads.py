@@ -1,9 +1,8 @@
-"""The threads that answer calls: a call that waits takes none away from the others.
+"""The gRPC server's thread pool, in which a waiting call does not block other calls.
 
-A fixed pool is full as soon as enough Pods wait for their models, and nobody unmounts any more. One
-that grows by the call is the end of the socket when the system has no thread left: gRPC's own
-thread, which hears of it, answers nobody any more. So the threads are all there from the start, and
-whoever begins to wait first puts another one in its place.
+A fixed pool fills up when enough Pods wait for their models, which blocks unmounts. A pool that
+grows on demand raises in gRPC's dispatch thread when the system is out of threads, which kills the
+server. So all threads start up front, and a call adds one before it waits.
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ from gpustack_delivery.errors import HostFault
 
 
 class CallThreads(Executor):
-    """So many threads that do not wait, from construction to `shutdown`.
+    """An executor that keeps `size` threads for calls that are not waiting.
 
     Raises:
-        HostFault: the system has not enough.
+        HostFault: the threads cannot be started.
     """
 
     def __init__(self, size: int, name: str) -> None:
@@ -42,14 +41,14 @@ class CallThreads(Executor):
             raise
 
     def submit(self, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        """Have one of the threads make a call."""
+        """Queue a call."""
         future: Future[Any] = Future()
         self._calls.put(partial(_run_call, future, partial(call, *args, **kwargs)))
         return future
 
     @contextmanager
     def extra_thread(self) -> Iterator[None]:
-        """Have another thread in the place of this one while it waits.
+        """Grow the pool by one thread while the calling thread waits.
 
         Raises:
             HostFault: the system has none left, so the caller must not wait.

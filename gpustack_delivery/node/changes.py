@@ -1,4 +1,4 @@
-"""Says when the next report is due."""
+"""A rate-limited trigger for the reporter."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 from gpustack_delivery.ports import Clock
 
-# Ten rounds may follow each other at once and then five a second: what clients of the API hold to.
+# A burst of ten, then five per second: client-go's default rate limit.
 INTERVAL_SECONDS: Final = 0.2
 BURST: Final = 10
 
@@ -24,22 +24,22 @@ class Changes:
         self._next_round = -inf
 
     def add(self) -> None:
-        """Note a change; quick, and safe from any thread."""
+        """Note a change; quick, and thread-safe."""
         with self._condition:
             if not self._due:
                 self._due = True
                 self._condition.notify_all()
 
     def stop(self) -> None:
-        """End the wait, now and for good."""
+        """Make this and every later `wait` return False."""
         with self._condition:
             self._stopping = True
             self._condition.notify_all()
 
     def wait(self, seconds: float) -> bool:
-        """Wait for a change, at most so long; False when it is time to stop.
+        """Wait for a change, at most `seconds`; False when it is time to stop.
 
-        Changes gather meanwhile: a hundred mounts in a second are not to be a hundred rounds.
+        Changes are coalesced, so that a hundred mounts do not cause a hundred reports.
         """
         deadline = self._clock.monotonic() + seconds
         with self._condition:

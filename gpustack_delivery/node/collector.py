@@ -1,10 +1,9 @@
-"""Room on the disk: reservations of running downloads, and collection when they or the usage need
-it.
+"""Disk space: reservations of running downloads, and garbage collection.
 
 One lock serialises both, so that two downloads which fit singly and not together are never both
-admitted. Usage is measured anew after every removal. When nothing is in force, or when the
+admitted. Usage is measured again after every removal. Without a valid configuration, or when the
 references cannot be read, a collection removes nothing at all, because anything might be in use; it
-says so instead.
+reports why instead.
 
 Rules: NS-DL-06, NS-DL-07, NS-DL-08, NS-DL-09, NS-GC-01..09, NS-RES-24, NS-RES-25.
 """
@@ -48,7 +47,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class CollectionResult:
-    """What a collection found: why it was skipped, "" if it ran, and whether it left too much."""
+    """Why a collection was skipped ("" if it ran), and whether usage is still too high."""
 
     skipped: str = ""
     nothing_to_remove: bool = False
@@ -59,7 +58,7 @@ FAILED: Final = CollectionResult(skipped="the filesystem failed")
 
 @dataclass(frozen=True, slots=True)
 class NodeCache:
-    """Everything that lies under the cache root, and what is known of it."""
+    """The cache root and the stores below it."""
 
     root: CacheRoot
     trees: Trees
@@ -75,12 +74,12 @@ class _RunningReservation:
     written: Callable[[], int]
 
     def measure(self) -> Reservation:
-        """Return the claim as it stands now."""
+        """Return the reservation with the bytes written so far."""
         return Reservation(self.size_bytes, self.written())
 
 
 class Collector:
-    """Admits downloads and removes what may go. Safe from any thread."""
+    """Admits downloads and removes what may go. Thread-safe."""
 
     def __init__(
         self,
@@ -114,8 +113,7 @@ class Collector:
             self._reservations.pop(digest, None)
 
     def reserve(self, digest: str, size_bytes: int, written: Callable[[], int]) -> None:
-        """Reserve the rest of a download under the high watermark, collecting first if it does not
-        fit.
+        """Reserve space for a download under the high watermark, collecting first if needed.
 
         Args:
             digest: what is downloaded; `end` gives the reservation back.
@@ -123,7 +121,7 @@ class Collector:
             written: returns what it holds already.
 
         Raises:
-            AttemptFault: `InsufficientCapacity`, or `InvalidRequest` when nothing is in force.
+            AttemptFault: `InsufficientCapacity`, or `InvalidRequest` without a valid configuration.
         """
         with self._lock:
             self._reservations.pop(digest, None)  # of a source that has failed
@@ -170,7 +168,7 @@ class Collector:
         except HostFault as fault:
             _log.error("collection skipped: the mount table cannot be read: %s", fault.detail)
             return CollectionResult(skipped=UNREADABLE)
-        self._cache.root.ensure_layout()  # a tree goes by way of the trash
+        self._cache.root.ensure_layout()  # removal needs the trash directory
         mounted = {
             digest for mount in table if (digest := self._cache.references.mounted_digest(mount))
         }
@@ -210,7 +208,7 @@ class Collector:
             cache.digest_records.forget(digest)
 
     def _record_pins(self) -> None:
-        """Remember which trees are pinned, and since when one is no more."""
+        """Record which trees are pinned, and when a pin was removed."""
         spec, records = self._configuration.spec, self._cache.digest_records
         for marker in self._cache.trees.markers():
             pinned = spec is not None and marker.digest in spec.pinned
@@ -218,14 +216,14 @@ class Collector:
                 unpinned_at = None if pinned else self._clock.now()
                 try:
                     records.update(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
-                except HostFault as fault:  # it holds for this process
+                except HostFault as fault:  # it is still kept in memory
                     _log.error("pin not recorded: %s detail=%s", fault, fault.detail)
 
     def _last_asked(self, digest: str, now: float) -> float:
         """Return when a mount last asked for a digest; one day is counted from there.
 
-        A time ahead of the clock was noted before a node booted with its clock behind. It counts
-        from now on, or the half of a download that a Pod waits for would be thrown away.
+        A future time means that the node booted with its clock behind. It is reset to now, so that
+        a partial download that a Pod waits for is not removed as stale.
         """
         asked_at = self._cache.digest_records.get(digest).asked_at or 0.0
         if asked_at <= now:
@@ -234,7 +232,7 @@ class Collector:
         return now
 
     def _remove_trees(self, mounted: set[str], watermarks: Watermarks, wanted_bytes: int) -> None:
-        """Remove trees, oldest use first, until usage and want are down to the low watermark."""
+        """Remove the least recently used trees until `wanted_bytes` fit under the low watermark."""
         cache, now = self._cache, self._clock.now()
         referenced = mounted | cache.references.digests()
         records = cache.digest_records.all()

@@ -70,6 +70,6 @@ def _add_peer_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
-    """Run the plugin until it is told to stop, on the machine's clock unless another is given."""
+    """Run the plugin until a signal stops it, on the machine's clock unless another is given."""
     # Imported now, so that --help and a mistyped flag are answered at once.
     return int(importlib.import_module("gpustack_delivery.node.process").run(args, clock))

@@ -1,9 +1,8 @@
-"""The node's applied configuration: which spec is in force, and the way to the hubs it makes.
+"""The node's applied configuration: the current spec and the hub client made from it.
 
-The reporter hands every spec it reads to `apply`. One that fails the plugin's own check puts
-nothing in force: no download starts and nothing is collected, not under an earlier spec either,
-until a good one comes. A good one takes effect without a restart; requests that are already running
-keep the way they began on.
+The reporter passes every spec it reads to `apply`. An invalid one does not fall back to the
+previous spec: no download starts and nothing is collected until a valid one arrives. A valid one
+takes effect without a restart; running requests keep their hub client.
 
 Rules: NS-RES-04, NS-RES-22, NS-DL-11, NS-DL-13, NS-GC-08, NS-GC-09, OP-CAP-02.
 """
@@ -36,7 +35,7 @@ NOT_CONFIGURED: Final = "no configuration has been applied yet"
 
 
 class HubClient(Protocol):
-    """The way to the hubs under one `spec.hub`."""
+    """Hub APIs and downloads for one `spec.hub`."""
 
     def hub(self, kind: HubKind) -> Hub:
         """Return a hub.
@@ -82,7 +81,7 @@ class _State:
 
 
 class Configuration:
-    """What is in force on the node; read by everyone, changed by the reporter alone.
+    """The node's applied spec; read from any thread, changed only by the reporter.
 
     Args:
         connect: makes the hub client of a valid spec.
@@ -104,17 +103,17 @@ class Configuration:
 
     @property
     def fault(self) -> str:
-        """Return why nothing is in force, or "" if something is."""
+        """Return why no spec is applied, or "" if one is."""
         return self._state.fault
 
     @property
     def spec(self) -> NodeStoreSpec | None:
-        """Return the spec in force; None while there is none."""
+        """Return the applied spec; None while there is none."""
         state = self._state
         return None if state.fault else state.spec
 
     def apply(self, spec: NodeStoreSpec, bundle_of: Callable[[str], str | None]) -> None:
-        """Check a spec and put it in force, or nothing.
+        """Validate and apply a spec; an invalid one leaves the node without a configuration.
 
         Args:
             spec: the NodeModelStore's.
@@ -131,12 +130,12 @@ class Configuration:
                 hub_client = self._connect(spec.hub, bundle)
             except ConfigurationFault as fault:
                 faults.append(str(fault))
-            except Exception as error:  # noqa: BLE001 - the store must say it; reports must go on
+            except Exception as error:  # noqa: BLE001 - reported in the status
                 _log.error("spec.hub cannot be used: %s", describe_defect(error))
                 faults.append(
                     f"spec.hub cannot be used, the plugin's log says why: {type(error).__name__}"
                 )
-        # A spec that failed is no base for comparison: the next good one makes its client afresh.
+        # An invalid spec is not kept, so the next valid one gets a new client.
         state = _State("; ".join(faults), None if faults else spec, bundle, hub_client)
         if not faults:
             self._limits.change(
@@ -149,10 +148,10 @@ class Configuration:
             before.hub_client.close()
 
     def hub_client(self) -> HubClient:
-        """Return the way to the hubs.
+        """Return the current hub client.
 
         Raises:
-            AttemptFault: `InvalidRequest`, nothing is in force.
+            AttemptFault: `InvalidRequest`, no spec is applied.
         """
         state = self._state
         if state.fault or state.hub_client is None:
@@ -160,7 +159,7 @@ class Configuration:
         return state.hub_client
 
     def watermarks(self, usage: FilesystemUsage) -> capacity.EffectiveWatermarks | None:
-        """Return the watermarks in force on this filesystem; None while nothing is in force."""
+        """Return the effective watermarks on this filesystem; None while no spec is applied."""
         spec = self.spec
         if spec is None:
             return None
@@ -169,7 +168,7 @@ class Configuration:
         return capacity.effective(spec.watermarks, spec.kubelet, usage.total_bytes)
 
     def close(self) -> None:
-        """Close the hub client; nothing is in force afterwards."""
+        """Close the hub client; no spec is applied afterwards."""
         with self._lock:
             state, self._state = self._state, _State("the plugin is stopping")
         if state.hub_client is not None:

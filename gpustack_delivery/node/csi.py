@@ -1,9 +1,9 @@
 """The CSI socket: protobuf in, records out, and every error mapped to a gRPC code in one place.
 
-Identity and Node on a unix socket, for kubelet alone. A call is translated once on entry, its
-credential apart from everything that can be printed, and handed to `mounting`. Nothing of a request
-is ever logged: a volume context may carry a service account's token, and the secrets map is one.
-Calls that this plugin has no capability for are answered by gRPC itself, as unimplemented.
+The Identity and Node services on a unix socket. A request is translated once, with its credential
+in a type that does not print, and passed to `mounting`. Requests are never logged: the volume
+context may carry a service account token, besides the secrets. gRPC itself answers UNIMPLEMENTED
+for other methods.
 
 Rules: NS-AUT-12, NS-DL-01, NS-DL-26, NS-REF-04, NS-FR-08.
 """
@@ -52,12 +52,12 @@ _log = logging.getLogger(__name__)
 
 
 class DriverSocket(SocketServer):
-    """The driver on its socket.
+    """The CSI driver's gRPC server.
 
     Args:
         path: where kubelet finds it.
         node_name: what NodeGetInfo answers.
-        mounting: who answers mount calls.
+        mounting: handles mount calls.
     """
 
     def __init__(self, path: Path, node_name: str, mounting: Mounting) -> None:
@@ -70,17 +70,17 @@ class _Identity:
     """csi.v1.Identity."""
 
     def GetPluginInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the wire's name
-        """Say who we are."""
+        """Return the driver's name and version."""
         return csi_pb2.GetPluginInfoResponse(
             name=DRIVER_NAME, vendor_version=version("gpustack-delivery")
         )
 
     def GetPluginCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
-        """Say that there is no controller and nothing else optional."""
+        """Return no capabilities: there is no controller service."""
         return csi_pb2.GetPluginCapabilitiesResponse()
 
     def Probe(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
-        """Answer: a process that answers is one that serves."""
+        """Report the plugin as healthy."""
         return csi_pb2.ProbeResponse()
 
 
@@ -93,11 +93,11 @@ class _Node:
         self._extra_thread = extra_thread
 
     def NodeGetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the wire's name
-        """Say which node this is."""
+        """Return the node's name."""
         return csi_pb2.NodeGetInfoResponse(node_id=self._node_name)
 
     def NodeGetCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
-        """Say that there is no staging, no statistics and no expansion."""
+        """Return no capabilities: no staging, statistics or expansion."""
         return csi_pb2.NodeGetCapabilitiesResponse()
 
     def NodePublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
@@ -117,7 +117,7 @@ class _Node:
 
 
 class _Caller:
-    """The other end of one call."""
+    """`mounting.Caller` for a gRPC context."""
 
     def __init__(self, context: Any, extra_thread: ExtraThread) -> None:
         self._context = context
@@ -126,7 +126,7 @@ class _Caller:
 
     @property
     def cancelled(self) -> bool:
-        """Say whether the caller has hung up."""
+        """Say whether the RPC was cancelled or has timed out."""
         return not self._context.is_active()
 
 
@@ -139,12 +139,12 @@ def _abort_on_error(context: Any, call: Callable[[], None]) -> None:
         if code is None:
             _log.error("call failed: %s detail=%s", error, error.detail)
         message, code = str(error), code or grpc.StatusCode.INTERNAL
-    except Exception as error:  # noqa: BLE001 - the last door: an unknown text never leaves
+    except Exception as error:  # noqa: BLE001 - gRPC would send its text to the caller
         _log.error("call failed by a mistake of ours: %s", describe_defect(error))
         message, code = "an internal error; the plugin's log names it", grpc.StatusCode.INTERNAL
     else:
         return
-    # Most kubelets make the text the format of their event, in which this sign stands for a value.
+    # Most kubelet versions use the message as a format string for their event.
     context.abort(code, message.replace("%", "\N{FULLWIDTH PERCENT SIGN}"))
 
 

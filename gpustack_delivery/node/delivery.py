@@ -1,15 +1,15 @@
 """What an attempt does, from a listing to a published tree.
 
-List at the resolved commit and bind the listing to the digest; count what an earlier attempt left;
-reserve room; download and verify; publish. Artifacts that asked are tried in order: only a refused
-credential or a configuration that cannot be executed lets the next one try. Every way to fail
-leaves here as one `AttemptFault`.
+List at the resolved commit and check the listing against the digest; count what an earlier attempt
+left; reserve space; download and verify; publish. Artifacts that asked are tried in order: only a
+refused credential or an invalid configuration lets the next one try. Every way to fail leaves here
+as one `AttemptFault`.
 
 With node-to-node sync the files come from peers as long as there is one, even if it still downloads
-them itself, and what is missing then from the hub. Each source goes on at the checkpoints of the
-one before. A peer's listing stands in for the hub's when the hub cannot be reached, and is the only
-one for an artifact that resolved to its own anchor: that one has no commit to list at, and the hub
-is never asked about it.
+them itself, and what is missing then from the hub. Each source resumes at the previous one's
+checkpoints. A peer's listing stands in for the hub's when the hub cannot be reached, and is the
+only one for an artifact that resolved to its `expectedDigest`: that one has no commit to list at,
+and the hub is never asked about it.
 
 Rules: NS-DL-02..05, NS-DL-10, NS-DL-16, NS-DL-18, NS-FR-02..05, NS-RES-09, NS-RES-14, NS-REQ-05,
 PS-CLI-02, PS-CLI-03.
@@ -155,7 +155,7 @@ class Delivery:
             ) from fault
 
     def _manifest(self, hub: Hub | None, search: PeerSearch | None) -> Manifest:
-        """Return the listing of the hub, or of a peer where the hub has none or is away.
+        """Return the listing of the hub, or of a peer where the hub has none or is unavailable.
 
         A rate limit is waited out: it is shared with every node behind the same address.
         """
@@ -172,7 +172,7 @@ class Delivery:
                 return manifest
             if not (unavailable.pause_seconds and retries_left):
                 break
-            # Not all nodes at the same moment, or most would meet the next limit.
+            # Jitter, or all nodes would retry together and hit the limit again.
             jitter = random.uniform(1.0, 1.2)  # noqa: S311 - spreads load, keeps no secret
             self.attempt.cancellation.pause(self.clock, unavailable.pause_seconds * jitter)
         raise unavailable
@@ -183,7 +183,7 @@ class Delivery:
         )
 
     def _list(self, hub: Hub) -> Manifest:
-        """List the files at the resolved commit and bind them to the digest."""
+        """List the files at the resolved commit and check them against the digest."""
         repository, commit = self.grant.source.repository, self.grant.resolved.revision
         cancellation = self.attempt.cancellation
         with (
@@ -208,7 +208,7 @@ class Delivery:
         return manifest
 
     def _targets(self, hub: Hub | None, manifest: Manifest) -> tuple[TargetFile, ...]:
-        """Return what is to be there in the end, with the hub's URLs if there is a hub."""
+        """Return the files to download, with the hub's URLs if there is a hub."""
         repository, commit = self.grant.source.repository, self.grant.resolved.revision
         tree = self.workspace.tree
         return tuple(
@@ -273,10 +273,10 @@ class Delivery:
         targets: Sequence[TargetFile],
         fetch: Callable[[Callable[[int], None]], None],
     ) -> None:
-        """Download from one source, and leave the attempt's figures as the checkpoints have them.
+        """Download from one source; after a failure, reset the progress to the checkpoints.
 
-        Files may have begun at an earlier source, whose bytes are not proven before a file's end.
-        One of them that turns out wrong starts over before the last source is blamed.
+        A file may hold bytes from an earlier source, which are verified only when it is complete.
+        If its hash is wrong, it is downloaded again before the current source is blamed.
         """
         held = resumable(targets, self.workspace.state)
         sizes = {target.entry.path: target.entry.size_bytes for target in targets}
@@ -308,13 +308,13 @@ class Delivery:
 
 
 def _listing_fault(fault: HubFault, summary: str) -> AttemptFault:
-    """Return what a hub's refusal to list means for an attempt, in the hub's words by default."""
+    """Translate a failed listing into an AttemptFault; `summary` overrides the hub's message."""
     kept = {
         ResolutionReason.ACCESS_DENIED: FailureReason.ACCESS_DENIED,
         ResolutionReason.SOURCE_UNAVAILABLE: FailureReason.SOURCE_UNAVAILABLE,
     }
     if fault.reason is ResolutionReason.INVALID_MANIFEST:
-        # Its words quote the repository's file names, and every tenant reads a node's status.
+        # Its message quotes the repository's file names, and every tenant reads a node's status.
         message = "the listing cannot be a manifest; the plugin's log says why"
         return AttemptFault(FailureReason.INTEGRITY_MISMATCH, message, detail=str(fault))
     # Whatever else it is, the commit does not hold what the artifact was resolved to.

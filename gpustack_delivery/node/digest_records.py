@@ -1,9 +1,7 @@
-"""What a node remembers of a digest: attempts, failures, when it was used and when it was asked
-for.
+"""The node's record of each digest: attempts, failures, last use and last request.
 
-One small file a digest, written before what it says is acted on, so that backoff and ages survive
-any kill. A file that is damaged counts as missing: the digest starts afresh, which costs a retry
-and no more.
+One small file per digest, written before it is acted on, so that backoff and ages survive any kill.
+A file that is damaged counts as missing: the digest starts afresh, which costs a retry and no more.
 
 Rules: NS-DL-25, NS-GC-04, NS-GC-05, NS-RES-08.
 """
@@ -33,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class DigestRecord:
-    """What is remembered of one digest; times are seconds since the epoch, None for never.
+    """The record of one digest; times are seconds since the epoch, None for never.
 
     `failures` counts those in a row that back off. `reason` is None after a success. `failed_at` is
     the last failure, `retry_at` the earliest next attempt. `pinned` is as the last collection saw
@@ -92,16 +90,16 @@ class DigestRecord:
         )
 
     def is_pinned(self, now: float) -> bool:
-        """Say whether a pin keeps it: one counts for ten minutes more, as a mount does.
+        """Say whether it is pinned, or was unpinned less than ten minutes ago.
 
-        A NodeModelStore that was made anew has no pins before the worker has found them out.
+        A recreated NodeModelStore has no pins until the worker writes them again.
         """
         lately = self.unpinned_at is not None and abs(now - self.unpinned_at) < GRACE_SECONDS
         return self.pinned or lately
 
 
 class DigestRecords:
-    """The records of one cache, in memory and on disk. Safe from any thread."""
+    """The records of one cache, in memory and on disk. Thread-safe."""
 
     def __init__(self, root: CacheRoot, disk: Disk) -> None:
         self._root = root
@@ -110,7 +108,7 @@ class DigestRecords:
         self._records: dict[str, DigestRecord] = {}
 
     def load(self) -> None:
-        """Read every record; unknown and damaged ones are passed over."""
+        """Read every record; unknown and damaged ones are skipped."""
         found = {}
         for path in sorted(self._root.digests.glob("*.json")):
             digest = digest_of(path.stem)
@@ -125,7 +123,7 @@ class DigestRecords:
             self._records = found
 
     def get(self, digest: str) -> DigestRecord:
-        """Return what is remembered of a digest; an empty record if nothing is."""
+        """Return a digest's record; an empty one if there is none."""
         with self._lock:
             return self._records.get(digest, DigestRecord())
 
@@ -138,7 +136,7 @@ class DigestRecords:
         """Change a digest's record: at once for this process, and durably before this returns.
 
         Raises:
-            HostFault: it holds for this process and could not be written.
+            HostFault: it could not be written; the change stays in memory.
         """
         with self._lock:
             changed = replace(self._records.get(digest, DigestRecord()), **changes)
@@ -147,7 +145,7 @@ class DigestRecords:
         return changed
 
     def mark_requested(self, digest: str, now: float) -> None:
-        """Note that a mount asks for a digest: kubelet asks often, and the rule counts a day.
+        """Record a mount request; written only once in ten minutes, as kubelet retries often.
 
         Raises:
             HostFault: it could not be written.
@@ -156,7 +154,7 @@ class DigestRecords:
         self._set(digest, asked_at=now, durably=due)
 
     def mark_used(self, digest: str, now: float) -> None:
-        """Note that a mount came or went: many may in a second, and the rules count minutes.
+        """Record a mount or unmount; written only once a minute, as there may be many.
 
         Raises:
             HostFault: it could not be written.

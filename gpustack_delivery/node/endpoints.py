@@ -22,7 +22,7 @@ from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.node.attempt import AttemptProgress
 from gpustack_delivery.node.metrics import CONTENT_TYPE, Metrics
 
-# Each costs a thread: a few probes and scrapers come, whatever else stays is closed for them.
+# Each connection costs a thread; at the limit idle ones are closed so that probes get through.
 _LIMITS: Final = ServerLimits(body_bytes=0, connections=128)
 
 
@@ -73,7 +73,7 @@ class Endpoints:
         self._server.start()
 
     def stop(self) -> None:
-        """Close; safe twice."""
+        """Close; idempotent."""
         self._server.stop(drain_seconds=1.0)
 
     def _handle(self, request: Request) -> Response:

@@ -1,4 +1,4 @@
-"""Published trees written to a medium, each byte hashed on its way.
+"""Writes published trees to a folder or tar archive, verifying each file's hash.
 
 `export_command` runs it. Rules: NS-DL-16.
 """
@@ -50,7 +50,7 @@ class HashedReader:
         self._hasher = hasher
 
     def read(self, size: int) -> bytes:
-        """Return the next bytes, at most so many; none at the end."""
+        """Return the next bytes, at most `size`; none at the end."""
         piece = self._file.read(size)
         self._hasher.update(piece)
         return piece

@@ -1,7 +1,7 @@
 """`gpustack-delivery gc --dry-run`: what collection would remove from a node's cache, and why.
 
 It reads the cache, the mount table and, unless both watermarks are given, the node's own
-NodeModelStore, and changes nothing. Removing is the plugin's: it does so by itself.
+NodeModelStore, and changes nothing. Only the plugin removes anything.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def run(args: argparse.Namespace) -> int:
             "say --dry-run: this command removes nothing, the plugin collects by itself"
         )
     path, disk = Path(args.cache_root), KernelDisk()
-    published_digests(path)  # it is a cache, of this layout, and can be read
+    published_digests(path)  # raises unless it is a readable cache of this layout
     usage = disk.usage(path)
     watermarks, pinned = _watermarks_and_pins(args, disk)
     inputs = CollectionInputs(usage, watermarks, pinned, SystemClock().now())
@@ -77,7 +77,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermarks, frozenset[str]]:
-    """Return the watermarks in force on the node, or those of the flags, and what is pinned."""
+    """Return the effective watermarks on the node, or those of the flags, and what is pinned."""
     if args.high and args.low and not args.node_name:
         return _checked(args.high, args.low), frozenset()
     if not args.node_name:

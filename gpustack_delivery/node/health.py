@@ -1,9 +1,9 @@
-"""Whether the cache can be used: taken at the start, and looked at in every round of the reporter.
+"""Whether the cache is usable: opened at the start, and checked before every report.
 
-A cache whose filesystem does not answer is no reason to be away: unmounting needs the mount table
-alone, and kubelet has nobody else to ask for it. So the plugin starts without what it cannot read,
-mounts and removes nothing, says why, and takes the cache as soon as it answers. What a person must
-mend, a wrong flag or a foreign root, ends the start.
+The plugin must run even when the cache's filesystem is unavailable: kubelet needs it to unmount,
+which requires only the mount table. It then mounts and removes nothing, reports why, and opens the
+cache once it is back. Errors that need an administrator, such as a wrong flag or a root with other
+content, fail the start.
 
 Rules: NS-AUT-14, NS-REF-04..06, NS-GC-08, NS-RES-15.
 """
@@ -36,10 +36,10 @@ class Health:
         return self._problem
 
     def start(self) -> None:
-        """Take the cache if its filesystem answers, and make memory what it and the mounts say.
+        """Open the cache if its filesystem is available, and load records and references.
 
         Raises:
-            ConfigurationFault, HostFault: somebody must mend it first.
+            ConfigurationFault, HostFault: an administrator must fix it first.
         """
         try:
             self._open()
@@ -51,7 +51,7 @@ class Health:
             self.check()
 
     def check(self) -> None:
-        """Catch up on what could not be done yet, and see whether the cache can be used now."""
+        """Retry the startup steps that failed, and check whether the cache is usable now."""
         try:
             if not self._opened:
                 self._open()
@@ -71,7 +71,7 @@ class Health:
         self._problem = str(fault)
 
     def _open(self) -> None:
-        """Open the root, read what is remembered, and clear what no attempt owns."""
+        """Open the root, load the records, and delete orphaned partial downloads."""
         cache = self._cache
         cache.root.open()
         try:
@@ -80,7 +80,7 @@ class Health:
                 cache.trees.load()
                 cache.waiting.load()
                 cache.partials.discard_orphans(cache.digest_records.all().keys())
-            # A marker that could not be read counts as none: what is missing must not be an outage.
+            # Unreadable markers count as missing, so rule out that the filesystem has failed.
             cache.root.probe(writable=False)
         except BaseException:
             cache.root.close()
@@ -88,7 +88,7 @@ class Health:
         self._opened = True
 
     def _rebuild(self) -> None:
-        """Learn from the live mounts what is in use, and clear what is not and is no tree."""
+        """Rebuild the references from the mounts; delete unused trash and unmarked trees."""
         cache = self._cache
         try:
             table = self._mounts.table()
@@ -103,7 +103,7 @@ class Health:
             cache.trees.empty_trash(mount.root for mount in table)
 
     def _record_last_use(self, digest: str) -> None:
-        """Note that a tree was in use until now, for all that is known; a full disk hinders not."""
+        """Record now as the last use of a tree whose mount vanished; a failed write is logged."""
         try:
             self._cache.digest_records.update(digest, used_at=self._clock.now())
         except HostFault as fault:

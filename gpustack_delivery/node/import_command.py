@@ -1,7 +1,7 @@
 """`gpustack-delivery import`: exported trees into a node's cache.
 
-One line a tree; exit status 0 means that every tree of the medium is in the cache, 1 that one is
-not whole.
+Prints one line per tree. Exit status 0 means that every tree of the source is in the cache, 1 that
+one is incomplete or damaged.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Import what is whole, and say of each tree what became of it.
+    """Import the intact trees, and print the result for each tree.
 
     Raises:
         ConfigurationFault: there is no cache or no medium, or the archive ends too early.
         HostFault: the cache or the medium cannot be used.
     """
     path, disk = Path(args.cache_root), KernelDisk()
-    published_digests(path)  # it is a cache, of this layout
+    published_digests(path)  # raises unless it is a cache of this layout
     if not os.access(path, os.W_OK, effective_ids=True):
         raise ConfigurationFault(f"{path} may not be written: run this as root, as the plugin is")
     outcomes: list[str] = []

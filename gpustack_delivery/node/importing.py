@@ -1,8 +1,8 @@
-"""Trees read from a medium into a cache, beside a working plugin or before its first start.
+"""Imports trees from a folder or tar archive into a cache, whether or not its plugin runs.
 
-A tree grows under `imported/<hex>.part` and gets its own name when every file has its size and its
+A tree is written to `imported/<hex>.part` and is renamed when every file has its size and its
 digest and all of it is durable; the plugin publishes it by another rename. An import that is cut
-short, by a kill or by the medium's end, leaves files that the next one keeps, and nothing that
+short, by a kill or a truncated archive, leaves files that the next one keeps, and nothing that
 could be mounted.
 
 `import_command` runs it. Rules: NS-DL-16, NS-DL-19.
@@ -30,7 +30,7 @@ from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 
 ReportResult = Callable[[str, str], None]
-"""Is told of a tree, and what is wrong with it, "" if nothing is."""
+"""Called with a tree's digest and its problem, "" if there is none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +125,7 @@ class _Tree:
         self._missing.remove(path)
 
     def _read(self, path: str, content: IO[bytes]) -> bytes:
-        """Return a file's next bytes; a bad place of the medium is its end."""
+        """Return a file's next bytes; a read error is recorded and ends the file."""
         try:
             return content.read(COPY_BYTES)
         except OSError as error:
@@ -155,7 +155,7 @@ class _Tree:
         importer.disk.sync_directory(importer.root.imported)
 
     def _has(self, entry: ManifestEntry) -> bool:
-        """Say whether an earlier import has brought a file: its name proves its digest."""
+        """Say whether an earlier import copied a file; only verified files get their name."""
         with suppress(OSError):
             info = (self._part / "tree" / entry.path).lstat()
             return stat.S_ISREG(info.st_mode) and info.st_size == entry.size_bytes

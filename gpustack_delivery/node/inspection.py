@@ -1,12 +1,11 @@
-"""Whether a published tree still is what its listing says, as far as that shows without reading.
+"""Compares a published tree with its manifest by names, types, sizes and modes, without hashing.
 
-A mount that finds a tree published waits for this look, so it is short where nothing happened. A
-directory's change time moves with every name that comes into it or goes, and with its mode. So the
-directories of a tree that was found right are not listed again while theirs stand still; what
-remains is to ask each listed file for its mode and size. A change time is as fine as the kernel's
-tick, or as the filesystem keeps it: a fresh one may hide the next change, and is not remembered.
+Every mount waits for this check, so it has a fast path. A directory's ctime changes when an entry
+is added or removed, or its mode changes. While the ctimes of a checked tree are unchanged, only its
+files need a stat. A recent ctime is not cached: timestamps are coarse, and a second change in the
+same tick would be missed.
 
-`trees` looks before each mount. Rules: NS-MNT-05, NS-DL-20.
+`trees` runs it before each mount. Rules: NS-MNT-05, NS-DL-20.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ FRESH_SECONDS: Final = 2.0
 
 
 class Inspection:
-    """The looks at one published tree; safe from any thread.
+    """Checks one published tree. Thread-safe.
 
     Args:
-        tree: where the files stand.
-        manifest: what they are to be.
-        clock: the one that files get their times from, and nobody else's.
+        tree: the directory with the files.
+        manifest: the expected files.
+        clock: must be the clock that file timestamps come from.
     """
 
     def __init__(
@@ -46,7 +45,7 @@ class Inspection:
         self._tree = str(tree)
         self._clock = clock
         self.manifest = manifest
-        self._changed_at: dict[str, int] = {}  # each directory of a tree that was found right
+        self._changed_at: dict[str, int] = {}  # ctimes at the last successful check
 
     def difference(self) -> str:
         """Return how the tree differs in names, kinds, sizes and modes; "" if it does not.
@@ -68,7 +67,7 @@ class Inspection:
         return found
 
     def _is_unchanged(self) -> bool:
-        """Say that nothing differs, without listing; if something may, the long look names it."""
+        """Say whether the cached ctimes and all files' modes and sizes still match."""
         try:
             return all(
                 os.lstat(directory).st_ctime_ns == before
@@ -82,7 +81,7 @@ class Inspection:
             return False
 
     def _difference(self, changed_at: dict[str, int]) -> str:
-        """Look at everything, and note when each directory had changed before it was listed."""
+        """Check the whole tree, and store each directory's ctime from before it was listed."""
         sizes = {entry.path: entry.size_bytes for entry in self.manifest.entries}
         start = len(self._tree) + 1
         top = os.lstat(self._tree)

@@ -7,8 +7,8 @@ A file is linked when three things are true:
    credential, and the local file has the same bytes there. Knowing a digest gives nobody a file.
 3. The local file, read once more, has its digest. What a disk changed silently does not spread.
 
-Whatever goes wrong here costs a download and no more. `delivery` calls `Linker.link` before it
-reserves room. Rules: NS-DL-16, NS-DL-22, NS-AUT-10.
+On any failure the file is downloaded instead. `delivery` calls `Linker.link` before it reserves
+space. Rules: NS-DL-16, NS-DL-22, NS-AUT-10.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from gpustack_delivery.node.verifying import compare
 from gpustack_delivery.redaction import Token
 
 SAMPLE_BYTES: Final = 4096
-"""What the hub is asked for as a proof; a file that is no larger is simply downloaded."""
+"""The size of the range that proves access; a file that is no larger is simply downloaded."""
 _WORKERS: Final = 8
 _HASHERS: Final = 4
 _log = logging.getLogger(__name__)
@@ -93,7 +93,7 @@ class Linker:
         self._cancellation = cancellation
         self._hashing = Hashing()
         self._hashers = threading.Semaphore(_HASHERS)
-        self._hub_failed = False  # the hub refuses or is silent: the download will say it
+        self._hub_failed = False  # the download will report the reason
 
     def link(self, targets: Sequence[TargetFile]) -> bool:
         """Link those targets that a published tree has; say whether there were any.
@@ -115,7 +115,7 @@ class Linker:
         return bool(copies)
 
     def _run(self, jobs: Sequence[tuple[list[TargetFile], list[_Copy]]]) -> None:
-        """Do every job, on this thread and on as many others as there are."""
+        """Run the jobs on this thread and on as many helper threads as can be started."""
         waiting = deque(jobs)
 
         def work() -> None:
@@ -140,7 +140,7 @@ class Linker:
             helper.join()
 
     def _link(self, targets: Sequence[TargetFile], copies: Sequence[_Copy]) -> None:
-        """Link the files of one content to the first copy of it that is whole."""
+        """Link the files of one content to the first copy of it that is intact."""
         state, first = self._state, targets[0].entry
         link = link_of(state, first.path)
         try:
@@ -148,11 +148,11 @@ class Linker:
                 return
             for other in targets[1:]:
                 os.link(link, link_of(state, other.entry.path))
-        except OSError as error:  # no links here, or no more of them
+        except OSError as error:  # no hard links on this filesystem, or too many
             _log.info("not linked, will be downloaded: path=%a error=%s", first.path, error)
 
     def _try_link(self, target: TargetFile, copies: Sequence[_Copy], link: Path) -> bool:
-        """Link one file if the hub would send it and a copy is whole."""
+        """Link one file if the hub would send it and a copy is intact."""
         begin = secrets.randbelow(target.entry.size_bytes - SAMPLE_BYTES)
         try:
             sample = self._hub_client.sample(
@@ -165,7 +165,7 @@ class Linker:
         for copy in copies:
             temporary.unlink(missing_ok=True)
             with suppress(FileNotFoundError):  # collected meanwhile
-                os.link(copy.path, temporary)  # from here on it stays, whatever becomes of its tree
+                os.link(copy.path, temporary)  # survives the removal of its tree
                 if _read_sample(temporary, begin) == sample and self._is_intact(
                     copy, temporary, target
                 ):
@@ -175,7 +175,7 @@ class Linker:
         return False
 
     def _is_intact(self, copy: _Copy, temporary: Path, target: TargetFile) -> bool:
-        """Say whether a copy has its digest; a tree that holds a damaged one is taken out."""
+        """Say whether a copy has its digest; a tree that holds a damaged one is removed."""
         cancellation = self._cancellation
         with self._hashers:
             damage = compare(temporary, target.entry, self._hashing, lambda: cancellation.requested)

@@ -1,11 +1,11 @@
 """Links to files of other trees, between the moment they are made and the tree's publication.
 
 A file in a published tree is shared by every tree that links it, and must never be opened for
-writing. So links do not stand in the tree that the download engine writes: they wait in its state
-directory, under the hash of their path, and get their names when every other file is whole. An
-older version that finds them there passes them over and downloads the files.
+writing. So links are not created in the tree that the download engine writes: they wait in its
+state directory, under the hash of their path, and are added to the tree when all other files are
+complete. An older version that finds them there ignores them and downloads the files.
 
-`linking` makes them, the engine's ledger takes them for finished files, `trees` places them.
+`linking` makes them, `downloading.checkpoints` counts them as finished files, `trees` places them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _SUFFIX: Final = ".link"
 
 
 def link_of(state: Path, path: str) -> Path:
-    """Return where the link waits that will have a path in the tree."""
+    """Return the location in the state directory of the link for a manifest path."""
     return state / (hashlib.sha256(path.encode()).hexdigest() + _SUFFIX)
 
 
@@ -41,7 +41,7 @@ def linked(state: Path, entries: Iterable[ManifestEntry]) -> set[str]:
 
 
 def linked_bytes(state: Path, entries: Iterable[ManifestEntry]) -> int:
-    """Return the size of the files whose link waits: they take no room of their own."""
+    """Return the size of the files whose link waits: they take no space of their own."""
     waiting = linked(state, entries := tuple(entries))
     return sum(entry.size_bytes for entry in entries if entry.path in waiting)
 
@@ -53,7 +53,7 @@ def place(workspace: Path, entries: Iterable[ManifestEntry]) -> int:
     loses none.
 
     Raises:
-        OSError: the filesystem refused.
+        OSError: a filesystem call failed.
     """
     state, tree = workspace / "state", workspace / "tree"
     waiting = linked(state, entries := tuple(entries))

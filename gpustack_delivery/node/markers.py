@@ -1,7 +1,6 @@
-"""The two files beside a published tree: the marker that makes it one, and the listing it was
-checked by.
+"""The two files beside a published tree: its marker and its listing (`manifest.json`).
 
-Both are read with suspicion: a file that is damaged or names another digest counts as missing.
+A file that is damaged or names another digest counts as missing.
 
 Rules: NS-DL-19, NS-DL-20, NS-RES-11.
 """
@@ -24,7 +23,7 @@ from gpustack_delivery.vocabulary.wire import format_time, parse_time
 
 @dataclass(frozen=True, slots=True)
 class Marker:
-    """What a published tree says of itself; `source` is None on trees older than the field."""
+    """A published tree's metadata; `source` is None on trees older than the field."""
 
     digest: str
     size_bytes: int
@@ -78,12 +77,12 @@ def write_marker(directory: Path, marker: Marker, disk: Disk) -> None:
 
 
 def read_listing(directory: Path, digest: str) -> Manifest | None:
-    """Return the listing in a directory, or None unless it makes exactly this digest."""
+    """Return the listing in a directory, or None unless it hashes to this digest."""
     return manifest_of(read_record(directory / "manifest.json"), digest)
 
 
 def manifest_of(record: Json | None, digest: str) -> Manifest | None:
-    """Return the manifest in a listing, or None unless it makes exactly this digest."""
+    """Return the manifest in a listing, or None unless it hashes to this digest."""
     try:
         entries = [
             ManifestEntry(e["path"], e["size"], e["digest"]) for e in (record or {})["entries"]
@@ -100,7 +99,7 @@ def write_listing(directory: Path, manifest: Manifest, disk: Disk) -> None:
 
 
 def encode_listing(manifest: Manifest) -> bytes:
-    """Return a listing as it stands in a file."""
+    """Return the content of `manifest.json`."""
     entries = [
         {"path": entry.path, "size": entry.size_bytes, "digest": entry.digest}
         for entry in manifest.entries

@@ -1,10 +1,10 @@
-"""Trees on their way between clusters: a folder, or a tar archive with the same names in it.
+"""The export format. A medium is a folder, or a tar archive with the same paths.
 
     <hex>/manifest.json    the listing, as in a cache; it comes first
     <hex>/tree/<path>      the files
 
-An archive is read and written from its beginning to its end, so it may be a pipe. What a medium
-says is believed by nobody: the listing has to make the digest, and each file its own.
+An archive is read and written from its beginning to its end, so it may be a pipe. Its content is
+untrusted: the listing must hash to the digest, and each file must match the listing.
 
 `exporting` writes one, `importing` reads one.
 """
@@ -35,7 +35,7 @@ class MediumWriter(Protocol):
     """Takes a medium's members in their order."""
 
     def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
-        """Write a member; it is there under its name when all of it was read."""
+        """Write a member, reading `content` to its end."""
 
 
 class MediumReader(Protocol):
@@ -75,7 +75,7 @@ class _ArchiveWriter:
 def write_medium(target: str) -> Iterator[MediumWriter]:
     """Open a medium to write: `-` is standard output, a name that ends in .tar an archive.
 
-    An archive gets its name when it is whole.
+    An archive is written under a temporary name and renamed when complete.
 
     Raises:
         ConfigurationFault: it is a terminal, or neither a folder nor an archive of ours.

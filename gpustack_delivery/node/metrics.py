@@ -1,5 +1,4 @@
-"""The plugin's metrics, in a registry of its own, so that two plugins in one process never share a
-number.
+"""The plugin's Prometheus metrics, in a registry per plugin: one process may run several.
 
 No label carries a namespace, an artifact, a repository or a Pod.
 
@@ -72,7 +71,7 @@ class Metrics:
             buckets=_BUCKETS,
             registry=self._registry,
         )
-        # Every series is there from the start, at zero: a rate over a missing series is no rate.
+        # Create every series at zero, so that rate() sees its first increment.
         for source in ByteSource:
             self._received.labels(source=source.value.lower())
         for result in MOUNT_RESULTS:
@@ -94,7 +93,7 @@ class Metrics:
         self._waits.observe(waited_seconds or 0.0)
 
     def count_waiting(self, count: Callable[[], int]) -> None:
-        """Ask this for the number of waiting Pods whenever the metrics are read."""
+        """Call `count` for the number of waiting Pods whenever the metrics are read."""
         self._waiting.set_function(count)
 
     def published(self, seconds: float) -> None:
@@ -111,7 +110,7 @@ class Metrics:
         self._removed.inc(size_bytes)
 
     def measured(self, stored_bytes: int, usage: DiskUsage, watermarks: Watermarks | None) -> None:
-        """Set what the cache and its filesystem hold, and up to where they may be filled."""
+        """Set the gauges for cache size, filesystem usage and watermarks."""
         self._stored.set(stored_bytes)
         self._used.set(usage.used_bytes)
         self._capacity.set(usage.total_bytes)

@@ -1,16 +1,15 @@
-"""A mount call from top to bottom, and its undoing.
+"""NodePublishVolume and NodeUnpublishVolume.
 
-    already mounted there?  ->  have the artifacts been read?  ->  may this Pod?  ->  is it
-    published?
-        ->  record the reference, bind, done;  otherwise ask for the download and say how far it is
+    already mounted?  ->  informer synced?  ->  authorized?  ->  published?
+        yes: record the reference and bind-mount
+        no:  start or join the download and return its progress
 
-The first call for a target hears that at once. The next ones wait for the download, so that a Pod
-starts with its last byte. They wait with nothing locked: the target can be unmounted meanwhile.
+The first call for a target returns the progress at once. Later calls wait for the download, so that
+the Pod starts as soon as it ends. They hold no lock meanwhile, so the target can be unmounted.
 
-A repeated call whose target already shows the same digest read-only is no new mount and succeeds
-before anything is judged: kubelet publishes running volumes again after its restart, and a
-revocation stops new mounts only. Anything else at the target, another digest, a writable mount, a
-foreign one, is taken off before ours goes on. Unmounting asks for nothing but the target.
+A call whose target already has the same digest mounted read-only succeeds without authorization:
+kubelet republishes running volumes after its restart, and a revocation stops only new mounts. Any
+other mount at the target is unmounted first. Unpublishing needs only the target.
 
 Rules: NS-AUT-11, NS-AUT-13, NS-AUT-14, NS-DL-02, NS-DL-30, NS-REF-01..04, NS-RES-23.
 """
@@ -60,18 +59,18 @@ _log = logging.getLogger(__name__)
 
 
 class Caller(Protocol):
-    """Who waits for the answer to a mount call."""
+    """The RPC context of a mount call."""
 
     @property
     def deadline_seconds(self) -> float:
-        """Return how much longer the caller waits for an answer."""
+        """Return the seconds until the RPC's deadline."""
 
     @property
     def cancelled(self) -> bool:
-        """Say whether nobody waits for the answer any more."""
+        """Say whether the RPC was cancelled or has timed out."""
 
     def waiting(self) -> AbstractContextManager[None]:
-        """Let the call wait without being in the way of others.
+        """Let the call wait without blocking other calls.
 
         Raises:
             HostFault: it must not wait now.
@@ -79,7 +78,7 @@ class Caller(Protocol):
 
 
 class _KeyedLocks:
-    """One lock a name, made when needed and forgotten when nobody waits for it."""
+    """One lock per name, created on demand and dropped when unused."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -105,11 +104,11 @@ class _KeyedLocks:
 
 @dataclass(eq=False, kw_only=True)
 class Mounting:
-    """Publishes and unpublishes volumes. Thread-safe; calls for one target follow one another.
+    """Publishes and unpublishes volumes. Thread-safe; calls for one target are serialized.
 
     Args:
         kubelet: the directory that every target lies in.
-        changed: called after a reference came or went; must be quick.
+        changed: called after a reference is added or removed; must be quick.
     """
 
     cache: NodeCache
@@ -130,7 +129,7 @@ class Mounting:
         Args:
             request: the call.
             token: the credential that came with it, if any.
-            caller: who waits for the answer.
+            caller: the RPC's context.
 
         Raises:
             Malformed, Refused: this request can never succeed.
@@ -161,10 +160,10 @@ class Mounting:
         """Mount, or return how far the download is."""
         with self._targets.locked(request.resolved_target):
             if self._is_mounted(Path(request.resolved_target), request.manifest_digest):
-                # A plugin that was killed after the mount had no time for it.
+                # The record remains if the plugin was killed right after the mount.
                 self.cache.waiting.forget(request.resolved_target)
                 return None
-            if caller.cancelled:  # it may have unmounted the volume since, or may be about to
+            if caller.cancelled:  # kubelet may have unpublished the volume since
                 raise Pending("nobody waits for this mount any more")
             if waited and not self._is_waiting(request):
                 raise Pending("the volume was unmounted while its mount waited")
@@ -176,7 +175,7 @@ class Mounting:
                 self._authorize_and_mount(request, token)
             except Refused:
                 self.metrics.mount_call("denied")
-                self.artifacts.look_again()  # for one that was made a moment ago, say
+                self.artifacts.look_again()  # the artifact may have just been created
                 raise
             except NotReady:
                 self._mark_pending(request)
@@ -214,7 +213,7 @@ class Mounting:
         self.metrics.mount_call("pending")
 
     def unpublish(self, volume_id: str, target: str) -> None:
-        """Take a volume off its target; a target that was never mounted is a success.
+        """Unmount a volume; a target that was never mounted is a success.
 
         Raises:
             Malformed: there is no volume id or no target.
@@ -230,7 +229,7 @@ class Mounting:
             return
         with self._targets.locked(str(path)):
             self._clear(path)
-            # Only an empty directory goes: whatever else stands there, we did not put it there.
+            # Remove only an empty directory: any content is not ours.
             with suppress(OSError):
                 path.rmdir()
             self.cache.waiting.forget(str(path))
@@ -248,7 +247,7 @@ class Mounting:
                 "itself a symlink"
             )
         self.cache.root.ensure_layout()
-        # The tree may be published between `hold` and `start_or_join`; the second pass then mounts it.
+        # If the tree is published just after `hold`, the second pass mounts it.
         for _ in range(2):
             with self.cache.trees.hold(grant.digest) as tree:
                 if tree is not None:
@@ -277,7 +276,7 @@ class Mounting:
             self.mounts.bind_read_only(tree, target)
         except HostFault:
             references.drop(str(target))
-            self.changed()  # a report may have told of it meanwhile
+            self.changed()  # the status may already show the reference
             with suppress(OSError):
                 target.rmdir()
             raise
@@ -287,12 +286,12 @@ class Mounting:
         self.changed()
 
     def _record_use(self, digest: str) -> None:
-        """Note a use; a ledger that cannot be written costs an age, not a mount."""
+        """Record the last use; a failed write is logged and does not fail the call."""
         cache, now = self.cache, self.clock.now()
         try:
             if cache.references.is_referenced(digest):
                 cache.digest_records.mark_used(digest, now)
-            else:  # the last one: the grace is counted from it, after a restart too
+            else:  # the last reference: the grace period starts now and must survive a restart
                 cache.digest_records.update(digest, used_at=now)
         except HostFault as fault:
             _log.error("last use not recorded: digest=%s detail=%s", digest, fault.detail)
@@ -301,12 +300,12 @@ class Mounting:
         return [mount for mount in self.mounts.table() if mount.target == target]
 
     def _is_mounted(self, target: Path, digest: str) -> bool:
-        """Say whether the topmost mount of a target shows a digest, read-only."""
+        """Say whether the topmost mount of a target is a digest's tree, read-only."""
         found = self._mounts_at(target)
         return bool(found) and self.cache.references.is_own_mount(found[-1], digest)
 
     def _clear(self, target: Path) -> None:
-        """Take every mount off a target, stacked ones included.
+        """Remove every mount from a target, stacked ones included.
 
         Raises:
             HostFault: the kernel refused, or mounts keep coming back.
@@ -320,7 +319,7 @@ class Mounting:
 
 def follow(target: str) -> str:
     """Return a target as the mount table writes it: symlinks of its parent followed, no dots."""
-    if "\0" in target:  # no path at all, and no rule will take it for one
+    if "\0" in target:  # not a valid path; authorization refuses it
         return target
     parent, name = os.path.split(os.path.normpath(target))
     return str(Path(os.path.realpath(parent)) / name)

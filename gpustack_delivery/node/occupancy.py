@@ -1,8 +1,8 @@
-"""How much room published trees take, files that several of them link counted once.
+"""The disk space of published trees, with hard-linked files counted once.
 
-A marker says how large a tree is to its reader. On the disk a linked file stands once, and removing
-one of its trees frees nothing of it. Trees are looked through when somebody asks, and again after a
-publication that linked files; until then nothing can have come to be shared.
+A marker has a tree's apparent size, but removing a tree frees none of the files that it shares.
+Trees are scanned on demand. The result is cached until a publication links files, the only event
+that can make a file shared.
 
 `trees` owns one. Rules: NS-RES-05, NS-GC-02.
 """
@@ -20,7 +20,7 @@ from gpustack_delivery.node.markers import Marker
 
 
 class Occupancy:
-    """The files of more than one name in a cache's published trees. Thread-safe.
+    """The hard-linked files in a cache's published trees. Thread-safe.
 
     Args:
         published: the directory of the trees.
@@ -32,7 +32,7 @@ class Occupancy:
         self._shared: dict[str, Counter[tuple[int, int]]] = {}  # inode and size, by tree
 
     def linked(self) -> None:
-        """Look through every tree again when next asked: files of any may have new names."""
+        """Drop the cached scans: files of any tree may have new links."""
         with self._lock:
             self._shared = {}
 
@@ -42,7 +42,7 @@ class Occupancy:
             self._shared.pop(digest, None)
 
     def total_bytes(self, markers: Iterable[Marker]) -> int:
-        """Return the room that trees take together."""
+        """Return the space that trees take together."""
         once: set[tuple[int, int]] = set()
         total = 0
         for marker in markers:
@@ -57,14 +57,14 @@ class Occupancy:
         return self.total_bytes([marker, *others]) - self.total_bytes(others)
 
     def _shared_files(self, marker: Marker) -> Counter[tuple[int, int]]:
-        """Return a tree's files that have other names, each as often as it stands there."""
+        """Count a tree's hard-linked files by inode and size."""
         with self._lock:
             cached = self._shared
             known = cached.get(marker.digest)
         if known is not None:
             return known
         found: Counter[tuple[int, int]] = Counter()
-        with suppress(OSError):  # taken out meanwhile, or a disk in trouble that others tell of
+        with suppress(OSError):  # removed meanwhile, or a disk error that `health` reports
             for file in walk(self._published / hex_of(marker.digest) / "tree"):
                 if file.is_file(follow_symlinks=False):
                     info = file.stat(follow_symlinks=False)

@@ -1,9 +1,8 @@
-"""Unfinished downloads: one directory an attempt, resumed by renaming it to the next attempt's
-number.
+"""Partial downloads: one directory per attempt, renamed to the next attempt's number to resume.
 
 An attempt's number is never used twice on a node, so two attempts of one digest never meet in one
-directory. What is kept for a resume is the newest attempt of a digest the ledger knows; older ones,
-and directories that no attempt can own, go when the plugin starts.
+directory. What is kept for a resume is the newest attempt of a digest that has a record; older
+ones, and directories that no attempt can own, are deleted when the plugin starts.
 
 Rules: NS-DL-18, NS-DL-29, NS-REF-06, NS-GC-04, NS-RES-05.
 """
@@ -25,7 +24,7 @@ _log = logging.getLogger(__name__)
 
 
 class Partials:
-    """The unfinished downloads of one cache. An attempt alone touches its own digest's."""
+    """The unfinished downloads of one cache. Only a digest's attempt writes to its files."""
 
     def __init__(self, root: CacheRoot) -> None:
         self._root = root
@@ -40,7 +39,7 @@ class Partials:
             last_attempt: the newest number on record; the directories on disk are counted too.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         parent = self._root.partial / hex_of(digest)
         with as_host_fault("the download cannot be prepared"):
@@ -56,7 +55,7 @@ class Partials:
                 _remove_non_directory(directory)
                 directory.mkdir(mode=0o755, parents=True, exist_ok=True)
             _remove_non_files(workspace.state)
-            (workspace.path / "marker").unlink(missing_ok=True)  # of a publication that was cut
+            (workspace.path / "marker").unlink(missing_ok=True)  # of an interrupted publication
         with self._lock:
             self._known[digest] = workspace
         return workspace
@@ -67,7 +66,7 @@ class Partials:
         return frozenset(digest for digest in found if digest)
 
     def sizes(self) -> dict[str, int]:
-        """Return the bytes of each digest's partial files; each partial is looked through once."""
+        """Return the bytes of each digest's partial files; each partial is scanned once."""
         found = {digest: self._workspace(digest) for digest in self.digests()}
         return {digest: one.size_bytes() for digest, one in found.items()}
 
@@ -100,13 +99,13 @@ class Partials:
 
 
 def _remove_non_directory(path: Path) -> None:
-    """Delete what stands in a directory's place and is none: a link, whatever it leads to."""
+    """Delete a path that is a symlink or anything else but a directory."""
     if path.is_symlink() or (path.exists() and not path.is_dir()):
         path.unlink()
 
 
 def _remove_non_files(folder: Path) -> None:
-    """Delete what is no plain file in a folder that holds nothing else."""
+    """Delete everything but regular files from a folder."""
     with os.scandir(folder) as listing:
         odd = [Path(found.path) for found in listing if not found.is_file(follow_symlinks=False)]
     for path in odd:

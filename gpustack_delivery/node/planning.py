@@ -1,7 +1,7 @@
 """What a collection would remove from a cache now, and why each tree stays or goes.
 
 Everything is read from the cache and the mount table, beside a working plugin or without one, and
-nothing is written. The verdicts are those of `decisions.collection`, by which the collector goes;
+nothing is written. The verdicts are those of `decisions.collection`, which the collector uses too;
 where it measures the disk again after each removal, the freed bytes are added up here.
 
 `gc_command` prints it. Rules: NS-GC-02, NS-GC-03, NS-GC-04, NS-GC-06, NS-GC-07.
@@ -52,7 +52,7 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class CollectionInputs:
-    """What a collection goes by besides the cache itself."""
+    """The state that a collection depends on, besides the cache's content."""
 
     usage: FilesystemUsage
     watermarks: Watermarks
@@ -148,7 +148,7 @@ def _markers(root: CacheRoot) -> Iterator[Marker]:
 
 
 def _referenced(root: CacheRoot, mounts: Iterable[Mount]) -> frozenset[str]:
-    """Return every digest that a mount shows, or a record says so: mounts may be out of sight."""
+    """Return the digests that are mounted or have a reference; not all mounts may be visible."""
     mounted = {digest for mount in mounts if (digest := digest_of_mount(mount))}
     records = (read_record(path) for path in root.references.glob("*.json"))
     names = (digest_of(str(record.get("hex", ""))) for record in records if record)

@@ -1,10 +1,9 @@
-"""The node plugin, put together: what it needs, what it owns, in which order it starts.
+"""Builds the node plugin from its parts, and starts and stops them.
 
-The order is the safety: the cache is taken first, then the references are rebuilt from the live
-mounts, then what a kill left behind is cleared, and only then does anything answer. Where the
-cache's filesystem does not answer, that waits, and so does every mount. `stop` saves
-nothing, because nothing needs saving: a plugin that was killed at any instruction starts from the
-same files as one that was stopped.
+The start order matters: lock the cache, rebuild the references from the mount table, clean up after
+a crash, and only then serve. While the cache's filesystem is unavailable these steps are postponed
+and nothing is mounted. `stop` saves nothing: a killed plugin restarts from the same files as a
+stopped one.
 
 Rules: NS-AUT-14, NS-REF-05..07, NS-RES-15, NS-MNT-05.
 """
@@ -51,7 +50,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class PluginOptions:
-    """How a plugin is started; checks itself.
+    """A plugin's options, validated on construction.
 
     Args:
         node_name: the Node it runs on, and the name of its NodeModelStore.
@@ -115,7 +114,7 @@ class Plugin:
     Args:
         options: how it is started.
         ports: the node and the API.
-        connect: makes what connects the node to the hubs.
+        connect: returns the factory of hub clients.
 
     Raises:
         ConfigurationFault: the socket path is too long.
@@ -177,14 +176,14 @@ class Plugin:
         return self._endpoints.port
 
     def start(self) -> None:
-        """Take the cache, make it whole, and serve.
+        """Open and recover the cache, then serve.
 
         Raises:
             ConfigurationFault: kubelet's directory, the cache, the socket or the port cannot be
             used; nothing is left running.
         """
         if not os.path.isdir(kubelet := self._options.kubelet_dir):  # noqa: PTH112 - never raises
-            # Made by us it would look like kubelet's, and every mount would be refused.
+            # Do not create it: a wrong path would go unnoticed, and every mount be refused.
             raise ConfigurationFault(
                 f"--kubelet-dir {kubelet} is no folder here: name kubelet's root directory, and "
                 "mount it where it has the same path"
@@ -207,7 +206,7 @@ class Plugin:
         )
 
     def stop(self) -> None:
-        """Stop serving and let go of everything; mounts stay. Safe twice."""
+        """Stop serving and release all resources; mounts stay. Idempotent."""
         self._attempts.release_waiters()
         self._socket.stop()
         self._endpoints.stop()

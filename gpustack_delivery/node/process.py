@@ -16,12 +16,12 @@ from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
-    """Run the plugin until it is told to stop, on the machine's clock unless another is given."""
+    """Run the plugin until a signal stops it, on the machine's clock unless another is given."""
     options = options_of(args)
     start_log(args.log_level)
     with ending() as end:
         kube = connect(args.kubeconfig)
-        end.told = kube.hang_up  # nothing that is asked for now has to arrive
+        end.told = kube.hang_up  # abort API requests in flight
         try:
             plugin = Plugin(options, ports_of(args, kube, clock or SystemClock()))
             plugin.start()
@@ -35,7 +35,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
 
 
 def ports_of(args: argparse.Namespace, kube: Kube, clock: Clock) -> PluginPorts:
-    """Return the real machine, used as the flags say."""
+    """Return the real mounts and disk, configured by the flags."""
     return PluginPorts(clock, kube, KernelMounts(), KernelDisk(direct_writes=args.direct_writes))
 
 

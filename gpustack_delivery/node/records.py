@@ -1,8 +1,8 @@
-"""Small JSON files that survive a kill and a power cut: written whole or not at all.
+"""Small JSON files, written atomically and durably.
 
-A record is written beside its place, synced, renamed over it, and its directory synced. Reading
-never raises for what stands in a file: one that is missing, cut or foreign reads as None, and its
-reader decides what the absence means. Markers, references and digest records are made of these.
+A record is written to a temporary file, synced and renamed, and its directory is synced. A missing
+or malformed record reads as None, and the caller decides what that means. Markers, references and
+digest records use this.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ def record_name(target: str) -> str:
 
 
 def write_record(path: Path, record: Json, disk: Disk, *, mode: int = 0o600) -> None:
-    """Write a record in one step that outlives a power cut.
+    """Write a record atomically and durably.
 
     Raises:
-        HostFault: the filesystem refused; the record that stood there before still does.
+        HostFault: a filesystem call failed; the previous record is intact.
     """
     write_durably(path, msgspec.json.encode(record), disk, mode=mode)
 
 
 def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) -> None:
-    """Write a small file in one step that outlives a power cut; see `write_record`."""
+    """Write a small file atomically and durably; see `write_record`."""
     temporary = path.with_name(path.name + ".tmp")
     with as_host_fault("a record cannot be written"):
         write_afresh(temporary, content, mode)
@@ -53,10 +53,10 @@ def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) 
 
 
 def write_afresh(path: Path, content: bytes, mode: int) -> None:
-    """Write a new file in place of whatever has its name: what a link leads to is not ours.
+    """Create a file, unlinking an existing one first so that no link's target is overwritten.
 
     Raises:
-        OSError: the filesystem refused.
+        OSError: a filesystem call failed.
     """
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     try:
@@ -65,7 +65,7 @@ def write_afresh(path: Path, content: bytes, mode: int) -> None:
         path.unlink()
         descriptor = os.open(path, flags, mode)
     try:
-        os.fchmod(descriptor, mode)  # whatever this process's umask left of it
+        os.fchmod(descriptor, mode)  # regardless of the umask
         while content:
             content = content[os.write(descriptor, content) :]
     finally:
@@ -78,7 +78,7 @@ def open_nofollow(path: Path) -> int:
 
 
 def content_of(path: Path) -> bytes:
-    """Return what a file of ours holds; a link is none, and a pipe is not waited for.
+    """Return a file's content, without following a symlink or blocking on a FIFO.
 
     Raises:
         OSError: it cannot be read, or is a link.
@@ -94,7 +94,7 @@ def read_record(path: Path) -> Json | None:
     """Return a record, or None if it is missing or is no JSON object.
 
     Raises:
-        HostFault: this process can open nothing more, which says nothing of the record.
+        HostFault: the process is out of file descriptors or memory.
     """
     try:
         with raise_if_exhausted():
@@ -112,10 +112,10 @@ def read_record(path: Path) -> Json | None:
 
 @contextmanager
 def raise_if_exhausted() -> Iterator[None]:
-    """Tell what this process lacks from what is wrong with a file.
+    """Keep a lack of descriptors or memory from being mistaken for a damaged file.
 
     Raises:
-        HostFault: it has no memory, or no descriptor for another open file.
+        HostFault: on EMFILE, ENFILE or ENOMEM.
     """
     try:
         yield
@@ -127,10 +127,10 @@ def raise_if_exhausted() -> Iterator[None]:
 
 
 def remove_record(path: Path, disk: Disk) -> None:
-    """Remove a record for good; one that is not there is no error.
+    """Remove a record durably; one that is not there is no error.
 
     Raises:
-        HostFault: the filesystem refused.
+        HostFault: a filesystem call failed.
     """
     with as_host_fault("a record cannot be removed"):
         path.unlink(missing_ok=True)

@@ -1,5 +1,4 @@
-"""References: which target shows which digest, on disk and in memory, and what the mount table
-says.
+"""References: which digest is mounted at which target, on disk and in memory.
 
 A reference is a mounted target. It is written before the bind, so that a tree is protected before
 it is in use, and removed after the unmount. When the plugin starts, the live mounts are the truth:
@@ -28,7 +27,7 @@ from gpustack_delivery.ports import Disk, Mount
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import present
 
-# Also one that was taken out since: whoever shows it keeps it.
+# Also matches a tree in the trash, which is kept while it is mounted.
 _MOUNTED_TREE: Final = re.compile(r"/(?:published|trash)/([0-9a-f]{64})(?:-[0-9-]+)?/tree$")
 _POD_VOLUME: Final = re.compile(r"/pods/([^/]+)/volumes/kubernetes\.io~csi/([^/]+)/mount$")
 _log = logging.getLogger(__name__)
@@ -36,7 +35,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """One target that shows one digest, and whose volume it is; the Pod stays on the node."""
+    """A digest mounted at a target, with its volume and Pod; the Pod is never reported."""
 
     target: str
     digest: str
@@ -76,11 +75,11 @@ class Reference:
 
 
 class References:
-    """The references of one node. Safe from any thread.
+    """The references of one node. Thread-safe.
 
     Args:
         root: the cache they are recorded in.
-        disk: for writes that last.
+        disk: for fsync.
         kubelet: the kubelet directory as configured and with its symlinks followed; only mounts
             below count.
     """
@@ -100,16 +99,16 @@ class References:
         return self._rebuilt
 
     def rebuild(self, table: Iterable[Mount]) -> frozenset[str]:
-        """Make the references what the live mounts are, and the records what the references are.
+        """Rebuild the references and their records from the mount table.
 
-        A record that cannot be mended now is mended by the next start: the mounts are the truth.
+        A record that cannot be corrected now is corrected at the next start.
 
         Returns:
-            The digests of references whose mount went while nobody looked, by a reboot say.
+            The digests of references whose mount vanished while no plugin ran, as in a reboot.
         """
         recorded = {}
         for path in sorted(self._root.references.glob("*.json")):
-            if path.is_dir():  # nobody's record, and it is in nobody's way
+            if path.is_dir():  # not a record, and harmless
                 continue
             reference = _read(path)
             if reference is None or path != self._path(reference.target):
@@ -143,16 +142,16 @@ class References:
         return frozenset(recorded[target].digest for target in lost)
 
     def mounted_digest(self, mount: Mount) -> str | None:
-        """Return the digest whose published tree a mount shows, or None for any other mount.
+        """Return the digest of a mounted tree, or None for any other mount.
 
-        The device is not asked: some filesystems have several numbers, and it is better to keep a
-        tree too long than to take one from under a Pod.
+        The device is not compared: some filesystems have several numbers, and it is better to keep
+        a tree too long than to take one from under a Pod.
         """
         below = any(directory in mount.target.parents for directory in self._kubelet)
         return digest_of_mount(mount) if below else None
 
     def is_own_mount(self, mount: Mount, digest: str) -> bool:
-        """Say whether a mount shows this very cache's tree of a digest, read-only."""
+        """Say whether a mount is this cache's tree of a digest, read-only."""
         return (
             mount.read_only
             and self.mounted_digest(mount) == digest
@@ -172,7 +171,7 @@ class References:
     def drop(self, target: str) -> Reference | None:
         """Remove a target's reference and return it; None if there was none.
 
-        A record that cannot be removed has no mount when the plugin starts again, and goes then.
+        A record that cannot be removed now is dropped at the next start.
         """
         with self._lock:
             reference = self._by_target.pop(target, None)
@@ -183,12 +182,12 @@ class References:
         return reference
 
     def digests(self) -> frozenset[str]:
-        """Return every digest that some target shows."""
+        """Return every digest that is mounted at some target."""
         with self._lock:
             return frozenset(reference.digest for reference in self._by_target.values())
 
     def is_referenced(self, digest: str) -> bool:
-        """Say whether some target shows a digest."""
+        """Say whether a digest is mounted at some target."""
         return digest in self.digests()
 
     def _remove(self, path: Path) -> None:
@@ -200,7 +199,7 @@ class References:
 
 
 def digest_of_mount(mount: Mount) -> str | None:
-    """Return the digest whose published tree a mount shows, wherever that is, or None."""
+    """Return the digest of a mounted tree, wherever that is, or None."""
     match = _MOUNTED_TREE.search(mount.root)
     return f"sha256:{match[1]}" if match else None
 

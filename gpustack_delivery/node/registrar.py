@@ -1,10 +1,8 @@
-"""Announces the driver to kubelet: a small server in kubelet's plugins_registry that says what
-listens where.
+"""Registers the CSI driver with kubelet, through a socket in kubelet's plugins_registry.
 
-In a cluster a sidecar does this beside the plugin; here it is a class of our own, so that the
-plugin needs nothing else to be complete. It asks the driver for its name first, so that kubelet
-never hears of a driver that does not answer, and takes its socket away when it stops, upon which
-kubelet forgets the driver.
+It does the job of the node-driver-registrar sidecar. It first asks the driver for its name, so that
+only a responding driver is registered. On stop it removes its socket, and kubelet deregisters the
+driver.
 """
 
 from __future__ import annotations
@@ -45,14 +43,14 @@ class Registrar:
         self._service: _Registration | None = None
 
     def start(self) -> None:
-        """Ask the driver for its name and announce it.
+        """Ask the driver for its name and register it.
 
         Raises:
             ConfigurationFault: there is no registry, the driver does not answer, or the
             registration socket cannot be made.
         """
         if not os.path.isdir(self._registry_dir):  # noqa: PTH112 - never raises
-            # Made by us it would be a folder that kubelet never looks into.
+            # Do not create it: kubelet would not be watching it.
             raise ConfigurationFault(
                 f"--plugins-registry {self._registry_dir} is no folder here: mount kubelet's "
                 "plugins_registry there"
@@ -65,7 +63,7 @@ class Registrar:
         self._server.start()
 
     def run(self, end: threading.Event) -> None:
-        """Announce the driver until the end, and anew whenever kubelet refused it.
+        """Serve until `end` is set, and register again whenever kubelet rejects the driver.
 
         Kubelet may start before the driver answers, and before Kubernetes 1.36 it never asks again
         at a socket where a registration failed. A new socket waits until the driver answers.
@@ -77,7 +75,7 @@ class Registrar:
                 self.start()
 
     def stop(self) -> None:
-        """Take the announcement back; safe twice."""
+        """Remove the registration socket; idempotent."""
         if self._server is not None:
             self._server.stop()
             self._server = None
@@ -97,7 +95,7 @@ class _Registration:
         self.refusal = ""
 
     def GetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the wire's name
-        """Say what the driver is and where it listens."""
+        """Return the driver's type, name and endpoint."""
         return pluginregistration_pb2.PluginInfo(
             type="CSIPlugin",
             name=self._name,
@@ -106,7 +104,7 @@ class _Registration:
         )
 
     def NotifyRegistrationStatus(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
-        """Hear whether kubelet took it."""
+        """Record whether kubelet accepted the registration."""
         self.refusal = "" if request.plugin_registered else request.error
         if self.refusal:
             _log.error("kubelet refused the driver: name=%s error=%r", self._name, self.refusal)

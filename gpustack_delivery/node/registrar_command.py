@@ -28,7 +28,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Register, and stay until told to stop."""
+    """Register the driver, and run until a signal arrives."""
     address, registry = Path(args.csi_address), Path(args.plugins_registry)
     path = Path(args.registration_path or args.csi_address)
     for flag, given in (
@@ -43,7 +43,7 @@ def run(args: argparse.Namespace) -> int:
     with ending() as end:
         stopping = threading.Event()
         end.told = stopping.set
-        if end.come:  # before anybody listened
+        if end.come:  # the signal arrived before the callback was set
             stopping.set()
         try:
             registrar.run(stopping)

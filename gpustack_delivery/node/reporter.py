@@ -1,12 +1,12 @@
 """The plugin's side of its NodeModelStore: it applies the spec and writes the status.
 
 One thread does both, whenever something has changed, every ten seconds while a download runs, and
-every five minutes. A round reads the watched object, puts its spec in force, collects,
-gathers what is on the disk and what is mounted, and writes the status if that is due. The status is
-never made from an earlier one.
+every five minutes. A reconcile reads the watched object, applies its spec, collects, gathers what
+is on the disk and what is mounted, and writes the status if that is due. The status is never made
+from an earlier one.
 
-The plugin's own writes start no round: only a new generation, a new object or a changed ConfigMap
-does. A write that fails is tried again with a growing pause; mounts go on without it.
+The plugin's own writes trigger no reconcile: only a new generation, a new object or a changed
+ConfigMap does. A write that fails is retried with backoff; mounts go on without it.
 
 Rules: NS-RES-04..10, NS-RES-15..25, NS-OWN-11, NS-GC-01, NS-GC-08.
 """
@@ -68,7 +68,7 @@ class Reporter:
     Args:
         node_name: which NodeModelStore is ours.
         namespace: where CA ConfigMaps live.
-        changes: what calls for a round.
+        changes: triggers a reconcile.
     """
 
     def __init__(  # noqa: PLR0913 - keyword-only dependencies
@@ -123,7 +123,7 @@ class Reporter:
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop after the round that runs; safe twice, and before `start`."""
+        """Stop after the running reconcile; idempotent, and safe before `start`."""
         self._changes.stop()
         self._stores.stop()
         self._bundles.stop()
@@ -143,7 +143,7 @@ class Reporter:
             except (ApiFault, HostFault) as fault:
                 _log.warning("report failed: %s detail=%s", fault, fault.detail)
                 pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
-            except Exception as error:  # noqa: BLE001 - the last door: a node must not fall silent
+            except Exception as error:  # noqa: BLE001 - the thread must keep reporting
                 _log.error("report failed by a mistake of ours: %s", describe_defect(error))
                 pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
 
@@ -162,15 +162,15 @@ class Reporter:
             spec = NodeModelStore.from_wire(body | {"status": {}}).spec
             self._configuration.apply(spec, self._bundle_of)
             self._resuming.resume()
-            # While the cache fails a removal would too, and say so in every round.
+            # Skip collection while the cache fails: it would log an error every time.
             cache_failed = self._health.problem and self._cache.references.rebuilt
             self._report(body, FAILED if cache_failed else self._collector.collect())
 
     def _log_missing_store(self) -> None:
-        """Say what the plugin waits for: at first that is usual, after a while it is a mistake."""
+        """Log that the NodeModelStore is missing: as info at first, later as a warning."""
         now, before = self._clock.monotonic(), self._missing_logged_at
         if before is not None and now - before < ROUND_SECONDS:
-            return  # a change woke the reporter, and the wait is no longer by that
+            return  # at most once per interval, however many changes there are
         self._missing_logged_at = now
         level = logging.INFO if before is None else logging.WARNING
         _log.log(
@@ -193,7 +193,7 @@ class Reporter:
         return written
 
     def _report(self, body: Json, collection: CollectionResult) -> None:
-        """Write the status if it is due; take the object afresh when somebody else was faster."""
+        """Write the status if it is due; on a conflict, read the object again and retry."""
         for _ in range(_CONFLICTS):
             stored = _stored_status(body)
             facts = self._facts(body, collection)
@@ -233,7 +233,7 @@ class Reporter:
         )
 
     def _measure(self) -> str:
-        """Learn the capacity, which stays where it cannot be measured; return the cap's note."""
+        """Update the capacity and its metrics; return the note about capped watermarks."""
         cache = self._cache
         usage = self._disk.usage(cache.root.path)
         stored_bytes = cache.trees.stored_bytes() + sum(cache.partials.sizes().values())
@@ -279,7 +279,7 @@ class Reporter:
 
 
 def _stored_status(body: Json) -> NodeStoreStatus:
-    """Return the status the API server holds; one that cannot be read is as good as none."""
+    """Return the status the API server holds; one that cannot be read counts as empty."""
     try:
         return NodeStoreStatus.from_wire(body.get("status") or {})
     except (KeyError, TypeError, ValueError, AttributeError):

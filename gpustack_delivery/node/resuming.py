@@ -1,9 +1,8 @@
-"""Downloads that go on without being asked again.
+"""Restarts downloads without waiting for kubelet's next call.
 
-kubelet asks after growing pauses, two minutes in the end. So the plugin itself asks for what Pods
-wait for when it has started, and when the way to the hubs has changed: a corrected Setting also
-ends the pauses of what failed on the old way. An artifact with a Secret has to wait for kubelet,
-which alone brings the credential.
+kubelet retries with a backoff of up to two minutes. So the plugin restarts the downloads that Pods
+wait for after its own start and after `spec.hub` changes; such a change also ends the backoff of
+hub failures. An artifact with a Secret must wait for kubelet, the only source of its credential.
 
 Rules: NS-DL-18, NS-DL-22, NS-DL-26, NS-FR-01.
 """
@@ -29,7 +28,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Resuming:
-    """Asks again for the downloads of one node; one thread calls `resume`."""
+    """Restarts the downloads of one node; one thread calls `resume`."""
 
     cache: NodeCache
     kubelet: KubeletDirectory
@@ -40,7 +39,7 @@ class Resuming:
     _hub_client: HubClient | None = field(default=None, init=False)
 
     def resume(self) -> None:
-        """Ask for what Pods wait for if the way to the hubs is new."""
+        """Start the downloads that Pods wait for, if the hub client is new."""
         if not (self.artifacts.synced and self.cache.references.rebuilt):
             return
         try:
@@ -53,7 +52,7 @@ class Resuming:
         since = -inf
         if reconfigured:
             self.attempts.clear_hub_backoffs()
-            # kubelet asks more often for every Pod that still waits.
+            # For a Pod that still waits, kubelet has called within this time.
             since = self.clock.monotonic() - ABANDONED_SECONDS
         for request in self.cache.waiting.requests(since):
             artifact = self.artifacts.get(request.artifact, request.pod_namespace)

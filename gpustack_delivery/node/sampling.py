@@ -1,7 +1,7 @@
-"""A small piece of a file, asked of its hub: whoever gets it would get the whole file.
+"""Requests a small range of a file from its hub, as proof of access to the whole file.
 
-The request is a download's: the same address, credential, redirects, slots and judgement of the
-answer. Being redirected is no proof yet, the content's own host has the last word.
+The request uses a download's URL, credential, redirects, concurrency limit and response checks. A
+redirect is no proof: the host that serves the content must send the bytes.
 
 `linking` asks before it links a local copy. Rules: NS-DL-12, NS-DL-22, NS-DL-23.
 """
@@ -31,7 +31,7 @@ _RETRY_DELAYS: Final = (1.0, 3.0)
 
 
 class Sampler:
-    """Asks hubs for pieces under one HTTP configuration; safe from any thread."""
+    """Requests ranges from hubs under one HTTP configuration; thread-safe."""
 
     def __init__(self, http: Http, limits: NodeDownloadLimits, clock: Clock) -> None:
         self._http = http
@@ -45,7 +45,7 @@ class Sampler:
         credential: Callable[[], Token | None],
         cancellation: Cancellation,
     ) -> bytes:
-        """Return a file's bytes from the first place of a span to before the second.
+        """Return a file's bytes in the half-open range `span`.
 
         Raises:
             AttemptFault: the hub refuses, fails three times in a row, or has another file.

@@ -3,7 +3,7 @@
 Every file is write-protected and durable, then every directory from the deepest up, then the
 listing, and at last the marker, which says that all the rest is there.
 
-`trees` publishes so, `importing` prepares so. Rules: NS-DL-19, NS-MNT-05.
+Used by `trees` and `importing`. Rules: NS-DL-19, NS-MNT-05.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def seal(workspace: Path, manifest: Manifest, marker: Marker, disk: Disk) -> Non
     """Seal a directory whose `tree` holds every file whole.
 
     Raises:
-        HostFault, OSError: the filesystem refused, or holds something else.
+        HostFault, OSError: a filesystem call failed, or holds something else.
     """
     seal_tree(workspace / "tree", manifest, disk)
     write_listing(workspace, manifest, disk)
@@ -42,7 +42,7 @@ def seal_tree(tree: Path, manifest: Manifest, disk: Disk) -> None:
             files.append(Path(found.path))
         else:
             raise HostFault("the download holds something foreign", detail=found.path)
-    if missing:  # a filesystem that takes two names for one, or another hand
+    if missing:  # a case-insensitive filesystem, or another process deleted them
         message = f"{len(missing)} of the download's files are not on the disk"
         raise HostFault(message, detail=min(missing))
     # All modes first: the first sync then carries them all, and the others have little to do.

@@ -1,7 +1,6 @@
-"""A gRPC server on a unix socket, and the question of which driver listens behind one.
+"""A gRPC server on a unix socket, and a client that asks a CSI driver for its name.
 
-The plugin and its registrar stand on it; the registrar is a small process beside the plugin on
-every node, and loads nothing else of it.
+Shared by the plugin and the registrar, which stays small by importing no more of the plugin.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ class SocketServer:
     Args:
         path: the socket; its directory is made with mode 0750, and a dead socket in its place is
             removed.
-        services: what answers for each service.
+        services: the implementation of each service.
     """
 
     def __init__(self, path: Path, services: Mapping[ServiceDescriptor, object]) -> None:
@@ -47,7 +46,7 @@ class SocketServer:
         """Bind the socket and serve.
 
         Raises:
-            ConfigurationFault: something else stands at the path, or it cannot be used.
+            ConfigurationFault: something else exists at the path, or it cannot be used.
         """
         _prepare_path(self._path)
         pool = self._pool = _start_threads(self._path.name)
@@ -63,12 +62,12 @@ class SocketServer:
         self._server = server
 
     def extra_thread(self) -> AbstractContextManager[None]:
-        """Have another thread answer while this one waits; see `CallThreads.extra_thread`."""
+        """Add a thread while this one waits; see `CallThreads.extra_thread`."""
         assert self._pool is not None  # noqa: S101 - a call has begun, so there is one
         return self._pool.extra_thread()
 
     def stop(self) -> None:
-        """Let running calls end, then close and remove the socket; safe twice."""
+        """Let running calls end, then close and remove the socket; idempotent."""
         if self._server is not None:
             self._server.stop(CLOSING_SECONDS).wait()
             self._server = None

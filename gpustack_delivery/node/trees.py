@@ -1,13 +1,13 @@
-"""Published trees: how one comes to be, how long it stays, and what a mount may trust.
+"""Published trees: publication, the check before a mount, and removal.
 
-A tree is published when its directory stands under `published/` with a marker that names its
-digest. It gets there in one rename, after every file, every directory and the marker are durable;
-whatever a kill leaves before that is a partial, and whatever it leaves after that is whole.
+A tree is published when its directory is under `published/` with a marker that names its digest. It
+gets there in one rename, after every file, every directory and the marker are durable; whatever a
+kill leaves before that is a partial, and whatever it leaves after that is whole.
 
-A mount holds the digest from the moment it looks until its bind is done, and removal refuses what
-is held. Removal, too, is one rename, out into the trash; deleting comes after. Before a tree is
-mounted its files are compared with its own listing by size, kind and permission, so that a damaged
-one is delivered again instead.
+A mount holds the digest from its lookup until its bind is done, and removal refuses what is held.
+Removal, too, is one rename, out into the trash; deleting comes after. Before a tree is mounted its
+files are compared with its own listing by size, kind and permission, so that a damaged one is
+delivered again instead.
 
 Rules: NS-MNT-05, NS-DL-19, NS-DL-20, NS-REF-02, NS-RES-11, NS-GC-06.
 """
@@ -46,7 +46,7 @@ _log = logging.getLogger(__name__)
 
 
 class Trees:
-    """The published trees of one cache. Every method is safe from any thread."""
+    """The published trees of one cache. Every method is thread-safe."""
 
     def __init__(self, root: CacheRoot, disk: Disk, clock: Clock) -> None:
         self._root = root
@@ -60,7 +60,7 @@ class Trees:
         self._occupancy = Occupancy(root.published)
 
     def load(self) -> None:
-        """Read every marker, and clear what cut publications and forgotten imports left behind."""
+        """Read every marker; clean up after interrupted publications and abandoned imports."""
         found = {}
         for directory in directories(self._root.published):
             digest = digest_of(directory.name)
@@ -75,7 +75,7 @@ class Trees:
             self._markers = found
 
     def discard_unmarked(self, mounted: Set[str]) -> None:
-        """Take out what stands among the published trees and is none, unless it is mounted."""
+        """Move directories without a valid marker to the trash, unless they are mounted."""
         for directory in directories(self._root.published):
             digest = digest_of(directory.name)
             with self._lock:
@@ -90,7 +90,7 @@ class Trees:
             return tuple(self._markers.values())
 
     def stored_bytes(self) -> int:
-        """Return the room that the published trees take, shared files counted once."""
+        """Return the space that the published trees take, shared files counted once."""
         return self._occupancy.total_bytes(self.markers())
 
     def own_bytes(self, digest: str) -> int:
@@ -105,9 +105,9 @@ class Trees:
             return digest in self._markers
 
     def directory(self, digest: str) -> Path | None:
-        """Return where a published tree and its listing stand, None for one that is not there.
+        """Return the directory with a published tree and its listing; None if not published.
 
-        It may be taken out at any moment; a file that is open by then can be read to its end.
+        It may be removed at any moment; a file that is open by then can be read to its end.
         """
         return self._root.published / hex_of(digest) if self.has(digest) else None
 
@@ -116,7 +116,7 @@ class Trees:
         """Yield the tree to mount, or None; while it is held it is not removed.
 
         Raises:
-            HostFault: it cannot be looked at now, or a damaged tree could not be set aside.
+            HostFault: it cannot be checked now, or a damaged tree could not be moved to the trash.
         """
         with self._lock:
             self._held[digest] += 1
@@ -127,15 +127,15 @@ class Trees:
                 self._held[digest] -= 1
 
     def manifest(self, digest: str) -> Manifest | None:
-        """Return the listing of a published tree, or None if none makes the digest."""
+        """Return the listing of a published tree, or None if none matches the digest."""
         inspection = self._inspection(digest)
         return None if inspection is None else inspection.manifest
 
     def discard_damaged(self, digest: str, damage: str) -> None:
-        """Take out a tree in which damage was seen; what mounts it keeps it.
+        """Move a damaged tree to the trash; existing mounts keep working.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         with self._lock:
             marker = self._markers.get(digest)
@@ -148,10 +148,10 @@ class Trees:
         Args:
             workspace: the attempt's directory, with every file whole under `tree/`.
             manifest: the listing that the files were verified against.
-            marker: what the tree will say of itself.
+            marker: the tree's metadata.
 
         Raises:
-            HostFault: the filesystem refused; the download stays a partial and can be resumed.
+            HostFault: a filesystem call failed; the download stays a partial and can be resumed.
         """
         with as_host_fault("the download cannot be published"):
             links = place(workspace, manifest.entries)
@@ -159,17 +159,16 @@ class Trees:
             self._move_in(workspace, marker)
             if links:
                 self._occupancy.linked()
-        # The engine's checkpoints travelled along, so that no moment existed without them or the
-        # tree.
+        # The checkpoints are deleted only now, so that a crash leaves either them or the tree.
         clear(self._root.published / hex_of(manifest.digest) / "state")
-        with suppress(OSError):  # another attempt's leftovers stand there; the collector knows them
+        with suppress(OSError):  # not empty: the collector removes the rest
             workspace.parent.rmdir()
 
     def publish_imported(self) -> None:
         """Publish what another process has imported: sealed trees that need no more than a rename.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         for directory in directories(self._root.imported):
             digest = digest_of(directory.name)
@@ -181,10 +180,10 @@ class Trees:
             _log.info("imported: digest=%s", marker.digest)
 
     def remove(self, digest: str, *, in_use: Callable[[str], bool]) -> bool:
-        """Take a tree out of the cache unless it is held or `in_use` says so; say whether it went.
+        """Remove a tree unless it is held or `in_use`; say whether it was removed.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         with self._lock:
             if self._held[digest] or digest not in self._markers or in_use(digest):
@@ -194,7 +193,7 @@ class Trees:
         return True
 
     def empty_trash(self, mounted_roots: Iterable[str]) -> None:
-        """Delete what was taken out, except what some mount still shows.
+        """Delete the trees in the trash that are not mounted.
 
         Args:
             mounted_roots: the roots of all live mounts, as the mount table writes them.
@@ -205,9 +204,9 @@ class Trees:
                 clear(path)
 
     def _intact_tree(self, digest: str) -> Path | None:
-        """Return the published tree if it is whole; set a damaged one aside."""
+        """Return the published tree if it is intact; move a damaged one to the trash."""
         if not self.has(digest):
-            with suppress(HostFault):  # the reporter tells of it
+            with suppress(HostFault):  # the reporter logs it
                 self.publish_imported()
         with self._lock:
             marker = self._markers.get(digest)
@@ -217,7 +216,7 @@ class Trees:
         damage = self._damage(digest, directory)
         if not damage:
             return directory / "tree"
-        # Where nothing can be read, nothing was seen to be damaged.
+        # Raises if the filesystem is unavailable, which is no damage to the tree.
         self._root.probe(writable=False)
         self._trash_damaged(marker, damage)
         return None
@@ -269,7 +268,7 @@ class Trees:
                 try:
                     self._disk.sync_directory(self._root.published)
                 except HostFault:
-                    with suppress(OSError):  # then it waits there for the next start, whole
+                    with suppress(OSError):  # if this fails too, the next start finds it
                         target.rename(workspace)
                     raise
                 self._inspections.pop(digest, None)
@@ -315,7 +314,7 @@ def directories(parent: Path) -> list[Path]:
 
 
 def clear(path: Path) -> None:
-    """Delete a directory if it is there; what cannot be deleted now is said and left for later."""
+    """Delete a directory if it exists; a failure is logged and left for later."""
     try:
         if path.exists():
             delete_tree(path)

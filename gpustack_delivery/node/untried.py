@@ -1,9 +1,9 @@
-"""Credentials that came while their digest had to pause, because another one was refused.
+"""Credentials that arrived while their digest was in backoff because another one was refused.
 
-The pause is the digest's, whoever caused it, and each attempt begins with the call that comes
-first: a Pod with a wrong credential would make the others wait again and again. So the next attempt
-begins as soon as it may, with what has not been refused yet. Credentials are in memory alone, and
-go with that attempt.
+Backoff is per digest, and an attempt starts with the first call after it. A Pod with a wrong
+credential could thus starve the others. So the next attempt starts as soon as the backoff ends,
+with the credentials that were not refused yet. They are kept only in memory, until that attempt
+ends.
 
 Rules: NS-DL-22, NS-DL-26, NS-DL-27.
 """
@@ -18,14 +18,14 @@ from gpustack_delivery.redaction import Token
 
 
 class UntriedCredentials:
-    """The untried credentials of one node, by digest; its user holds a lock of its own."""
+    """The untried credentials of one node, by digest; not thread-safe."""
 
     def __init__(self) -> None:
         self._refused: dict[str, set[tuple[str, Token | None]]] = {}
         self._kept: dict[str, dict[str, tuple[MountGrant, Token]]] = {}
 
     def refused(self, attempt: Attempt) -> None:
-        """Note that a hub refused everything an attempt had."""
+        """Note that a hub refused all credentials of an attempt."""
         tried = {(grant.artifact_uid, attempt.credential(grant)) for grant in attempt.sources()}
         self._refused.setdefault(attempt.digest, set()).update(tried)
 
@@ -47,7 +47,7 @@ class UntriedCredentials:
         return tuple(self._kept)
 
     def join(self, attempt: Attempt, artifacts: Set[str], now: float) -> bool:
-        """Give an attempt that begins what was kept for it; say whether there was anything.
+        """Add the kept credentials to a new attempt; say whether there were any.
 
         Args:
             attempt: the attempt.

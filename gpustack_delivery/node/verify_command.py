@@ -1,7 +1,7 @@
 """`gpustack-delivery verify`: hashes published trees again and names every file that is wrong.
 
-One line a damage on standard output and a line of sums at the end; nothing is changed. Exit status
-0 means that every tree is whole, 1 that one is not, 2 that there was nothing to look at.
+One line per defect on standard output and a summary at the end; nothing is changed. Exit status 0
+means that every tree is intact, 1 that one is not, 2 that there was nothing to look at.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def run(args: argparse.Namespace) -> int:
     """Examine the trees asked for and print what is found.
 
     Raises:
-        ConfigurationFault: the cache cannot be read, or a digest is none or is not published.
+        ConfigurationFault: the cache cannot be read, or a digest is malformed or is not published.
     """
     root = Path(args.cache_root)
     present = published_digests(root)
@@ -79,7 +79,7 @@ def _to_wire(finding: TreeReport) -> Json:
 
 def _print(finding: TreeReport) -> None:
     for damage in finding.damages:
-        # Quoted like a string of Python: a name may hold anything a terminal would obey.
+        # repr(), because a name may contain terminal escape sequences.
         place = f"{damage.path!r}: " if damage.path else ""
         say(f"{finding.digest}: {place}{damage.what}")
 

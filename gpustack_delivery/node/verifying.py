@@ -1,9 +1,8 @@
-"""Published trees read back, byte by byte: the check that no mount has the time for.
+"""Hashes published trees again, which is too slow to do before a mount.
 
-A mount compares names, kinds, sizes and modes. What a disk changed silently, or a hand on the node
-changed without changing the size, only a second hashing finds. Everything here reads and nothing
-writes, takes no lock and stops nobody: a plugin may serve the same cache meanwhile. What it
-collects while it is being read is no damage.
+A mount compares only names, types, sizes and modes, and so misses silent corruption and edits that
+keep the size. This module only reads and takes no lock, so a plugin may serve the same cache
+meanwhile. A tree that is collected while it is read is not reported.
 
 `verify_command` prints what is found. Rules: NS-DL-16, NS-DL-19, NS-RES-11.
 """
@@ -28,7 +27,7 @@ from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEnt
 
 READ_BYTES: Final = 1 << 20
 Shared = dict[tuple[int, str], str]
-"""What is wrong with a file of several names, by its inode and the digest that it should have."""
+"""What is wrong with a hard-linked file, by its inode and the digest that it should have."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +49,7 @@ class TreeReport:
 
 
 def published_digests(cache_root: Path) -> tuple[str, ...]:
-    """Return the digests that stand among a cache's published trees, marked or not.
+    """Return the digests under `published/`, with or without a marker.
 
     Raises:
         ConfigurationFault: the directory is no model cache, or cannot be read.
@@ -84,14 +83,14 @@ def examine(
     shared: Shared | None = None,
     progress: Callable[[int, int], None] = lambda done_bytes, total_bytes: None,
 ) -> TreeReport | None:
-    """Hash a published tree; None when it is not published, or no more at the end.
+    """Hash a published tree; None when it is not published, or was removed meanwhile.
 
     Args:
         shared: what was found of files that other trees link; kept by the caller between calls.
-        progress: hears after each file how many bytes of how many are done.
+        progress: called after each file with the bytes done and the total.
 
     Raises:
-        ConfigurationFault: what belongs to the plugin alone may not be read by this user.
+        ConfigurationFault: this user may not read the plugin's files.
     """
     directory = cache_root / "published" / hex_of(digest)
     before = _inode(directory)
@@ -137,7 +136,7 @@ def _examine(
 
 
 def _shared_file(path: Path) -> int:
-    """Return the inode of a file that has several names, 0 for any other."""
+    """Return the inode of a hard-linked file, 0 for any other."""
     try:
         facts = path.lstat()
     except OSError:
@@ -146,7 +145,7 @@ def _shared_file(path: Path) -> int:
 
 
 def _check_access(directory: Path) -> None:
-    """Take nothing for damaged that the plugin can read and we cannot."""
+    """Raise if this user lacks read permission, which must not be reported as damage."""
     modes = {directory: os.R_OK | os.X_OK}
     modes |= dict.fromkeys((directory / "marker", directory / "manifest.json"), os.R_OK)
     for path, mode in modes.items():
@@ -162,7 +161,7 @@ def _inode(directory: Path) -> int | None:
 
 
 def _unlisted(tree: Path, manifest: Manifest) -> Iterator[Damage]:
-    """Yield what stands in a tree and not in its listing, and directories with another mode."""
+    """Yield what is in a tree and not in its listing, and directories with another mode."""
     listed = {entry.path for entry in manifest.entries}
     folders = Folders(manifest.entries)
     for folder, names, files in os.walk(tree, onerror=_raise):
@@ -201,7 +200,7 @@ def compare(
     """Return how a file differs from its entry, "" if it does not.
 
     Args:
-        cancelled: ends the reading early, with some difference.
+        cancelled: stops the reading early; the file is then reported as different.
 
     Raises:
         OSError: it cannot be read.

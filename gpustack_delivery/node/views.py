@@ -1,13 +1,12 @@
-"""A published tree in the layout of the Hugging Face client's cache, for programs that load a model
-by its repository's name.
+"""A published tree in the Hugging Face cache layout, for loading a model by repository name.
 
     models--org--name/refs/main              the commit
     models--org--name/snapshots/<commit>/    the tree's files
 
-A view is made of hard links beside the tree, when a Pod first asks for it, and goes with the tree;
-the tree itself does not change. It is looked through before each mount and made anew when it
-differs, so nothing has to be synced. Its own path ends like the tree's: that is how the mount table
-tells which digest a Pod shows, to earlier versions as well.
+A view is made of hard links beside the tree, when a Pod first asks for it, and is removed with the
+tree; the tree itself does not change. It is checked before each mount and rebuilt when it differs,
+so nothing has to be synced. Its own path ends like the tree's: that is how the mount table tells
+which digest a Pod mounts, to earlier versions as well.
 
 `mounting` asks for one. Rules: NS-MNT-05, NS-REF-05.
 """
@@ -36,7 +35,7 @@ _REFERENCE: Final = re.compile(r"(?!main/|.*\.\.)[\w.+-]{1,100}(/[\w.+-]{1,100})
 
 
 class HubCacheViews:
-    """Makes views; safe from any thread."""
+    """Makes views; thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -45,12 +44,12 @@ class HubCacheViews:
         """Return the view of a published tree that must not be removed meanwhile.
 
         Args:
-            tree: where its files stand.
+            tree: the directory with its files.
             source: the repository, and the revision that the view knows beside `main`.
-            commit: what it was resolved to; "" where nobody knows, then the tree's digest serves.
+            commit: what it was resolved to; if "", a prefix of the tree's digest is used.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         published = tree.parent
         if not _COMMIT.fullmatch(commit):
@@ -108,7 +107,7 @@ def _files(top: Path) -> dict[str, int]:
 
 
 def _set_aside(place: Path) -> None:
-    """Move a view that is not whole aside: a Pod may show it."""
+    """Rename a damaged view instead of deleting it: a Pod may have it mounted."""
     if place.exists():
         free = (place.with_name(f"{place.name}-{n}") for n in itertools.count(1))
         place.rename(next(path for path in free if not path.exists()))

@@ -1,9 +1,8 @@
 """The volumes whose Pods wait for a download, in memory and on disk.
 
-A plugin that starts again knows from here for whom to go on, and whose next call is not the first.
-A record is written when a volume is told to wait, and goes when it is mounted or unmounted. That of
-a Pod that went while nobody looked is dropped at the next start: kubelet removes a volume's folder.
-No credential is ever written.
+After a restart these records say which downloads to resume and which calls are retries. A record is
+written when a volume's call first ends as pending, and removed on mount or unmount. At the start,
+records are dropped if kubelet has removed the volume's folder. No credential is ever written.
 
 Rules: NS-DL-22, NS-REF-06.
 """
@@ -42,7 +41,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Wait:
-    """Since when a volume waits, by the epoch, and when it last heard so, monotonic."""
+    """A waiting volume; `since` is epoch time, `last_pending_at` is monotonic."""
 
     request: MountRequest
     since: float
@@ -50,7 +49,7 @@ class _Wait:
 
 
 class WaitingVolumes:
-    """The waiting volumes of one node. Safe from any thread."""
+    """The waiting volumes of one node. Thread-safe."""
 
     def __init__(self, root: CacheRoot, disk: Disk) -> None:
         self._folder = root.waiting
@@ -70,7 +69,7 @@ class WaitingVolumes:
                 self._waits.setdefault(wait.request.resolved_target, wait)
 
     def mark_pending(self, request: MountRequest, clock: Clock) -> None:
-        """Note that a mount was told to wait just now."""
+        """Record that a mount call has just ended as pending."""
         target, now = request.resolved_target, clock.monotonic()
         with self._lock:
             known = self._waits.get(target)
@@ -84,15 +83,13 @@ class WaitingVolumes:
                 write_record(self._path(target), record, self._disk)
 
     def last_pending_at(self, target: str) -> float | None:
-        """Return when a volume was last told to wait, -inf by an earlier plugin; None for never."""
+        """Return when a volume was last pending: -inf if before a restart, None if never."""
         with self._lock:
             known = self._waits.get(target)
         return known.last_pending_at if known else None
 
     def forget(self, target: str) -> float | None:
-        """Note that a volume is mounted or unmounted; say since when it waited, None if it never
-        did.
-        """
+        """Remove a volume's record; return since when it waited, None if it did not."""
         with self._lock:
             known = self._waits.pop(target, None)
         if known is None:
@@ -108,7 +105,7 @@ class WaitingVolumes:
                 self.forget(request.resolved_target)
 
     def requests(self, since: float = -inf) -> tuple[MountRequest, ...]:
-        """Return the last mount request of every volume that was told to wait since a moment."""
+        """Return the last mount request of every volume that was pending at or after `since`."""
         with self._lock:
             return tuple(
                 wait.request for wait in self._waits.values() if wait.last_pending_at >= since
@@ -133,7 +130,7 @@ def _to_wire(request: MountRequest) -> Json:
 
 
 def _read(path: Path) -> _Wait | None:
-    """Return a recorded wait: its mount was judged before it was told so, and is judged again."""
+    """Read a record; its request is authorized again before it is used."""
     record = read_record(path) or {}
     fields = {field: record.get(key) for key, field in _FIELDS.items()}
     if not all(isinstance(value, str) for value in fields.values()):
@@ -146,7 +143,7 @@ def _read(path: Path) -> _Wait | None:
 
 @contextmanager
 def _log_write_failure() -> Iterator[None]:
-    """Let a record that cannot be written or removed cost no more than an earlier start."""
+    """Log a failed write or removal: the records only speed up resuming after a restart."""
     try:
         yield
     except HostFault as fault:

@@ -1,8 +1,7 @@
 """One attempt's directory: `tree` takes the files, `state` belongs to the download engine.
 
-Others wait while it is asked how many bytes its files take, so it looks at them once and from then
-on counts what the engine says it has done. What a former attempt left is looked through before it
-is gone on with: a link of either kind, a pipe or a name that the listing does not have is damage.
+Its size is read under the collector's lock, so it is measured once and then updated by the engine.
+Before a resume, symlinks, hard links, FIFOs and unlisted files are deleted.
 
 Rules: NS-DL-08, NS-DL-18, NS-RES-05.
 """
@@ -34,7 +33,7 @@ class Workspace:
         number: the attempt's.
 
     Attributes:
-        hashed: is told how far each file can be read, from any thread.
+        hashed: called from any thread with a path and the offset up to which it can be read.
     """
 
     def __init__(self, path: Path, number: int) -> None:
@@ -64,7 +63,7 @@ class Workspace:
             return self._size_bytes
 
     def grew(self, size_bytes: int) -> None:
-        """Count bytes that a file took, negative ones that it gave back."""
+        """Add to the size; negative when a file shrank."""
         with self._lock:
             if self._size_bytes is not None:
                 self._size_bytes += size_bytes
@@ -73,10 +72,9 @@ class Workspace:
         """Keep what a former attempt left of these files, writable, and delete everything else.
 
         Raises:
-            AttemptFault: `InsufficientCapacity`, what is missing has more names than the filesystem
-                has inodes left.
-            HostFault: a file cannot have its name here.
-            OSError: the filesystem refused.
+            AttemptFault: `InsufficientCapacity`, the filesystem has too few free inodes.
+            HostFault: a path is too long for the filesystem.
+            OSError: a filesystem call failed.
         """
         self._check_names(entries)
         listed, folders = {entry.path for entry in entries}, Folders(entries)
@@ -118,7 +116,7 @@ class Workspace:
                 raise HostFault(message, detail=f"path={entry.path!r}")
 
     def _check_inodes(self, needed: int) -> None:
-        """Refuse what can never be whole; a filesystem that says it has none at all makes them."""
+        """Raise if too few inodes are free; a total of 0 means that there is no fixed limit."""
         facts = os.statvfs(self.tree)
         if facts.f_files and needed > facts.f_favail:
             message = (
@@ -128,7 +126,7 @@ class Workspace:
 
 
 def _is_unshared_file(facts: os.stat_result) -> bool:
-    """Say whether this is a plain file of one name: under another it may be a published one."""
+    """Say whether this is a regular file with one link; another link may be in a published tree."""
     return stat.S_ISREG(facts.st_mode) and facts.st_nlink == 1
 
 
