@@ -22,7 +22,7 @@ from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.node.attempt import AttemptProgress
 from gpustack_delivery.node.metrics import CONTENT_TYPE, Metrics
 
-# Each connection costs a thread; at the limit idle ones are closed so that probes get through.
+# Each connection costs a thread; at the limit old ones are closed so that probes get through.
 _LIMITS: Final = ServerLimits(body_bytes=0, connections=128)
 
 

@@ -58,7 +58,7 @@ def artifact(
     status: str = "True",
     resolved: bool = True,
 ) -> ModelArtifact:
-    """Return a resolved artifact, bent where a test wants it bent."""
+    """Return a resolved artifact, with the given changes."""
     facts = Resolved(0.0, digest, DigestSource.HUB, "c" * 40) if resolved else None
     return ModelArtifact(
         Metadata("qwen", "team-a", uid),
@@ -90,7 +90,7 @@ def test_a_request_without_its_parts_is_malformed(change: dict[str, object], mis
 
 
 def test_a_whole_request_is_well_formed() -> None:
-    """A request with all its parts passes the first door, whatever the rules say later."""
+    """A request with all its parts passes validation, whatever the rules say later."""
     check_required_fields(replace(REQUEST, ephemeral=False))
 
 
@@ -174,6 +174,6 @@ def test_a_symlinked_kubelet_directory_is_accepted() -> None:
         ("", False),
     ],
 )
-def test_lies_in_works_dots_out(path: str, *, inside: bool) -> None:
+def test_is_under_resolves_dots(path: str, *, inside: bool) -> None:
     """Strictly below the directory, and absolute."""
     assert is_under(path, PurePosixPath("/a/b")) is inside

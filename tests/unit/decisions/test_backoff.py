@@ -15,7 +15,7 @@ def test_the_delay_doubles_from_a_minute_to_an_hour() -> None:
 
 
 def test_a_record_with_an_absurd_count_still_means_an_hour() -> None:
-    """A damaged ledger may say anything; the wait stays bounded."""
+    """A damaged record may hold any count; the wait stays bounded."""
     assert delay_seconds(10**9) == 3600
 
 
@@ -37,7 +37,7 @@ def test_a_failure_counts_and_holds_back(reason: FailureReason) -> None:
 
 
 @pytest.mark.parametrize("reason", [FailureReason.INVALID_REQUEST, FailureReason.CANCELED])
-def test_nobodys_failure_does_not_hold_back(reason: FailureReason) -> None:
+def test_invalid_configuration_and_cancellation_cause_no_backoff(reason: FailureReason) -> None:
     """A configuration error and a cancellation count nothing and start again at once."""
     decided = backoff_after(reason, 3, now=1000.0)
     assert (decided.failures, decided.retry_at) == (3, 1000.0)

@@ -25,7 +25,7 @@ def test_a_boundary_met_exactly_fits_and_one_byte_more_does_not() -> None:
 
 
 def test_nothing_fits_on_a_filesystem_without_a_size() -> None:
-    """A statfs that answers zero is no invitation."""
+    """A size of zero from statfs does not mean unlimited."""
     assert not fits(FilesystemUsage(0, 0), 0, 80)
 
 
@@ -39,7 +39,7 @@ def test_written_bytes_count_once() -> None:
     ("used", "total", "percent"),
     [(42, 100, 40), (45, 100, 45), (449, 1000, 40), (100, 100, 100), (0, 100, 0), (5, 0, 0)],
 )
-def test_usage_is_told_in_steps_of_five(used: int, total: int, percent: int) -> None:
+def test_usage_is_reported_in_steps_of_five(used: int, total: int, percent: int) -> None:
     """Rounded down, and zero for a filesystem without a size."""
     assert used_percent(FilesystemUsage(total, used)) == percent
 
@@ -63,10 +63,10 @@ def test_usage_is_told_in_steps_of_five(used: int, total: int, percent: int) -> 
         (KubeletThresholds("-1Gi"), 80),
     ],
 )
-def test_the_cap_stays_below_kubelets_lowest_line(
+def test_the_cap_stays_below_kubelets_lowest_threshold(
     thresholds: KubeletThresholds | None, cap: int
 ) -> None:
-    """On a filesystem of 1000 GiB; a line that no cache can stay below leaves 2 percent."""
+    """On a filesystem of 1000 GiB; a threshold that no cache can stay below leaves 2 percent."""
     capped = effective(Watermarks(95, 1), thresholds, 1000 * GIB)
     assert capped.watermarks.high_percent == cap
     assert f"capped at {cap}%" in capped.note

@@ -56,7 +56,7 @@ def test_a_failure_record_goes_a_day_after_the_last_failure() -> None:
 
 
 def test_a_clock_that_was_set_back_protects_nothing_for_ever() -> None:
-    """A time that lies ahead is as old as it lies far: seconds are fresh, years are not."""
+    """A future time counts by its distance from now: seconds are recent, years are not."""
     slip, ahead = NOW + 60.0, NOW + 400 * DAY
     assert chosen(StoredTree("slip", 1, slip), StoredTree("ahead", 1, ahead)) == ["ahead"]
     partials = [Partial("slip", slip), Partial("ahead", ahead)]

@@ -97,10 +97,8 @@ def test_clocks_that_differ(installation: Installation, capsys: pytest.CaptureFi
     assert line.endswith("have NTP set both clocks")
 
 
-def test_a_hub_that_is_silent(
-    installation: Installation, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """What the worker met is repeated with the artifact's name."""
+def test_an_unreachable_hub(installation: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+    """The worker's error is shown with the artifact's name."""
     installation.hub.faults.add(Status(503), at="any")
     installation.artifact("qwen", "team-a")
 
@@ -121,7 +119,7 @@ def test_a_hub_that_is_silent(
 def test_settings_that_are_not_used(
     installation: Installation, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A value that fails its check, and a name with a slip."""
+    """A value that fails its check, and a misspelled name."""
     client = installation.cluster.client
     before = client.get("v1", "Secret", "gpustack-settings", namespace=NAMESPACE)["data"]
     wrong = {"model-store-low-watermark": "NjAl", "model-store-high-watermarks": "ODU="}
@@ -135,7 +133,7 @@ def test_settings_that_are_not_used(
     client.patch("v1", "Secret", "gpustack-settings", {"data": gone}, namespace=NAMESPACE)
 
 
-def test_somebody_who_may_not_ask(
+def test_a_user_without_permissions(
     installation: Installation, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Each check that is refused says so; the others are made."""
@@ -322,7 +320,9 @@ def test_a_node_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
         )
 
 
-def test_a_server_that_is_another(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_a_server_that_is_not_kubernetes(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
     """Something answers at the kubeconfig's address, and it is no cluster."""
     with Origin(lambda _seen, wire: wire.respond(200, b"welcome")) as origin:
         kubeconfig = write_kubeconfig(tmp_path, origin.url)

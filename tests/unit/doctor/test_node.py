@@ -46,7 +46,7 @@ class DoctorOnNode:
         return run_doctor(self.installation.cluster, capsys, *self.flags(**changed))
 
     def set_hub_settings(self, endpoint: str, ca_bundle: str = "") -> None:
-        """Change the Settings of the way to the hubs, and wait until they are in force."""
+        """Change the hub Settings, and wait until the node has applied them."""
         client, clock = self.installation.cluster.client, self.installation.clock
         settings = {
             "model-artifact-huggingface-endpoint": endpoint,
@@ -104,7 +104,7 @@ def test_kubelets_directory(
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
-    """Another folder, and one whose mounts reach nobody."""
+    """Another folder, and one without mount propagation."""
     findings = doctor_on_node.findings(capsys, kubelet_dir=tmp_path)
     assert findings["kubelet directory"].startswith(
         f"{tmp_path} is not kubelet's; name its --root-dir"
@@ -146,7 +146,7 @@ def test_the_caches_disk(
 def test_what_the_cluster_lacks(
     doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Rights that somebody took away, and a configuration that nobody wrote."""
+    """Missing RBAC permissions, and a missing NodeModelStore."""
     cluster = doctor_on_node.installation.cluster
     cluster.client.create(
         {
@@ -183,9 +183,7 @@ def test_a_machine_without_a_kubeconfig(
     assert not any(findings.values())
 
 
-def test_the_way_to_the_hub(
-    doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_hub_connectivity(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]) -> None:
     """A hub that refuses connections, and a CA bundle that nobody made."""
     endpoint = doctor_on_node.installation.hub.url
     with refusing_address() as address:
@@ -218,7 +216,7 @@ def test_the_host_that_sends_files(
     assert "does not send them: a connection that was refused; let the node reach " in findings
 
 
-def test_the_way_through_a_proxy(
+def test_hub_connectivity_through_a_proxy(
     doctor_on_node: DoctorOnNode,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,

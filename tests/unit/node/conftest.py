@@ -1,4 +1,4 @@
-"""The stage as a fixture."""
+"""The fixture of a node with a plugin."""
 
 from __future__ import annotations
 

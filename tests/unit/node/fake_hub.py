@@ -1,4 +1,4 @@
-"""A hub in memory for the stage: it lists, and it downloads from itself through a gate."""
+"""An in-memory hub whose downloads block until the test sets its `gate` event."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ class FakeHub:
 
 
 class FakeHubClient:
-    """One way to the fake hub; counts its closing there."""
+    """A `HubClient` for the fake hub, which counts how many were closed."""
 
     def __init__(self, hub: FakeHub) -> None:
         self._hub = hub

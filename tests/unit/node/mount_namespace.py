@@ -1,4 +1,4 @@
-"""Scenes that mount and unmount for real, each in a process and a mount namespace of its own."""
+"""Runs test scripts that make real mounts, each in its own process and mount namespace."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from pathlib import Path
 
 
 def run_in_mount_namespace(script: str) -> None:
-    """Run a scene; its failure is this test's.
+    """Run a Python script in a new mount namespace.
 
     Raises:
-        AssertionError: it failed; the message is what it said.
+        AssertionError: it failed; the message is its standard error.
     """
     done = subprocess.run(  # noqa: S603 - our own script
         ["unshare", "--mount", sys.executable, "-c", script],  # noqa: S607 - on PATH

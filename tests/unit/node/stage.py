@@ -1,4 +1,4 @@
-"""A whole plugin on a small stage: real files and sockets; API, mounts, disk and hub in memory."""
+"""Test harness for a plugin: real files and sockets; API, mounts, disk and hub in memory."""
 
 from __future__ import annotations
 
@@ -213,7 +213,7 @@ class Stage:
         return "OK", ""
 
     def start_blocked_download(self) -> str:
-        """Start, and have a Pod wait for a download that the gate holds up; return its digest."""
+        """Start, with a Pod whose download blocks on `hub.gate`; return its digest."""
         digest = self.artifact()
         self.hub.gate.clear()
         self.start()
@@ -222,7 +222,7 @@ class Stage:
         return digest
 
     def advance_until(self, condition: Callable[[], object], what: str = "the condition") -> None:
-        """Let time pass in small steps until a condition holds."""
+        """Advance the clock in small steps until a condition holds."""
 
         def stepped() -> object:
             self.clock.advance(5)

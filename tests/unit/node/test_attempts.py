@@ -1,4 +1,4 @@
-"""Attempts: who joins, who is tried next, how they end, and how they wait."""
+"""Attempts: concurrent mounts, fallback to the next artifact, failures and backoff."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_concurrent_mounts_join_one_attempt_and_bring_their_own_credentials(stag
     assert set(stage.hub.tokens) == {Token("rotated")}
 
 
-def test_a_refused_source_gives_way_to_the_next_artifact(stage: Stage) -> None:
+def test_a_refused_artifact_falls_back_to_the_next(stage: Stage) -> None:
     """Tokens never cross: each source is listed with its own."""
     digest = stage.artifact()
     stage.artifact("copy", "team-b", repository="other/copy")
@@ -113,7 +113,7 @@ def test_no_file_name_of_a_listing_leaves_the_log(
     caplog: pytest.LogCaptureFixture,
     entries: list[tuple[str, int, str]],
 ) -> None:
-    """A status is the whole cluster's, and the names are one tenant's."""
+    """The status is visible cluster-wide, and the file names belong to one tenant."""
     digest = stage.artifact()
     monkeypatch.setattr(
         stage.hub, "list_tree", lambda *_: tuple(ManifestEntry(*one) for one in entries)
@@ -149,7 +149,7 @@ def test_a_mount_published_before_stays_mountable_under_an_invalid_spec(stage: S
 
 
 def test_a_credential_that_was_not_refused_is_tried_as_soon_as_it_may(stage: Stage) -> None:
-    """The pause is the digest's; the Pod that caused it must not make the next attempt its own."""
+    """Backoff is per digest; the Pod that caused it must not starve the others."""
     digest = stage.artifact()
     stage.artifact("copy", "team-b", repository="other/copy")
     good = {"namespace": "team-b", "name": "copy", "token": "good"}

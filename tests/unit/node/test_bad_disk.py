@@ -1,4 +1,4 @@
-"""A disk that is full, broken or read-only: the reason is told, nothing is lost, and it goes on."""
+"""A full, broken or read-only disk: the plugin reports why, loses nothing and recovers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.unit.node.stage import Stage
 def test_a_rename_that_fails_publishes_nothing_and_keeps_the_partial(
     stage: Stage, monkeypatch: pytest.MonkeyPatch, place: str, number: int, reason: str
 ) -> None:
-    """Of the tree to its place, or of what is written beside it; the next attempt publishes."""
+    """Whether of the tree, its marker or its listing; the next attempt publishes."""
     digest = stage.artifact()
     name = digest.removeprefix("sha256:")
     stage.start()
@@ -83,7 +83,7 @@ def test_a_publication_that_cannot_be_synced_is_a_partial_again(stage: Stage) ->
 def test_an_outcome_that_cannot_be_written_holds_for_this_process(
     stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Backoff without a ledger is still backoff; the log says what is wrong."""
+    """The backoff applies from memory, and the failed write is logged."""
     digest = stage.artifact()
     stage.start()
 
@@ -99,8 +99,8 @@ def test_an_outcome_that_cannot_be_written_holds_for_this_process(
     stage.disk.fail_sync = lambda path: False
 
 
-def test_a_ledger_that_cannot_be_written_ends_the_attempt_with_its_reason(stage: Stage) -> None:
-    """What cannot be remembered asks no hub; Pod and status hear why, and then it goes on."""
+def test_an_unwritable_record_ends_the_attempt_with_its_reason(stage: Stage) -> None:
+    """No hub is called; the mount call and the status give the reason, and the plugin recovers."""
     digest = stage.artifact()
     stage.start()
     stage.disk.fail_sync = lambda path: "digests" in path.parts
@@ -128,10 +128,10 @@ def test_records_that_cannot_be_removed_hold_up_no_unmount(stage: Stage) -> None
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE, errno.ENOMEM])
 @pytest.mark.parametrize("what", ["marker", "manifest.json", "tree"])
-def test_a_tree_that_cannot_be_looked_at_for_want_of_files_is_not_damaged(
+def test_a_tree_is_not_damaged_when_descriptors_run_out(
     stage: Stage, monkeypatch: pytest.MonkeyPatch, what: str, number: int
 ) -> None:
-    """A process that can open nothing more knows nothing of a tree, and takes none out."""
+    """Running out of file descriptors must not remove a tree."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -156,7 +156,7 @@ def test_a_tree_that_cannot_be_looked_at_for_want_of_files_is_not_damaged(
 
 
 @pytest.mark.parametrize("place", ["partial", "refs", "digests"])
-def test_a_folder_that_cannot_be_read_is_told_by_its_error(
+def test_an_unreadable_folder_is_reported_with_its_error(
     stage: Stage, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, place: str
 ) -> None:
     """While the plugin runs nothing is collected, and a start waits until it can be read."""
@@ -187,7 +187,7 @@ def test_a_folder_that_cannot_be_read_is_told_by_its_error(
 def test_a_last_use_that_cannot_be_written_costs_no_mount(
     stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """An age is worth less than a running Pod."""
+    """The mount succeeds without the record."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -268,5 +268,5 @@ stage.close()
 
 @pytest.mark.needs("kernel-mounts")
 def test_a_cache_that_became_read_only_is_served() -> None:
-    """Whatever a kill left there: mounts stay, unmounts work, and what is new hears why not."""
+    """After a crash too: mounts stay, unmounts work, and new mounts fail with the reason."""
     run_in_mount_namespace(_ON_A_READ_ONLY_CACHE)

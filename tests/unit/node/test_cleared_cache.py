@@ -16,7 +16,7 @@ from tests.unit.node.stage import Stage
 
 
 def test_a_cache_that_was_emptied_is_laid_out_again(stage: Stage) -> None:
-    """The next mount delivers the tree again, and the next start takes the root for ours."""
+    """The next mount delivers the tree again, and the next start accepts the root."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -29,7 +29,7 @@ def test_a_cache_that_was_emptied_is_laid_out_again(stage: Stage) -> None:
     assert stage.publish(digest, "u3") == ("OK", "")
 
 
-def test_a_root_that_was_removed_is_made_and_taken_anew(stage: Stage) -> None:
+def test_a_removed_root_is_recreated_and_locked(stage: Stage) -> None:
     """Another plugin must not use the new one at the same time."""
     digest = stage.artifact()
     stage.start()

@@ -64,7 +64,7 @@ def published(stage: Stage, *digests: str) -> list[bool]:
 
 @pytest.mark.parametrize("how", ["unmounted before it", "mounts that it ended"])
 def test_the_grace_outlives_a_restart(stage: Stage, how: str) -> None:
-    """Ten minutes without a reference are ten minutes, for whom a reboot unmounted too."""
+    """The grace period continues after a restart, also for trees that a reboot unmounted."""
     small_disk(stage, 100 * KIB)
     stage.configure(watermarks={"highPercent": 60, "lowPercent": 1})
     stage.start()
@@ -90,7 +90,7 @@ def test_the_grace_outlives_a_restart(stage: Stage, how: str) -> None:
 
 
 def test_a_held_tree_is_not_removed(stage: Stage) -> None:
-    """Between the look and the bind nothing takes it away."""
+    """It is protected between the lookup and the bind mount."""
     small_disk(stage, 100 * KIB)
     stage.configure(watermarks={"highPercent": 2, "lowPercent": 1})
     stage.disk.total_bytes = 10_000 * KIB
@@ -153,7 +153,7 @@ def test_pins_outlive_their_node_store(stage: Stage) -> None:
 
 @pytest.mark.parametrize("ended", [False, True])
 def test_a_tree_that_is_mounted_after_it_was_chosen_stays(stage: Stage, *, ended: bool) -> None:
-    """References and uses are asked again in the moment of removal: others may take minutes."""
+    """References and uses are checked again at removal: earlier removals may take minutes."""
     small_disk(stage, 100 * KIB)
     stage.configure(watermarks={"highPercent": 60, "lowPercent": 1})
     digest = model(stage, "a")
@@ -163,7 +163,7 @@ def test_a_tree_that_is_mounted_after_it_was_chosen_stays(stage: Stage, *, ended
     measured: list[int] = []
 
     def measure() -> int:
-        # The second look at the usage comes between the choice and the removal.
+        # The second measurement of the usage comes between the choice and the removal.
         measured.append(1)
         if len(measured) == 2:
             assert stage.publish(digest, "late", name="a") == ("OK", "")

@@ -12,7 +12,7 @@ import pytest
 from spec_tests.waiting import eventually
 from tests.unit.node.stage import Stage
 
-MANY = 150  # more than the port has places
+MANY = 150  # more than the connection limit
 _ASKING = b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n"
 
 

@@ -1,5 +1,4 @@
-"""What stands on the disk is wrong: nothing crashes, nothing is lost for long, no wrong byte is
-mounted."""
+"""Damaged files in the cache: the plugin recovers and never mounts wrong content."""
 
 from __future__ import annotations
 
@@ -74,7 +73,7 @@ def test_garbage_in_a_record_stops_nothing(stage: Stage, where: str, garbage: st
 
 @pytest.mark.parametrize("where", ["refs", "digests"])
 def test_a_directory_in_a_records_place_is_passed_over(stage: Stage, where: str) -> None:
-    """It is nobody's record."""
+    """A directory with a record's name is ignored."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -86,10 +85,10 @@ def test_a_directory_in_a_records_place_is_passed_over(stage: Stage, where: str)
 
 @pytest.mark.parametrize("what", ["a link", "a pipe"])
 @pytest.mark.parametrize("where", ["refs", "digests", "marker", "manifest.json"])
-def test_what_is_no_file_in_a_records_place_is_no_record(
+def test_a_fifo_or_symlink_is_not_read_as_a_record(
     stage: Stage, tmp_path: Path, where: str, what: str
 ) -> None:
-    """Nobody waits at a pipe, and what a link leads to is not believed."""
+    """Reading does not block on a FIFO or follow a symlink."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -107,7 +106,7 @@ def test_what_is_no_file_in_a_records_place_is_no_record(
 
 
 def test_records_that_a_kill_left_half_written_are_removed(stage: Stage) -> None:
-    """Nobody else ever would: their names come from targets and digests that may not come back."""
+    """They might never be overwritten: their target or digest may not be used again."""
     stage.start()
     stage.stop()
     ledger = stage.cache / "ledger"
@@ -119,8 +118,8 @@ def test_records_that_a_kill_left_half_written_are_removed(stage: Stage) -> None
 
 
 @pytest.mark.parametrize("what", ["a link", "a link to nothing", "a second name", "a pipe"])
-def test_what_is_planted_where_a_record_is_written_is_replaced(tmp_path: Path, what: str) -> None:
-    """Nothing outside is written or made, and nobody waits at a pipe."""
+def test_a_special_file_at_a_records_path_is_replaced(tmp_path: Path, what: str) -> None:
+    """Nothing outside is written or made, and a FIFO does not block."""
     outside = tmp_path / "outside"
     outside.write_text("precious")
     scratch = tmp_path / "r.json.tmp"
@@ -167,7 +166,7 @@ def test_a_damaged_layout_file_is_refused_untouched(stage: Stage, content: bytes
 
 
 def test_two_first_starts_cannot_both_take_a_root(tmp_path: Path) -> None:
-    """The lock stands before the first byte is written, so no window lets two through."""
+    """The lock is acquired before the first write."""
     disk = FakeDisk()
     inside, go = threading.Event(), threading.Event()
 
@@ -190,7 +189,7 @@ def test_two_first_starts_cannot_both_take_a_root(tmp_path: Path) -> None:
         second.close()
 
 
-def test_the_cache_is_laid_out_to_last(stage: Stage) -> None:
+def test_the_cache_layout_is_synced(stage: Stage) -> None:
     """A tree is as durable as the directory that holds `published`."""
     stage.start()
     assert {stage.cache, stage.cache / "ledger"} <= set(stage.disk.synced)

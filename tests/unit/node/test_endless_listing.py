@@ -1,4 +1,4 @@
-"""A hub whose listing has no end: the attempt ends when it is to, and with a reason."""
+"""A hub that paginates for ever: the attempt times out or is cancelled."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class EndlessHub:
 
 @pytest.fixture
 def listing(stage: Stage) -> Iterator[str]:
-    """Start a plugin on a real way to an endless hub, and an attempt; give its digest."""
+    """Start an attempt against an endless hub over real HTTP; yield its digest."""
     with Origin(EndlessHub()) as origin:
         stage.configure(hub={"huggingFaceEndpoint": origin.url})
         digest = stage.artifact()
@@ -51,7 +51,7 @@ def running(stage: Stage) -> list[object]:
     return found
 
 
-def test_a_mount_that_waits_hears_a_reason(stage: Stage, listing: str) -> None:
+def test_an_endless_listing_times_out_with_a_reason(stage: Stage, listing: str) -> None:
     """Five minutes of listing are enough: then the attempt has failed, and says so."""
     for _ in range(10):
         stage.clock.advance(29)

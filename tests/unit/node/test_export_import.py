@@ -22,7 +22,7 @@ OTHER = {"a/b": b"1" * 3000, "ünï ćode": b"2" * 70_000}
 
 @pytest.fixture
 def offline(stage: Stage) -> Iterator[Stage]:
-    """Yield a node of another cluster, whose plugin runs and whose hub is away."""
+    """Yield a node of another cluster, whose plugin runs and whose hub is unreachable."""
     made = Stage()
     made.configure()
     made.start()
@@ -32,7 +32,7 @@ def offline(stage: Stage) -> Iterator[Stage]:
 
 @pytest.fixture
 def digests(stage: Stage) -> list[str]:
-    """Publish two trees on the near node."""
+    """Publish two trees on the exporting node."""
     found = []
     for name, files in (("one", FILES), ("two", OTHER)):
         found.append(stage.artifact(name, repository=f"org/{name}", files=files))
@@ -95,7 +95,7 @@ def test_an_imported_tree_is_published_once(
     assert offline.tree(digests[0]).is_dir()
 
 
-def test_an_import_mends_a_tree_whose_marker_was_removed(
+def test_an_import_repairs_a_tree_whose_marker_was_removed(
     stage: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
     """So a damaged tree is replaced where no hub is, also if the plugin looks before a mount."""
@@ -126,7 +126,7 @@ def test_an_import_stays_when_the_download_ends(
     assert offline.tree(digest).stat().st_ino == mounted.st_ino
 
 
-def test_a_status_tells_neighbours_of_an_imported_tree(
+def test_an_imported_tree_appears_in_the_status(
     stage: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
     """No Pod has to ask for it first: that is where other nodes look for it."""
@@ -211,7 +211,7 @@ def test_a_damaged_tree_is_not_exported(
     assert not (tmp_path / "m.tar").exists()
 
 
-def test_foreign_members_are_passed_over(offline: Stage, tmp_path: Path) -> None:
+def test_unlisted_archive_members_are_ignored(offline: Stage, tmp_path: Path) -> None:
     """Nothing of an archive is written but what a listing names."""
     with tarfile.open(tmp_path / "x.tar", "w") as archive:
         for name in ("../../out", "/out", f"{'0' * 64}/tree/out", "f" * 64 + "/manifest.json"):

@@ -1,4 +1,4 @@
-"""Every field of every call with everything wrong for it: one clear answer, and nothing lost.
+"""Invalid values in every field of every CSI call: a clear error, and nothing is lost.
 
 `PUBLISH` and `UNPUBLISH` have a row for each field of the message; a field without one fails.
 """
@@ -139,7 +139,7 @@ def test_publish_with_a_wrong_field(stage: Stage, digest: str, field: str) -> No
 
 @pytest.mark.parametrize("name", ["loop", "file"])
 def test_publish_where_the_filesystem_refuses(stage: Stage, digest: str, name: str) -> None:
-    """A loop of links or a file among the directories is said in the system's words."""
+    """A loop of links or a file among the directories is reported with its strerror."""
     answer = stage.publish(digest, "new", target_path=str(stage.pods / name / "mount"))
     check_response(stage, answer, {"INTERNAL"}, name)
     assert answer[1].startswith("the target directory cannot be made: ")
@@ -166,8 +166,8 @@ def test_publish_with_a_wrong_attribute(stage: Stage, digest: str, key: str) -> 
     assert stage.publish(digest, "new", volume_context=extra) == ("OK", "")
 
 
-def test_what_means_nothing_is_served_and_survives_a_restart(stage: Stage, digest: str) -> None:
-    """Odd volume ids and capabilities are kubelet's affair; the references hold them whole."""
+def test_ignored_fields_are_served_and_survive_a_restart(stage: Stage, digest: str) -> None:
+    """Unusual volume ids and capabilities are accepted, and the references keep them intact."""
     for number, (field, value) in enumerate(HARMLESS):
         answer = stage.publish(digest, f"p{number}", **{field: value})  # type: ignore[arg-type]
         check_response(stage, answer, SERVED, value)
@@ -207,8 +207,8 @@ def test_an_empty_request_is_answered(stage: Stage, digest: str, name: str) -> N
     assert code == (own | of_volumes).get(name, "UNIMPLEMENTED")
 
 
-def test_the_registrar_hears_anything(stage: Stage, digest: str) -> None:
-    """Kubelet's words are kept and logged in one line; the next acceptance clears them."""
+def test_the_registrar_accepts_any_error_text(stage: Stage, digest: str) -> None:
+    """Kubelet's error is kept and logged in one line; the next acceptance clears them."""
     registry = stage.kubelet / "plugins_registry"
     registry.mkdir()
     registrar = Registrar(stage.socket, registry)

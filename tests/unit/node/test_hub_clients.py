@@ -1,4 +1,4 @@
-"""Routes: which hub a kind of source leads to, and one real download through all of it."""
+"""Hub clients: which hub each kind of source gets, and which configurations are refused."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from gpustack_delivery.vocabulary.node_store import HubAccess
 
 @pytest.fixture
 def factory() -> HubClientFactory:
-    """Return a router on the real machine."""
+    """Return a factory of real hub clients."""
     clock = SystemClock()
     return HubClientFactory(NodeDownloadLimits(clock), clock, KernelDisk())
 
@@ -46,7 +46,7 @@ def test_each_kind_of_source_has_its_hub(factory: HubClientFactory) -> None:
         (HubAccess("https://hub.example"), "no certificate in here"),
     ],
 )
-def test_what_cannot_be_executed_is_refused_when_it_is_applied(
+def test_an_invalid_hub_configuration_is_refused_when_it_is_applied(
     factory: HubClientFactory, access: HubAccess, bundle: str
 ) -> None:
     """Before any download asks for it."""

@@ -1,4 +1,4 @@
-"""A tree that stood still is looked at shortly, and nothing that happened to it is overlooked."""
+"""The check before a mount: an unchanged tree takes the fast path, and no change is missed."""
 
 from __future__ import annotations
 
@@ -106,8 +106,8 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.parametrize("what", DAMAGE)
-def test_what_happens_after_a_look_is_found_by_the_next(tree: Path, what: str) -> None:
-    """Whatever it is, in whatever tick of the kernel, although that look could be a short one."""
+def test_a_change_after_one_check_is_found_by_the_next(tree: Path, what: str) -> None:
+    """Every kind of damage is found, even when the fast path was available."""
     inspection = tree_of(tree, ["a", "d/b"], SystemClock())
     assert inspection.difference() == ""
     DAMAGE[what](tree)
@@ -115,8 +115,8 @@ def test_what_happens_after_a_look_is_found_by_the_next(tree: Path, what: str) -
     assert inspection.difference() != ""
 
 
-def test_a_tree_that_stood_still_is_not_listed_again(tree: Path, listed: list[str]) -> None:
-    """Only what changed, or was found wrong, is looked at whole."""
+def test_an_unchanged_tree_is_not_listed_again(tree: Path, listed: list[str]) -> None:
+    """Only a changed or damaged tree is scanned in full."""
     inspection = tree_of(tree, ["a", "d/b"], Later())
     listed.clear()
     assert inspection.difference() == ""
@@ -148,7 +148,7 @@ def test_a_fresh_change_time_hides_nothing(
 
 
 def test_a_tree_of_very_many_folders_is_not_remembered(tree: Path, listed: list[str]) -> None:
-    """Somebody's listing decides how many there are, and every one would be kept."""
+    """A repository's author controls their number, so the cache of ctimes is bounded."""
     inspection = tree_of(tree, [f"{number:04}/f" for number in range(1000)], Later())
     listed.clear()
     assert inspection.difference() == ""

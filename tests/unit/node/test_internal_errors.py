@@ -1,4 +1,4 @@
-"""When the machine fails or we do: every door answers, says it once, and recovers."""
+"""Host failures and unexpected exceptions: the plugin responds, logs no secret and recovers."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ def test_identity_and_node_say_what_kubelet_asks(stage: Stage) -> None:
     assert stage.ask(f"{node}/NodeGetInfo", csi_pb2.NodeGetInfoResponse).node_id == NODE
 
 
-def test_a_mistake_of_ours_in_a_call_is_internal_and_says_nothing(
+def test_an_exception_in_a_call_is_internal_and_its_text_is_withheld(
     stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The text of an unknown error may hold anything, so neither kubelet nor the log hears it."""
+    """The text of an unknown error may hold anything, so neither kubelet nor the log gets it."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -50,7 +50,7 @@ def test_a_mistake_of_ours_in_a_call_is_internal_and_says_nothing(
     assert CANARY not in caplog.text
 
 
-def test_a_mistake_of_ours_in_an_attempt_ends_it_with_a_record(
+def test_an_exception_in_an_attempt_is_recorded_as_a_failure(
     stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It backs off like any failure, and the running set is empty again."""
@@ -69,7 +69,7 @@ def test_a_mistake_of_ours_in_an_attempt_ends_it_with_a_record(
     stage.mounted(digest)
 
 
-def test_a_mistake_in_a_round_does_not_silence_the_node(
+def test_an_exception_does_not_stop_the_reporter(
     stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The reporter logs it and tries again."""
@@ -89,8 +89,8 @@ def test_a_mistake_in_a_round_does_not_silence_the_node(
     stage.advance_until(lambda: stage.model(digest).get("state") == "Ready")
 
 
-def test_a_reference_that_was_told_is_taken_back_when_the_mount_fails(stage: Stage) -> None:
-    """A report between the record and the bind tells of a mount that never comes to be."""
+def test_a_reported_reference_is_withdrawn_when_the_mount_fails(stage: Stage) -> None:
+    """A status written between the record and the bind mount is corrected afterwards."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -123,7 +123,7 @@ def test_mounts_that_keep_coming_back_are_given_up(stage: Stage) -> None:
 def test_no_credential_reaches_a_log_a_status_or_a_file(
     stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Through success, failure, cancellation and restart, at the most talkative level."""
+    """Through success, failure, cancellation and restart, at the DEBUG level."""
     caplog.set_level(logging.DEBUG)
     digest = stage.artifact()
     stage.hub.gate.clear()

@@ -1,6 +1,4 @@
-"""A new revision: what a published tree has is linked, once the hub has shown that it would send
-it, and whatever speaks against a link ends in a download.
-"""
+"""Files of published trees are linked once the hub proves access, and downloaded otherwise."""
 
 from __future__ import annotations
 
@@ -47,7 +45,7 @@ def contents(tree: Path) -> dict[str, bytes]:
 
 
 def test_only_what_changed_is_downloaded_and_stored(stage: Stage, first: str) -> None:
-    """The hub is asked by the new artifact's own credential, and each byte stands on disk once."""
+    """The hub is asked by the new artifact's own credential, and each byte is stored once."""
     second = second_revision(stage)
     assert stage.hub.fetched == ["config.json"]
     assert sorted(stage.hub.sampled) == [
@@ -90,7 +88,7 @@ def test_a_file_that_the_hub_does_not_send_is_not_linked(
 
 
 def test_a_hub_that_sends_something_else_proves_nothing(stage: Stage, first: str) -> None:
-    """Who lists a digest without having the content gets what he has, and that is refused."""
+    """A hub that lists a digest without having its content fails the download's hash check."""
     digest = stage.artifact("next", "team-b", repository="org/next", files=SECOND)
     stage.hub.sample = lambda *_: b"\0" * 4096  # type: ignore[method-assign]
     stage.stop()
@@ -118,7 +116,7 @@ def test_damage_does_not_spread(stage: Stage, first: str) -> None:
     assert contents(stage.tree(first)) == FIRST
 
 
-def test_a_file_that_stands_twice_is_linked_twice(stage: Stage, first: str) -> None:
+def test_a_duplicate_file_is_linked_twice(stage: Stage, first: str) -> None:
     """One proof is enough for one content."""
     files = SECOND | {"copy/model.bin": WEIGHTS}
     second = second_revision(stage, files)
@@ -131,7 +129,7 @@ def test_a_file_that_stands_twice_is_linked_twice(stage: Stage, first: str) -> N
 def test_a_filesystem_without_another_link_costs_a_download(
     stage: Stage, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The number of names that a file may have is limited, and some filesystems take only one."""
+    """Hard links per file are limited, and some filesystems have none."""
 
     def refuse(*_: object, **__: object) -> None:
         raise OSError(errno.EMLINK, os.strerror(errno.EMLINK))
@@ -166,7 +164,7 @@ def test_links_outlive_a_restart_and_the_tree_they_came_from(stage: Stage, first
 
 
 def test_nothing_of_an_unfinished_tree_is_a_published_file(stage: Stage, first: str) -> None:
-    """What a download may write to has one name: an engine of any version cannot harm a tree."""
+    """Files that a download writes have one link, so no version can change a published tree."""
     interrupted(stage)
     partial = stage.cache / "partial"
     written = [p for p in partial.glob("*/*/tree/**/*") if p.is_file()]

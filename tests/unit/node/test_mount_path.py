@@ -12,7 +12,7 @@ from tests.unit.node.stage import FILES, Stage
 
 
 def test_mounts_wait_until_the_artifacts_are_read(stage: Stage) -> None:
-    """Unavailable, not refused, while the API is away; ready only afterwards."""
+    """Unavailable, not refused, while the API is unreachable; ready only afterwards."""
     digest = stage.artifact()
     stage.kube.trouble.extend(Unreachable("away", code=503) for _ in range(40))
     stage.start(synced=False)
@@ -120,7 +120,7 @@ def test_a_damaged_tree_is_delivered_again_before_it_is_mounted(stage: Stage, go
 
 
 def test_a_percent_sign_reaches_an_event_as_one(stage: Stage) -> None:
-    """kubelet takes an answer for a format, and would show `100%!d(MISSING)one` otherwise."""
+    """kubelet uses the message as a format string, which would give `100%!d(MISSING)one`."""
     digest = stage.artifact()
     stage.start()
     message = stage.publish(digest, name="100%done")[1]

@@ -1,7 +1,7 @@
-"""A Pod that may have no more threads, from each one on that the plugin starts at work.
+"""The Pod's PID limit is reached, at each point where the plugin starts a thread.
 
-`Shortage` refuses them as the system does. Whatever cannot be done is said, nothing waits for a
-thread that never was, and all is well again when there are threads.
+`Shortage` makes `Thread.start` fail. The plugin reports what it cannot do, never waits for a thread
+that did not start, and recovers when threads are available again.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ MESSAGE = "the plugin can start no more threads"
 
 
 class Shortage:
-    """Lets so many more threads of some name begin, and then none."""
+    """Lets a number of threads with a given name start, and fails the rest."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._lock = threading.Lock()
@@ -94,8 +94,8 @@ def test_a_download_goes_on_with_fewer_or_says_why_not(
         site.close()
 
 
-def test_a_mount_hears_that_no_download_can_begin(stage: Stage, shortage: Shortage) -> None:
-    """No attempt is left behind that nobody makes: the next call begins one, and a stop ends."""
+def test_a_mount_reports_that_no_download_can_start(stage: Stage, shortage: Shortage) -> None:
+    """No attempt without a thread remains: the next call starts one, and `stop` returns."""
     digest = stage.artifact()
     stage.start()
     shortage.begin(0, "download:")
@@ -106,7 +106,7 @@ def test_a_mount_hears_that_no_download_can_begin(stage: Stage, shortage: Shorta
     stage.stop()
 
 
-def test_a_listing_that_nobody_could_end_does_not_begin(shortage: Shortage) -> None:
+def test_a_listing_does_not_start_without_its_timeout_thread(shortage: Shortage) -> None:
     """Neither is it counted among those that are under way."""
     timeouts = HubTimeouts(WalkedClock())
     shortage.begin(0)
@@ -118,8 +118,8 @@ def test_a_listing_that_nobody_could_end_does_not_begin(shortage: Shortage) -> N
         eventually(lambda: open_request.aborted, "the end of all calls")
 
 
-def test_calls_are_answered_by_threads_that_are_there(stage: Stage, shortage: Shortage) -> None:
-    """One that could not be given a thread would be the last that the socket answers."""
+def test_calls_need_no_new_threads(stage: Stage, shortage: Shortage) -> None:
+    """Failing to start a thread for a call would kill the gRPC server."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)

@@ -1,4 +1,4 @@
-"""What lies in a partial and is none of the download's: never followed, never mounted, mended."""
+"""Foreign files in a partial download are deleted, and never followed or mounted."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ PLANTED: dict[str, Callable[[Path, Path], None]] = {
 
 
 @pytest.mark.parametrize("what", PLANTED)
-def test_what_is_planted_between_two_attempts_is_not_followed_and_goes(
+def test_files_planted_between_attempts_are_deleted_and_not_followed(
     stage: Stage, what: str
 ) -> None:
     """The next attempt publishes exactly the listing, and nothing outside was touched."""
@@ -86,8 +86,8 @@ def test_what_is_planted_between_two_attempts_is_not_followed_and_goes(
     }
 
 
-def test_what_is_no_file_among_the_engines_notes_goes(tmp_path: Path) -> None:
-    """A link or a pipe in place of a note would end one attempt after the other."""
+def test_special_files_in_the_state_directory_are_deleted(tmp_path: Path) -> None:
+    """A link or a pipe in place of a checkpoint would end one attempt after the other."""
     partials, outside = Partials(CacheRoot(tmp_path, FakeDisk())), tmp_path / "outside"
     outside.mkdir()
     (outside / "note").write_bytes(PRECIOUS)
@@ -146,7 +146,7 @@ def entries(*paths: str) -> list[ManifestEntry]:
 def test_a_name_that_the_filesystem_does_not_take_is_refused_before_a_byte_moves(
     workspace: Workspace, path: str
 ) -> None:
-    """And in words that blame no disk."""
+    """The message does not blame the disk."""
     with pytest.raises(HostFault, match="longer than the filesystem takes"):
         workspace.keep(entries("good", path))
     workspace.keep(entries("a" * 255, "d/" + "é" * 127, "d/" * 1700 + "f"))
@@ -168,7 +168,7 @@ def deep(workspace: Workspace) -> Iterator[Path]:
 
 
 def test_a_tree_of_any_depth_is_seen_measured_and_deleted(workspace: Workspace, deep: Path) -> None:
-    """A listing's author chooses the depth, and no depth of ours is in the way."""
+    """A repository's author chooses the depth, so no recursion limit may apply."""
     assert sum(1 for _ in walk(deep)) == 1801
     assert workspace.size_bytes() == 0
     workspace.keep(entries("d/" * 1800 + "f"))
@@ -177,7 +177,7 @@ def test_a_tree_of_any_depth_is_seen_measured_and_deleted(workspace: Workspace, 
     assert not deep.exists()
 
 
-def test_a_partial_that_was_looked_through_is_not_looked_at_again(
+def test_a_partial_is_scanned_only_once(
     workspace: Workspace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Others wait while a reservation asks for its size, however many files it has."""

@@ -24,7 +24,7 @@ from tests.unit.node.stage import Stage
 WEIGHTS = bytes(range(256)) * 40
 
 
-def test_a_collection_removes_what_was_said(stage: Stage) -> None:
+def test_a_collection_removes_what_the_dry_run_listed(stage: Stage) -> None:
     """Shared files are freed with their last tree, and what is in use, pinned or recent stays."""
     digests = {}
     pinned = stage.artifact("pinned", repository="org/pinned", files={"f": b"pinned"})
@@ -105,7 +105,7 @@ def test_watermarks_and_pins_are_the_nodes_own(
 def test_wrong_input_is_one_line(
     flags: list[str], said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It names what would do."""
+    """The message says what is accepted."""
     for folder in ("published", "partial"):
         (tmp_path / folder).mkdir()
     (tmp_path / "layout").write_bytes(b"gpustack-model-store v1\n")
@@ -113,7 +113,7 @@ def test_wrong_input_is_one_line(
     assert said in capsys.readouterr().err
 
 
-def test_one_filesystem_is_told_by_its_device(tmp_path: Path) -> None:
+def test_a_shared_filesystem_is_recognized_by_its_device(tmp_path: Path) -> None:
     """As in the mount table: stat() has another number for each subvolume of one btrfs."""
     hub = HubAccess("https://hub.example")
     spec = NodeStoreSpec(Watermarks(90, 80), DownloadLimits(8), hub)

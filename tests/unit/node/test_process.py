@@ -64,8 +64,7 @@ def test_a_process_serves_and_ends_on_a_signal(stage: Stage, kubeconfig: Path) -
 
 
 def test_signals_and_core_files_of_a_process(stage: Stage, kubeconfig: Path) -> None:
-    """One thread takes the signal that ends it, as any other would wake nobody; what it has in
-    memory, credentials among it, is written nowhere when it crashes."""
+    """Only one thread receives the stop signals, and no core file can leak credentials."""
     with plugin(stage, kubeconfig) as process:
         tasks = list(Path(f"/proc/{process.pid}/task").iterdir())
         assert len(tasks) > 5
@@ -76,7 +75,7 @@ def test_signals_and_core_files_of_a_process(stage: Stage, kubeconfig: Path) -> 
 
 
 def blocked_signals(task: Path) -> set[int]:
-    """Return the signals that a thread does not take; every signal for one that has ended."""
+    """Return the signals that a thread blocks; every signal for one that has ended."""
     try:
         status = (task / "status").read_text()
     except (FileNotFoundError, ProcessLookupError):

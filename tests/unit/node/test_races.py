@@ -30,7 +30,7 @@ class Pod(threading.Thread):
         self.wrong: list[str] = []
 
     def run(self) -> None:
-        """Live."""
+        """Mount, read and unmount in a loop."""
         for _ in range(STEPS):
             number = self.random.randrange(len(self.digests))
             digest, model = self.digests[number], f"m{number}"
@@ -66,7 +66,7 @@ def test_no_interleaving_breaks_an_invariant(stage: Stage, seed: int) -> None:
         stage.artifact(f"m{n}", repository=f"org/m{n}", files={"weights": f"m{n}".encode() * 2048})
         for n in range(MODELS)
     ]
-    # A disk that takes its time opens every window between a look and an act.
+    # A slow disk widens every window between a check and its use.
     stage.disk.fail_sync = lambda path: threading.Event().wait(0.002) and False
     stage.start()
     pods = [Pod(stage, f"u{n}", digests, seed * 10 + n) for n in range(PODS)]

@@ -1,4 +1,4 @@
-"""Downloads that go on although kubelet has not asked again yet."""
+"""Downloads that resume before kubelet's next call."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def digest(stage: Stage) -> str:
 
 
 def test_a_plugin_that_starts_again_goes_on_at_once(stage: Stage, digest: str) -> None:
-    """And the first call that it gets waits for the end: the volume was told to wait before."""
+    """The first call after the restart waits for the download: the volume was pending before."""
     stage.start()
     eventually(lambda: stage.hub.fetching == 1, "the download")
     answer = open_call(stage, digest)
@@ -34,7 +34,7 @@ def test_a_plugin_that_starts_again_goes_on_at_once(stage: Stage, digest: str) -
 
 
 def test_a_pod_has_waited_since_its_first_call(stage: Stage, digest: str) -> None:
-    """Whichever plugin heard it."""
+    """The waiting time spans a restart of the plugin."""
     stage.clock.advance(60)
     stage.start()
     assert stage.metric("gpustack_model_manager_waiting_pods") == 1
@@ -70,8 +70,8 @@ def test_an_artifact_with_a_secret_waits_for_kubelet(stage: Stage, digest: str) 
     assert {token and token.reveal() for _, _, token in stage.hub.listed[listed:]} == {"good"}
 
 
-def test_a_corrected_way_to_the_hub_is_tried_at_once(stage: Stage) -> None:
-    """The pause of what failed on the old one is over, and nobody has to ask."""
+def test_a_corrected_hub_configuration_is_tried_at_once(stage: Stage) -> None:
+    """The backoff ends, and the download starts without a mount call."""
     digest = stage.artifact()
     stage.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     stage.start()
@@ -82,7 +82,7 @@ def test_a_corrected_way_to_the_hub_is_tried_at_once(stage: Stage) -> None:
 
 
 def test_a_clock_that_is_behind_after_a_boot_costs_no_download(stage: Stage, digest: str) -> None:
-    """What a Pod waited for was asked for tomorrow, as it seems, and that is not a day ago."""
+    """A request time in the future does not make a partial download stale."""
     (note,) = (stage.cache / "ledger" / "digests").iterdir()
     record = json.loads(note.read_bytes()) | {"lastAskedTime": "2040-01-01T00:00:00.000000Z"}
     note.write_text(json.dumps(record))

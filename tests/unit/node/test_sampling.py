@@ -1,4 +1,4 @@
-"""A piece of a file as a proof: what a hub has to answer, and what it is never told."""
+"""A range request as proof of access: which responses count, and where the token is sent."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def ask(url: str, cancellation: Cancellation | None = None) -> bytes:
     )
 
 
-def test_the_contents_own_host_has_the_last_word() -> None:
+def test_the_sample_comes_from_the_redirects_target() -> None:
     """The redirect is followed, without the credential."""
     with Origin(lambda seen, wire: wire.respond_range(seen, CONTENT)) as content:
         with Origin(lambda seen, wire: wire.respond(302, Location=f"{content.url}/x")) as hub:
@@ -70,7 +70,7 @@ def test_anything_else_proves_nothing(
 
 
 def test_a_cancelled_attempt_asks_nothing_more() -> None:
-    """The pause after a failure ends, and so do the questions."""
+    """Cancellation ends the retry delay, and no further request is sent."""
     cancellation = Cancellation()
 
     def answer(seen: Seen, wire: Wire) -> None:

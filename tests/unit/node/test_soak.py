@@ -1,5 +1,4 @@
-"""The soak's attacks in small: a few kills, a few power cuts, a short race, as every build runs
-them. `make soak` goes on for as long as it is told."""
+"""A short version of `make soak`: a few kills, a few power cuts and a short race."""
 
 from __future__ import annotations
 
@@ -33,27 +32,27 @@ PLANS = [
 
 
 @pytest.fixture
-def world() -> Iterator[SoakCluster]:
-    """Yield an API, a hub and the models of a life."""
-    with node() as world:
-        yield world
+def cluster() -> Iterator[SoakCluster]:
+    """Yield an API, a hub and the test models."""
+    with node() as cluster:
+        yield cluster
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_killed_processes_lose_nothing_and_leave_nothing(world: SoakCluster) -> None:
+def test_killed_processes_lose_nothing_and_leave_nothing(cluster: SoakCluster) -> None:
     """Ten kills, each at a step where something is half done, in two chains."""
-    with NodeUnderAttack(world) as scene:
-        live(scene, world.models, PLANS[:5])
-        live(scene, world.models, PLANS[5:])
-        assert scene.deaths == len(PLANS)
+    with NodeUnderAttack(cluster) as target:
+        live(target, cluster.models, PLANS[:5])
+        live(target, cluster.models, PLANS[5:])
+        assert target.deaths == len(PLANS)
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_power_cuts_mount_no_wrong_byte(world: SoakCluster) -> None:
+def test_power_cuts_mount_no_wrong_byte(cluster: SoakCluster) -> None:
     """What was mounted once is there after the cut; what was not synced is never taken for it."""
-    with NodeUnderAttack(world, PowerCut(random.Random(1))) as scene:  # noqa: S311 - repeatable
-        live(scene, world.models, [PLANS[1], PLANS[0], PLANS[2], PLANS[3], PLANS[4]])
-        assert scene.deaths == 5
+    with NodeUnderAttack(cluster, PowerCut(random.Random(1))) as target:  # noqa: S311 - repeatable
+        live(target, cluster.models, [PLANS[1], PLANS[0], PLANS[2], PLANS[3], PLANS[4]])
+        assert target.deaths == 5
 
 
 @pytest.mark.needs("kernel-mounts")

@@ -58,7 +58,7 @@ def test_a_root_that_holds_something_else_is_refused_untouched(stage: Stage, con
 @pytest.mark.parametrize(
     "name", ["published", "partial", "trash", "ledger", "ledger/refs", "ledger/digests"]
 )
-def test_a_root_that_leads_elsewhere_is_refused_untouched(stage: Stage, name: str) -> None:
+def test_a_root_with_a_symlink_is_refused_untouched(stage: Stage, name: str) -> None:
     """A link in a directory's place: nobody knows whose files lie where it leads."""
     stage.start()
     stage.stop()
@@ -80,7 +80,7 @@ def test_a_root_on_two_filesystems_is_refused(stage: Stage) -> None:
 
 
 def test_a_root_in_use_is_refused(stage: Stage) -> None:
-    """One plugin a cache."""
+    """Only one plugin may use a cache."""
     stage.start()
     other = Stage()
     other.configure()
@@ -214,7 +214,7 @@ def test_publication_syncs_before_it_renames(stage: Stage) -> None:
     assert steps == sorted(steps)
 
 
-def test_a_kubelet_directory_that_is_none_is_not_made(stage: Stage) -> None:
+def test_a_missing_kubelet_directory_is_not_created(stage: Stage) -> None:
     """A mistyped one would look like kubelet's, and every mount would be refused."""
     stage.kubelet = stage.root / "kubelte"
     before = listing(stage.root)
@@ -222,8 +222,8 @@ def test_a_kubelet_directory_that_is_none_is_not_made(stage: Stage) -> None:
     assert listing(stage.root) == before
 
 
-def test_a_node_without_its_store_is_said(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
-    """At once and for information, as on every new node; a round later it is a warning."""
+def test_a_missing_store_is_logged(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
+    """At once as info, which is normal on a new node; after five minutes as a warning."""
     stage.kube.remove(NODE_MODEL_STORES, NODE)
     caplog.set_level(logging.INFO)
 
@@ -241,10 +241,10 @@ def test_a_node_without_its_store_is_said(stage: Stage, caplog: pytest.LogCaptur
     eventually(later, "the warning")
 
 
-def test_a_store_that_is_missing_is_not_said_at_every_change(
+def test_a_missing_store_is_not_logged_at_every_change(
     stage: Stage, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What wakes the reporter while a new node waits makes no warning of it: only time does."""
+    """Only elapsed time leads to the warning, not the number of changes."""
     stage.kube.remove(NODE_MODEL_STORES, NODE)
     caplog.set_level(logging.INFO)
     rounds: list[int] = []
@@ -270,7 +270,7 @@ def test_a_store_that_is_missing_is_not_said_at_every_change(
     assert levels == [logging.INFO]
 
 
-def test_a_missing_peer_token_is_said_at_the_start(
+def test_a_missing_peer_token_is_logged_at_the_start(
     stage: Stage, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node still mounts from the hub, but nobody waits days to learn why peers refuse it."""

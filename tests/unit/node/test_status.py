@@ -1,4 +1,4 @@
-"""The status: what it says, when it is written, and that a quiet node is quiet."""
+"""The status: what it says, when it is written, and that an idle node writes nothing."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_a_connection_that_cannot_be_made_is_an_invalid_configuration(stage: Sta
     eventually(lambda: "holds no certificate" in stage.condition("Ready").get("message", ""))
 
 
-def test_a_mistake_in_one_setting_does_not_silence_the_node(stage: Stage) -> None:
+def test_an_exception_from_the_hub_settings_does_not_stop_reports(stage: Stage) -> None:
     """The store says that its hub settings fail, whatever error comes, and later ones apply."""
     stage.connect_fault = TypeError("secret")  # type: ignore[assignment]
     stage.start()
@@ -118,7 +118,7 @@ def test_conflicts_without_end_are_left_for_the_next_round(stage: Stage) -> None
 
 
 def test_many_changes_at_once_are_few_reports(stage: Stage) -> None:
-    """A node that starts a hundred Pods tells the API server a few times, and at last the truth."""
+    """A hundred mounts cause a few status writes, and the last one is up to date."""
     digest = stage.artifact()
     serving(stage)
     stage.mounted(digest)
@@ -133,7 +133,7 @@ def test_many_changes_at_once_are_few_reports(stage: Stage) -> None:
 
 
 def test_uses_within_a_minute_are_one_record(stage: Stage) -> None:
-    """Every one counts at once; the disk hears of the first, and of the next minute's."""
+    """Each use is kept in memory; only the first of each minute is written."""
     digest = stage.artifact()
     serving(stage)
     stage.clock.advance(USED_STEP_SECONDS - stage.clock.now() % USED_STEP_SECONDS)

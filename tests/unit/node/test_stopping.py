@@ -1,4 +1,4 @@
-"""A plugin that is told to stop stops at once, whatever its hub lets it wait for."""
+"""A plugin stops at once, even while a request to its hub hangs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cache whose filesystem does not answer: Pods still end, the rest waits and is told of once."""
+"""An unavailable cache filesystem: unmounts work, the rest waits, and it is logged once."""
 
 from __future__ import annotations
 
@@ -57,14 +57,14 @@ def dead(stage: Stage, number: int) -> Iterator[list[str]]:
 
 
 def logged_errors(caplog: pytest.LogCaptureFixture) -> list[str]:
-    """Return what was said at the level of errors."""
+    """Return the messages logged as errors."""
     return [r.getMessage() for r in caplog.records if r.levelno >= logging.ERROR]
 
 
 @pytest.mark.parametrize(
     "number", [errno.EIO, errno.ENODEV, errno.ESTALE, errno.ENOTCONN, errno.ECONNABORTED]
 )
-def test_a_plugin_on_a_dead_cache_unmounts_and_takes_it_when_it_answers(
+def test_a_plugin_unmounts_without_its_cache_and_opens_it_when_it_is_back(
     stage: Stage, caplog: pytest.LogCaptureFixture, number: int
 ) -> None:
     """Everything else waits and says why, in the log once, and nothing is downloaded again."""
@@ -103,10 +103,10 @@ def test_a_plugin_on_a_dead_cache_unmounts_and_takes_it_when_it_answers(
     assert len(logged_errors(caplog)) == 1
 
 
-def test_a_tree_on_a_cache_that_died_at_work_is_not_called_damaged(
+def test_a_filesystem_failure_is_not_taken_for_a_damaged_tree(
     stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Nothing of it could be read, and the Pod hears that of the filesystem."""
+    """The mount call reports the filesystem's failure instead."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -118,8 +118,8 @@ def test_a_tree_on_a_cache_that_died_at_work_is_not_called_damaged(
     assert stage.publish(digest, "u2") == ("OK", "")
 
 
-def test_a_disk_that_only_syncs_no_more_is_waited_for_too(stage: Stage) -> None:
-    """What cannot be made durable is not begun with; the kernel answers reads from its memory."""
+def test_a_disk_that_fails_only_fsync_is_unavailable(stage: Stage) -> None:
+    """Reads succeed from the page cache while fsync fails; that counts as unavailable."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -135,8 +135,8 @@ def test_a_disk_that_only_syncs_no_more_is_waited_for_too(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.ENOTDIR, errno.EPERM])
-def test_what_a_person_must_mend_still_ends_the_start(stage: Stage, number: int) -> None:
-    """A wrong flag or a missing right does not go away by waiting."""
+def test_a_configuration_error_still_fails_the_start(stage: Stage, number: int) -> None:
+    """A wrong flag or a missing permission does not go away by waiting."""
     stage.start()
     stage.stop()
     with dead(stage, number), pytest.raises(DeliveryError, match="cannot be used"):
@@ -144,7 +144,7 @@ def test_what_a_person_must_mend_still_ends_the_start(stage: Stage, number: int)
     stage.plugin = None
 
 
-def test_a_tree_is_no_stray_because_the_disk_died_while_markers_were_read(
+def test_a_disk_failure_while_markers_are_read_removes_no_tree(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A marker that cannot be read counts as none, so the root is looked at once more."""
@@ -174,7 +174,7 @@ def test_a_tree_is_no_stray_because_the_disk_died_while_markers_were_read(
     assert stage.publish(digest) == ("OK", "")
 
 
-def test_a_pod_that_ends_while_the_references_are_learnt_leaves_none(stage: Stage) -> None:
+def test_an_unmount_during_the_rebuild_leaves_no_reference(stage: Stage) -> None:
     """The table was read before its unmount, and the references are known only after it."""
     digest = stage.artifact()
     stage.start()
@@ -192,12 +192,12 @@ def test_a_pod_that_ends_while_the_references_are_learnt_leaves_none(stage: Stag
     assert list((stage.cache / "ledger" / "refs").iterdir()) == []
 
 
-def test_a_cache_that_has_become_read_only_is_told_of(
+def test_a_cache_that_became_read_only_is_reported(
     stage: Stage, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """In the node's condition and once in the log, until it can be written again.
 
-    Nothing is tried to be removed meanwhile: it would fail again and again, and be said each time.
+    No removal is tried meanwhile: each would fail and be logged.
     """
     stage.start()
     eventually(lambda: stage.condition("Ready").get("status") == "True", "the first report")
@@ -224,8 +224,8 @@ def test_a_cache_that_has_become_read_only_is_told_of(
     assert not removed.exists()
 
 
-def test_a_root_that_is_not_there_any_more_is_no_silent_filesystem(tmp_path: Path) -> None:
-    """Somebody's rm -rf is damage, and mounts find it; only what does not answer is away."""
+def test_a_deleted_root_is_not_an_unavailable_filesystem(tmp_path: Path) -> None:
+    """A deleted root is damage that mounts repair, not an unavailable filesystem."""
     CacheRoot(tmp_path / "gone", FakeDisk()).probe()
 
 

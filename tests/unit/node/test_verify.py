@@ -1,4 +1,4 @@
-"""`verify`: every kind of damage by name, silence about what is whole, and no harm to anything."""
+"""`verify` names every kind of damage, lists no intact file, and changes nothing."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def snapshot(root: Path) -> dict[str, tuple[int, int, int, float]]:
 def test_whole_trees_are_whole_while_the_plugin_runs(
     stage: Stage, digest: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """One line of sums; by default every tree, and only those that are named."""
+    """One summary line; by default every tree, and only those that are named."""
     other = stage.artifact("other", repository="org/o", files={"a": b"1"})
     stage.mounted(other, "u2", name="other")
     before = snapshot(stage.cache / "published")
@@ -163,7 +163,7 @@ def test_a_changed_mode_is_named(
     assert capsys.readouterr().out.splitlines()[0] == f"{digest}: {said}"
 
 
-def test_a_person_sees_how_far_it_is(
+def test_progress_is_shown_on_a_terminal(
     stage: Stage, digest: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a terminal, in one line that is gone at the end; nothing of it is in the output."""
@@ -214,7 +214,7 @@ def test_bad_input_is_one_line_and_status_two(
     assert output.err.count("\n") == 1
 
 
-def test_another_layout_is_not_judged(
+def test_another_layout_is_refused(
     stage: Stage, digest: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """What another version laid out may be whole by rules that this one does not know."""

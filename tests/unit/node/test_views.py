@@ -1,6 +1,4 @@
-"""The hub cache's layout: the hub's own client finds the model by its name, and the tree behind it
-stays what it was.
-"""
+"""The Hugging Face cache layout: its client finds the model, and the tree is unchanged."""
 
 from __future__ import annotations
 
@@ -63,8 +61,10 @@ def test_the_tree_stays_and_takes_no_more_room(stage: Stage) -> None:
     stage.advance_until(lambda: stage.status()["capacity"]["storedBytes"] == stored, "counted once")
 
 
-def test_a_shown_tree_is_in_use_after_a_restart_and_goes_with_its_view(stage: Stage) -> None:
-    """The mount's own root names the digest; when nobody shows it, nothing of it is left."""
+def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
+    stage: Stage,
+) -> None:
+    """The mount's own root names the digest; when no Pod mounts it, nothing of it is left."""
     digest = stage.artifact(files=FILES)
     stage.start()
     mount(stage, digest)
@@ -86,7 +86,7 @@ def test_a_shown_tree_is_in_use_after_a_restart_and_goes_with_its_view(stage: St
 
 
 def test_a_view_that_somebody_changed_is_made_anew(stage: Stage) -> None:
-    """The Pod that shows the changed one keeps it."""
+    """The Pod that mounts the changed one keeps it."""
     digest = stage.artifact(files=FILES)
     stage.start()
     cache = mount(stage, digest)
@@ -99,7 +99,7 @@ def test_a_view_that_somebody_changed_is_made_anew(stage: Stage) -> None:
 
 
 def test_only_known_layouts_are_mounted(stage: Stage) -> None:
-    """A typing error is told, and the words name what there is."""
+    """An unknown layout is refused, and the message lists the valid ones."""
     digest = stage.artifact(files=FILES)
     stage.start()
     code, message = stage.publish(digest, layout="huggingface")
@@ -115,7 +115,7 @@ def test_only_known_layouts_are_mounted(stage: Stage) -> None:
 def test_a_revision_is_found_by_its_name_and_leads_nowhere_else(
     stage: Stage, revision: str
 ) -> None:
-    """What is no plain name of a branch or tag is found as `main` alone."""
+    """A revision that cannot be a file under `refs/` is found only as `main`."""
     digest = stage.artifact(files=FILES)
     body = stage.kube.get(MODEL_ARTIFACTS, "qwen", "team-a")
     source = {"repository": "org/name", "revision": revision}

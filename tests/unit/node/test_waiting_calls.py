@@ -1,4 +1,4 @@
-"""Mount calls that stay open: a Pod starts with its last byte, and nobody else waits for that."""
+"""Mount calls that wait for a download: they return when it ends and block no other call."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ def open_call(stage: Stage, digest: str, pod: str = "u1") -> Call:
 
 
 def waiting() -> int:
-    """Return how many threads have another one in their place."""
+    """Return the number of extra threads, one per waiting call."""
     return sum("csi.sock" in thread.name for thread in threading.enumerate()) - WORKERS
 
 
 @pytest.fixture
 def digest(stage: Stage) -> str:
-    """Return a digest whose download is held up until the gate opens; one Pod was told to wait."""
+    """Return a digest whose download blocks on `hub.gate`, with one pending volume."""
     return stage.start_blocked_download()
 
 
@@ -49,7 +49,7 @@ def test_a_call_answers_after_half_a_minute(stage: Stage, digest: str) -> None:
     assert stage.clock.now() - began >= 30
 
 
-def test_a_failure_is_told_at_once(stage: Stage, digest: str) -> None:
+def test_a_failure_is_returned_at_once(stage: Stage, digest: str) -> None:
     """Nobody waits for a download that has ended."""
     answer = open_call(stage, digest)
     stage.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
@@ -58,7 +58,7 @@ def test_a_failure_is_told_at_once(stage: Stage, digest: str) -> None:
     assert (answer() or ("",))[0] == "UNAVAILABLE"
 
 
-def test_calls_that_wait_are_in_nobodys_way(stage: Stage, digest: str) -> None:
+def test_waiting_calls_block_no_others(stage: Stage, digest: str) -> None:
     """However many Pods wait, others mount and unmount."""
     other = stage.artifact("other", repository="org/other", files={"a": b"other"})
     pods = [f"w{number}" for number in range(2 * WORKERS)]
@@ -100,7 +100,7 @@ def test_without_a_thread_to_spare_no_call_waits(
 
 
 def test_a_stop_waits_for_no_call(stage: Stage, digest: str) -> None:
-    """kubelet hears that it is to ask again."""
+    """The waiting call returns an error that makes kubelet retry."""
     answer = open_call(stage, digest)
     stage.stop()
     assert (answer() or ("",))[0] == "ABORTED"
