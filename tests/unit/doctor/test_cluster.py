@@ -60,11 +60,11 @@ CONTAINER = {"name": "main", "image": "x", "imageID": "", "ready": False, "resta
 
 
 @pytest.fixture(scope="module")
-def installation() -> Iterator[Installation]:
+def env() -> Iterator[Installation]:
     """An installation with one node; its Deployment and DaemonSet have what controllers bring."""
-    with installed(kubernetes="1.33") as installation:
-        cluster = installation.cluster
-        installation.embedded.start_plugin(cluster.add_node("node-a"))
+    with installed(kubernetes="1.33") as env:
+        cluster = env.cluster
+        env.embedded.start_plugin(cluster.add_node("node-a"))
         for number in range(2):
             cluster.client.create(pod(f"worker-{number}", "worker", "node-a"))
         name = "gpustack-delivery-model-manager"
@@ -73,58 +73,56 @@ def installation() -> Iterator[Installation]:
         counts |= {"numberMisscheduled": 0, "numberReady": 1}
         counts |= {"observedGeneration": found["metadata"]["generation"]}
         cluster.client.update_status(found | {"status": counts})
-        installation.clock.advance(60)
+        env.clock.advance(60)
         cluster.settle()
-        yield installation
+        yield env
 
 
-def test_a_healthy_cluster(installation: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_healthy_cluster(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
     """One line a check, nothing to do, status 0, and nothing is changed."""
-    before = installation.cluster.client.list(API, "ModelArtifact")
-    given = arguments(f"--kubeconfig={installation.cluster.kubeconfig()}")
-    assert doctor.run(given, installation.clock) == 0, capsys.readouterr().out
+    before = env.cluster.client.list(API, "ModelArtifact")
+    given = arguments(f"--kubeconfig={env.cluster.kubeconfig()}")
+    assert doctor.run(given, env.clock) == 0, capsys.readouterr().out
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == 10
     assert all(line.startswith("ok ") for line in lines)
-    assert installation.cluster.client.list(API, "ModelArtifact") == before
+    assert env.cluster.client.list(API, "ModelArtifact") == before
 
 
-def test_clocks_that_differ(installation: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+def test_clocks_that_differ(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
     """The cluster lives in another year than this machine."""
-    assert main(["doctor", f"--kubeconfig={installation.cluster.kubeconfig()}"]) == 1
+    assert main(["doctor", f"--kubeconfig={env.cluster.kubeconfig()}"]) == 1
     (line,) = (line for line in capsys.readouterr().out.splitlines() if "PROBLEM" in line)
     assert line.startswith("PROBLEM clock: this machine is ")
     assert line.endswith("have NTP set both clocks")
 
 
-def test_an_unreachable_hub(installation: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unreachable_hub(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
     """The worker's error is shown with the artifact's name."""
-    installation.hub.faults.add(Status(503), at="any")
-    installation.artifact("qwen", "team-a")
+    env.hub.faults.add(Status(503), at="any")
+    env.artifact("qwen", "team-a")
 
     def waits() -> bool:
-        installation.clock.advance(1)
-        found = installation.cluster.client.get(API, "ModelArtifact", "qwen", namespace="team-a")
+        env.clock.advance(1)
+        found = env.cluster.client.get(API, "ModelArtifact", "qwen", namespace="team-a")
         conditions = (found.get("status") or {}).get("conditions") or ()
         return any(one["reason"] == "SourceUnavailable" for one in conditions)
 
     eventually(waits)
-    output = run_doctor(installation.cluster, capsys)["hubs"]
+    output = run_doctor(env.cluster, capsys)["hubs"]
     assert output.startswith("the worker does not reach them for team-a/qwen: ")
     assert "HTTP 503" in output
     assert "; correct the Settings of endpoint, proxy and CA bundle" in output
-    installation.hub.faults.clear()
+    env.hub.faults.clear()
 
 
-def test_settings_that_are_not_used(
-    installation: Installation, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_settings_that_are_not_used(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
     """A value that fails its check, and a misspelled name."""
-    client = installation.cluster.client
+    client = env.cluster.client
     before = client.get("v1", "Secret", "gpustack-settings", namespace=NAMESPACE)["data"]
     wrong = {"model-store-low-watermark": "NjAl", "model-store-high-watermarks": "ODU="}
     client.patch("v1", "Secret", "gpustack-settings", {"data": wrong}, namespace=NAMESPACE)
-    assert run_doctor(installation.cluster, capsys)["Settings"] == (
+    assert run_doctor(env.cluster, capsys)["Settings"] == (
         "there is no Setting model-store-high-watermarks; "
         "model-store-low-watermark must be a whole number from 1 to 94; "
         "correct the Secret gpustack-settings: docs/operations.md lists the Settings"
@@ -133,13 +131,9 @@ def test_settings_that_are_not_used(
     client.patch("v1", "Secret", "gpustack-settings", {"data": gone}, namespace=NAMESPACE)
 
 
-def test_a_user_without_permissions(
-    installation: Installation, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_user_without_permissions(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
     """Each check that is refused says so; the others are made."""
-    output = run_doctor(
-        installation.cluster, capsys, f"--kubeconfig={installation.cluster.kubeconfig('ann')}"
-    )
+    output = run_doctor(env.cluster, capsys, f"--kubeconfig={env.cluster.kubeconfig('ann')}")
     assert not output["API server"] + output["clock"]
     refused = {name: text for name, text in output.items() if name not in ("API server", "clock")}
     assert len(refused) == 8
