@@ -181,7 +181,7 @@ def _faults() -> set[str]:
         if source.module not in _FAILING:
             continue
         for node in source.nodes:
-            if isinstance(node, ast.Call) and _called(node) == "HostFault":
+            if isinstance(node, ast.Call) and _called(node) in ("HostFault", "as_host_fault"):
                 found |= _beginning(node.args[0])
             elif isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "message":
                 found |= _beginning(node.value)
