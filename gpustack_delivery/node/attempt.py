@@ -1,9 +1,8 @@
 """One running download: who asked for it, with which credential, and how far it is.
 
 Every artifact that asks brings its own repository, commit, patterns and credential; all of them
-mean the same digest. Credentials live here and nowhere else, each is given out for its own source
-alone, and they go with the attempt. Mount calls join from many threads while the attempt's own
-thread works.
+mean the same digest. Credentials are kept in memory until the attempt ends, and each is used only
+for its own artifact. Mount calls join from many threads while the attempt's own thread works.
 
 Rules: NS-DL-03, NS-DL-21, NS-DL-22, NS-RES-09, NS-RES-11.
 """
@@ -21,7 +20,7 @@ from gpustack_delivery.node.downloading import Cancellation
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.node_store import ByteSource
 
-SPEED_SECONDS: Final = 120.0
+SPEED_WINDOW_SECONDS: Final = 120.0
 """How far back a download's speed is measured."""
 
 
@@ -43,29 +42,29 @@ class Attempt:
         self.started = started
         self.cancellation = Cancellation()
         self._lock = threading.Lock()
-        self._asked = started
+        self._requested_at = started
         self._grants: dict[str, MountGrant] = {}
         self._tokens: dict[str, Token | None] = {}
         self._size_bytes: int | None = None
         self._held_bytes = 0
         self._received: dict[ByteSource, int] = dict.fromkeys(ByteSource, 0)
-        self._measured: deque[tuple[float, int]] = deque()  # moments, and the bytes held at each
+        self._measured: deque[tuple[float, int]] = deque()  # (time, held bytes)
 
     def join(self, grant: MountGrant, token: Token | None, now: float) -> None:
         """Note that an artifact asks, at `now` on the monotonic clock.
 
-        Its newest credential counts; a Pod that brings none takes nothing from one that did.
+        Its newest credential is used; a call without one does not clear it.
         """
         with self._lock:
-            self._asked = now
+            self._requested_at = now
             self._grants[grant.artifact_uid] = grant
             if token is not None or grant.artifact_uid not in self._tokens:
                 self._tokens[grant.artifact_uid] = token
 
     @property
-    def asked(self) -> float:
+    def requested_at(self) -> float:
         """Return when a mount last asked, on the monotonic clock."""
-        return self._asked
+        return self._requested_at
 
     def sources(self) -> Iterator[MountGrant]:
         """Yield the artifacts that asked, in the order they first did; latecomers included."""
@@ -96,22 +95,22 @@ class Attempt:
         with self._lock:
             self._received[source] += size_bytes
 
-    def corrected(self, source: ByteSource, held_bytes: int) -> None:
-        """Note that after a failure no more than this is left; the source's own share shrinks."""
+    def roll_back(self, source: ByteSource, held_bytes: int) -> None:
+        """Lower a source's count after a failure, so that the total is `held_bytes`."""
         with self._lock:
             total = self._held_bytes + sum(self._received.values())
             self._received[source] -= total - held_bytes
             self._measured.clear()
 
     def held_bytes(self) -> int:
-        """Return what the attempt holds, a resume's part included."""
+        """Return the bytes downloaded so far, including those of a resumed attempt."""
         with self._lock:
             return self._held_bytes + sum(self._received.values())
 
     def seconds_needed(self, now: float) -> float | None:
         """Return how long the rest takes at the speed that was measured; None: not known yet.
 
-        Each question is a measurement for later ones.
+        Each call adds a sample to the speed measurement.
         """
         held, measured = self.held_bytes(), self._measured
         with self._lock:
@@ -119,7 +118,7 @@ class Attempt:
                 return None
             if not measured or now - measured[-1][0] >= 1:
                 measured.append((now, held))
-            while len(measured) > 1 and measured[1][0] <= now - SPEED_SECONDS:
+            while len(measured) > 1 and measured[1][0] <= now - SPEED_WINDOW_SECONDS:
                 measured.popleft()
             seconds, arrived = now - measured[0][0], held - measured[0][1]
             if seconds < 1 or arrived <= 0:

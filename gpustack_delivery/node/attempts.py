@@ -1,10 +1,9 @@
-"""Downloads in the background: at most one a digest, joined by every mount that asks for it.
+"""Background downloads: at most one per digest, shared by all mount calls for it.
 
-A mount call hears how far the attempt is, or why there is none and when there will be; whoever
-called before may wait for the end. The attempt runs on its own thread: it lists the files and binds
-the listing to the digest, reserves room, downloads, publishes, and writes down how it ended before
-it leaves. What it leaves behind, a tree, a partial or a failure with its backoff, is all that the
-next call or the next start needs to know.
+A mount call gets the attempt's progress, or the reason why none runs and the retry time; a repeated
+call may wait for the end. Each attempt has its own thread, which runs `delivery` and records the
+outcome. Later calls and restarts need only what is on disk: a tree, a partial download, or a
+failure with its backoff.
 
 Rules: NS-DL-01, NS-DL-09, NS-DL-21, NS-DL-24..29, NS-FR-01, NS-FR-06, NS-FR-07.
 """
@@ -13,8 +12,8 @@ from __future__ import annotations
 
 import logging
 import threading
-import traceback
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NoReturn
 
 from gpustack_delivery.adapters.threads import start
@@ -25,17 +24,28 @@ from gpustack_delivery.decisions.reporting import (
     failure_message,
     progress_message,
 )
-from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
+from gpustack_delivery.errors import (
+    AttemptFault,
+    FailureReason,
+    HostFault,
+    NotReady,
+    Pending,
+    describe_defect,
+)
 from gpustack_delivery.node.attempt import Attempt, AttemptProgress
 from gpustack_delivery.node.cache import hex_of
-from gpustack_delivery.node.configuration import NOT_YET
-from gpustack_delivery.node.delivery import DeliveryContext, deliver
-from gpustack_delivery.node.untried import Untried
+from gpustack_delivery.node.collector import Collector, NodeCache
+from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
+from gpustack_delivery.node.delivery import Delivery, deliver
+from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.peers.syncing import PeerSync
+from gpustack_delivery.node.untried import UntriedCredentials
+from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 
 ABANDONED_SECONDS: Final = 300.0
-LOOK_SECONDS: Final = 5.0
-"""How often a call that waits looks whether it goes on waiting."""
+POLL_SECONDS: Final = 5.0
+"""How often a waiting call checks whether to keep waiting."""
 _RETRIED_WITH_ANOTHER_HUB_CLIENT: Final = frozenset(
     {
         FailureReason.ACCESS_DENIED,
@@ -43,7 +53,7 @@ _RETRIED_WITH_ANOTHER_HUB_CLIENT: Final = frozenset(
         FailureReason.INTEGRITY_MISMATCH,
     }
 )
-"""What a wrong endpoint, proxy or CA may make of a download."""
+"""Failures that a wrong endpoint, proxy or CA can cause."""
 _log = logging.getLogger(__name__)
 
 
@@ -51,19 +61,43 @@ class Attempts:
     """The running attempts of one node. Thread-safe.
 
     Args:
-        context: what they work with.
+        peers: None when peer sync is off.
         changed: called after every beginning, listing and end; must be quick.
     """
 
-    def __init__(self, context: DeliveryContext, changed: Callable[[], None]) -> None:
-        self._context = context
+    def __init__(  # noqa: PLR0913 - keyword-only dependencies
+        self,
+        *,
+        cache: NodeCache,
+        collector: Collector,
+        configuration: Configuration,
+        metrics: Metrics,
+        clock: Clock,
+        peers: PeerSync | None,
+        changed: Callable[[], None],
+    ) -> None:
+        self._new_delivery = partial(
+            Delivery,
+            cache=cache,
+            collector=collector,
+            configuration=configuration,
+            metrics=metrics,
+            clock=clock,
+            peers=peers,
+            changed=changed,
+        )
+        self._cache = cache
+        self._collector = collector
+        self._configuration = configuration
+        self._metrics = metrics
+        self._clock = clock
         self._changed = changed
-        self._moved = threading.Condition()
+        self._condition = threading.Condition()
         self._running: dict[str, Attempt] = {}
         self._threads: set[threading.Thread] = set()
         self._stopping = False
-        self._answering = False
-        self._untried = Untried()
+        self._waiters_released = False
+        self._untried = UntriedCredentials()
         self._watcher = threading.Thread(target=self._watch, name="attempts", daemon=True)
 
     def start(self) -> None:
@@ -72,12 +106,12 @@ class Attempts:
 
     def stop(self) -> None:
         """Stop every attempt where it is, as a kill would: partials stay, nothing is recorded."""
-        with self._moved:
+        with self._condition:
             self._stopping = True
             threads = list(self._threads)
             for attempt in self._running.values():
                 attempt.cancellation.cancel()
-            self._moved.notify_all()
+            self._condition.notify_all()
         for thread in threads:
             thread.join()
         if self._watcher.ident is not None:
@@ -85,30 +119,30 @@ class Attempts:
 
     def running(self) -> tuple[AttemptProgress, ...]:
         """Return how far each attempt is, by digest."""
-        with self._moved:
+        with self._condition:
             attempts = list(self._running.values())
         return tuple(sorted((a.progress() for a in attempts), key=lambda found: found.digest))
 
-    def ask(self, grant: MountGrant, token: Token | None) -> None:
-        """Ask for a digest that was not published a moment ago; return if it is by now.
+    def start_or_join(self, grant: MountGrant, token: Token | None) -> None:
+        """Start or join the attempt for a digest; return only if it is published by now.
 
         Raises:
             Pending: an attempt runs, perhaps from this call on; the message says how far it is.
             NotReady: none runs, and none begins now; the message says why.
             HostFault: an invalid configuration's record cannot be written.
         """
-        digest, context = grant.digest, self._context
-        with self._moved:
+        digest = grant.digest
+        with self._condition:
             if self._stopping:
                 raise NotReady("the plugin is stopping")
             attempt = self._running.get(digest)
-            if attempt is None and context.cache.trees.has(digest):
+            if attempt is None and self._cache.trees.has(digest):
                 return
             if attempt is None:
-                self._refuse_if_held_back(digest, grant, token)
-            self._note_asked(digest)
-            attempt = attempt or self._new(digest)[0]
-            attempt.join(grant, token, context.clock.monotonic())
+                self._check_can_start(digest, grant, token)
+            self._mark_requested(digest)
+            attempt = attempt or self._new_attempt(digest)[0]
+            attempt.join(grant, token, self._clock.monotonic())
             if digest not in self._running:
                 self._begin(attempt)
             progress = attempt.progress()
@@ -121,83 +155,81 @@ class Attempts:
             digest: what is waited for.
             seconds_left: returns how much longer to wait, given how long the download still needs.
         """
-        clock = self._context.clock
-        with self._moved:
-            while not self._answering and (attempt := self._running.get(digest)) is not None:
+        clock = self._clock
+        with self._condition:
+            while not self._waiters_released and (attempt := self._running.get(digest)) is not None:
                 left = seconds_left(attempt.seconds_needed(clock.monotonic()))
                 if left <= 0:
                     return
-                clock.wait(self._moved, min(left, LOOK_SECONDS))
+                clock.wait(self._condition, min(left, POLL_SECONDS))
 
-    def answer_all(self) -> None:
-        """Let nobody wait any more: the plugin is about to stop."""
-        with self._moved:
-            self._answering = True
-            self._moved.notify_all()
+    def release_waiters(self) -> None:
+        """Wake all waiting calls and let no new one wait: the plugin is about to stop."""
+        with self._condition:
+            self._waiters_released = True
+            self._condition.notify_all()
 
-    def end_pauses(self) -> None:
-        """Let what a hub has failed be tried at once: the way there has changed."""
-        records, now = self._context.cache.digest_records, self._context.clock.now()
+    def clear_hub_backoffs(self) -> None:
+        """End the backoff of digests that failed at a hub, after `spec.hub` has changed."""
+        records, now = self._cache.digest_records, self._clock.now()
         for digest, record in records.all().items():
             if record.reason in _RETRIED_WITH_ANOTHER_HUB_CLIENT and (record.retry_at or 0.0) > now:
                 try:
-                    records.remember(digest, retry_at=now)
+                    records.update(digest, retry_at=now)
                 except HostFault as fault:
                     _log.error("end of a pause not recorded: %s detail=%s", fault, fault.detail)
 
-    def _note_asked(self, digest: str) -> None:
-        """Note a question; where none can be written the attempt ends for that reason itself."""
+    def _mark_requested(self, digest: str) -> None:
+        """Record the request time; a failed write is only logged, as the attempt reports it too."""
         try:
-            self._context.cache.digest_records.asked(digest, self._context.clock.now())
+            self._cache.digest_records.mark_requested(digest, self._clock.now())
         except HostFault as fault:
             _log.error("request not recorded: digest=%s detail=%s", digest, fault.detail)
 
-    def _refuse_if_held_back(
+    def _check_can_start(
         self, digest: str, grant: MountGrant | None = None, token: Token | None = None
     ) -> None:
-        record = self._context.cache.digest_records.get(digest)
-        now, retry_at = self._context.clock.now(), record.retry_at or 0.0
+        record = self._cache.digest_records.get(digest)
+        now, retry_at = self._clock.now(), record.retry_at or 0.0
         last = Backoff(record.failures, retry_at)
         if record.reason is not None and holds_back(record.reason, last, now):
             message = backoff_message(digest, record.reason, record.message, retry_at)
             if grant is not None and self._untried.keep(grant, token):
-                self._moved.notify_all()
+                self._condition.notify_all()
                 message += ", with the credential of this Pod, which has not been refused"
             raise NotReady(message)
-        fault = self._context.configuration.fault
-        if fault == NOT_YET:
+        fault = self._configuration.fault
+        if fault == NOT_CONFIGURED:
             raise NotReady(f"the node is starting: {fault}")
         if fault:
             self._refuse_invalid(digest, fault)
 
     def _refuse_invalid(self, digest: str, fault: str) -> NoReturn:
-        """Record that the configuration stands in the way, once a fault, and say so."""
+        """Raise NotReady for an invalid configuration; each distinct fault is recorded once."""
         message = failure_message(FailureReason.INVALID_REQUEST, fault)
-        record = self._context.cache.digest_records.get(digest)
+        record = self._cache.digest_records.get(digest)
         if (record.reason, record.message) != (FailureReason.INVALID_REQUEST, message):
             self._record(digest, FailureReason.INVALID_REQUEST, message)
-            self._context.metrics.failed(FailureReason.INVALID_REQUEST)
+            self._metrics.failed(FailureReason.INVALID_REQUEST)
             self._changed()
-        retry_at = self._context.cache.digest_records.get(digest).retry_at or 0.0
+        retry_at = self._cache.digest_records.get(digest).retry_at or 0.0
         raise NotReady(backoff_message(digest, FailureReason.INVALID_REQUEST, message, retry_at))
 
-    def _new(self, digest: str) -> tuple[Attempt, bool]:
+    def _new_attempt(self, digest: str) -> tuple[Attempt, bool]:
         """Return a new attempt, and whether it has credentials that were kept for it."""
-        now = self._context.clock.monotonic()
+        now = self._clock.monotonic()
         attempt = Attempt(digest, now)
-        waiting = {request.artifact_uid for request in self._context.cache.waiting.requests()}
+        waiting = {request.artifact_uid for request in self._cache.waiting.requests()}
         return attempt, self._untried.join(attempt, waiting, now)
 
-    def _try_untried(self, digest: str) -> float:
-        """Begin an attempt with what was kept for it, if it may; return when to look again."""
-        left = (
-            self._context.cache.digest_records.get(digest).retry_at or 0.0
-        ) - self._context.clock.now()
+    def _retry_with_untried(self, digest: str) -> float:
+        """Start an attempt with untried credentials if due; return seconds to the next check."""
+        left = (self._cache.digest_records.get(digest).retry_at or 0.0) - self._clock.now()
         if left > 0:
             return left
         try:
-            self._refuse_if_held_back(digest)
-            attempt, wanted = self._new(digest)
+            self._check_can_start(digest)
+            attempt, wanted = self._new_attempt(digest)
             if wanted:
                 self._begin(attempt)
         except (NotReady, HostFault) as reason:
@@ -213,49 +245,46 @@ class Attempts:
             raise NotReady(f"no download can begin now: {fault}") from fault
         self._running[attempt.digest] = attempt
         self._threads.add(thread)
-        self._moved.notify_all()
+        self._condition.notify_all()
 
     def _run(self, attempt: Attempt) -> None:
-        digest, collector = attempt.digest, self._context.collector
+        digest, collector = attempt.digest, self._collector
         collector.begin(digest)
         self._changed()
         fault = self._outcome(attempt)
         collector.end(digest)
-        with self._moved:
+        with self._condition:
             try:
                 if not self._stopping:
-                    self._conclude(attempt, fault)
+                    self._record_outcome(attempt, fault)
             except HostFault as failure:
                 _log.error("outcome not recorded: digest=%s detail=%s", digest, failure.detail)
             finally:
                 del self._running[digest]
                 self._threads.discard(threading.current_thread())
-                self._moved.notify_all()
+                self._condition.notify_all()
         self._changed()
 
     def _outcome(self, attempt: Attempt) -> AttemptFault | None:
         """Run the attempt to its end; return how it failed, or None for a publication."""
         try:
-            deliver(attempt, self._context, self._changed)
+            deliver(attempt, self._cache, self._new_delivery)
         except AttemptFault as fault:
             return fault
-        except Exception as error:  # noqa: BLE001 - the thread's last door: each end has a record
-            # Where it happened, and not what it says: a foreign error's text may hold anything.
-            stack = "".join(traceback.format_tb(error.__traceback__))
-            detail = f"{type(error).__name__} at\n{stack}"
+        except Exception as error:  # noqa: BLE001 - every outcome must be recorded
             return AttemptFault(
-                FailureReason.SOURCE_UNAVAILABLE, "an internal error", detail=detail
+                FailureReason.SOURCE_UNAVAILABLE, "an internal error", detail=describe_defect(error)
             )
         return None
 
-    def _conclude(self, attempt: Attempt, fault: AttemptFault | None) -> None:
-        digest, clock, metrics = attempt.digest, self._context.clock, self._context.metrics
+    def _record_outcome(self, attempt: Attempt, fault: AttemptFault | None) -> None:
+        digest, clock, metrics = attempt.digest, self._clock, self._metrics
         if fault is None:
             seconds = clock.monotonic() - attempt.started
             _log.info("published: digest=%s seconds=%.1f", digest, seconds)
             metrics.published(seconds)
             self._untried.forget(digest)
-            self._context.cache.digest_records.remember(
+            self._cache.digest_records.update(
                 digest,
                 used_at=clock.now(),
                 failures=0,
@@ -275,15 +304,15 @@ class Attempts:
         )
         metrics.failed(fault.reason)
         if fault.reason is FailureReason.CANCELED:
-            self._context.cache.waiting.forget_digest(digest)
+            self._cache.waiting.forget_digest(digest)
         if fault.reason is FailureReason.ACCESS_DENIED:
             self._untried.refused(attempt)
         self._record(digest, fault.reason, message)
 
     def _record(self, digest: str, reason: FailureReason, message: str) -> None:
-        records, now = self._context.cache.digest_records, self._context.clock.now()
+        records, now = self._cache.digest_records, self._clock.now()
         decided = backoff_after(reason, records.get(digest).failures, now)
-        records.remember(
+        records.update(
             digest,
             failures=decided.failures,
             reason=reason,
@@ -294,15 +323,15 @@ class Attempts:
 
     def _watch(self) -> None:
         """Cancel attempts that no mount has asked for in five minutes."""
-        clock = self._context.clock
-        with self._moved:
+        clock = self._clock
+        with self._condition:
             while not self._stopping:
                 now, waits = clock.monotonic(), []
                 for attempt in self._running.values():
-                    left = attempt.asked + ABANDONED_SECONDS - now
+                    left = attempt.requested_at + ABANDONED_SECONDS - now
                     if left <= 0:
                         attempt.cancellation.cancel()
                     else:
                         waits.append(left)
-                waits += [self._try_untried(digest) for digest in self._untried.digests()]
-                clock.wait(self._moved, min(waits, default=None))
+                waits += [self._retry_with_untried(digest) for digest in self._untried.digests()]
+                clock.wait(self._condition, min(waits, default=None))

@@ -1,10 +1,9 @@
-"""Room on the disk: reservations of running downloads, and collection when they or the usage need
-it.
+"""Disk space: reservations of running downloads, and garbage collection.
 
 One lock serialises both, so that two downloads which fit singly and not together are never both
-admitted. Usage is measured anew after every removal. When nothing is in force, or when the
+admitted. Usage is measured again after every removal. Without a valid configuration, or when the
 references cannot be read, a collection removes nothing at all, because anything might be in use; it
-says so instead.
+reports why instead.
 
 Rules: NS-DL-06, NS-DL-07, NS-DL-08, NS-DL-09, NS-GC-01..09, NS-RES-24, NS-RES-25.
 """
@@ -30,7 +29,7 @@ from gpustack_delivery.decisions.collection import (
 from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.cache import CacheRoot
-from gpustack_delivery.node.configuration import NOT_YET, Configuration
+from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.digest_records import DigestRecord, DigestRecords
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.partials import Partials
@@ -48,7 +47,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class CollectionResult:
-    """What a collection found: why it was skipped, "" if it ran, and whether it left too much."""
+    """Why a collection was skipped ("" if it ran), and whether usage is still too high."""
 
     skipped: str = ""
     nothing_to_remove: bool = False
@@ -59,7 +58,7 @@ FAILED: Final = CollectionResult(skipped="the filesystem failed")
 
 @dataclass(frozen=True, slots=True)
 class NodeCache:
-    """Everything that lies under the cache root, and what is known of it."""
+    """The cache root and the stores below it."""
 
     root: CacheRoot
     trees: Trees
@@ -75,12 +74,12 @@ class _RunningReservation:
     written: Callable[[], int]
 
     def measure(self) -> Reservation:
-        """Return the claim as it stands now."""
+        """Return the reservation with the bytes written so far."""
         return Reservation(self.size_bytes, self.written())
 
 
 class Collector:
-    """Admits downloads and removes what may go. Safe from any thread."""
+    """Admits downloads and removes what may go. Thread-safe."""
 
     def __init__(
         self,
@@ -99,7 +98,7 @@ class Collector:
         self._mounts = mounts
         self._metrics = metrics
         self._lock = threading.RLock()
-        self._claims: dict[str, _RunningReservation] = {}
+        self._reservations: dict[str, _RunningReservation] = {}
         self._running: set[str] = set()
 
     def begin(self, digest: str) -> None:
@@ -111,11 +110,10 @@ class Collector:
         """Give back an attempt's protection and its reservation."""
         with self._lock:
             self._running.discard(digest)
-            self._claims.pop(digest, None)
+            self._reservations.pop(digest, None)
 
     def reserve(self, digest: str, size_bytes: int, written: Callable[[], int]) -> None:
-        """Reserve the rest of a download under the high watermark, collecting first if it does not
-        fit.
+        """Reserve space for a download under the high watermark, collecting first if needed.
 
         Args:
             digest: what is downloaded; `end` gives the reservation back.
@@ -123,13 +121,13 @@ class Collector:
             written: returns what it holds already.
 
         Raises:
-            AttemptFault: `InsufficientCapacity`, or `InvalidRequest` when nothing is in force.
+            AttemptFault: `InsufficientCapacity`, or `InvalidRequest` without a valid configuration.
         """
         with self._lock:
-            self._claims.pop(digest, None)  # of a source that has failed
-            claim = _RunningReservation(size_bytes, written)
+            self._reservations.pop(digest, None)  # of a source that has failed
+            reservation = _RunningReservation(size_bytes, written)
             others = self._reserved()
-            need = claim.measure().unwritten_bytes
+            need = reservation.measure().unwritten_bytes
             usage = self._usage()
             effective = self._configuration.watermarks(usage)
             if effective is None:
@@ -149,7 +147,7 @@ class Collector:
                     f"{amount(usage.total_bytes)}, of which {amount(usage.used_bytes)} are used "
                     f"and {amount(others)} reserved",
                 )
-            self._claims[digest] = claim
+            self._reservations[digest] = reservation
 
     def collect(self) -> CollectionResult:
         """Remove what is too old, and down to the low watermark if usage is above the high one."""
@@ -161,8 +159,8 @@ class Collector:
                 return FAILED
 
     def _collect(self, need_bytes: int) -> CollectionResult:
-        if trouble := self._configuration.fault:
-            return CollectionResult(skipped=trouble if trouble == NOT_YET else INVALID)
+        if problem := self._configuration.fault:
+            return CollectionResult(skipped=problem if problem == NOT_CONFIGURED else INVALID)
         if not self._cache.references.rebuilt:
             return CollectionResult(skipped=UNREADABLE)
         try:
@@ -170,18 +168,20 @@ class Collector:
         except HostFault as fault:
             _log.error("collection skipped: the mount table cannot be read: %s", fault.detail)
             return CollectionResult(skipped=UNREADABLE)
-        self._cache.root.lay_out()  # a tree goes by way of the trash
-        shown = {digest for mount in table if (digest := self._cache.references.shown_by(mount))}
+        self._cache.root.ensure_layout()  # removal needs the trash directory
+        mounted = {
+            digest for mount in table if (digest := self._cache.references.mounted_digest(mount))
+        }
         self._cache.trees.empty_trash(mount.root for mount in table)
         self._remove_aged()
-        self._note_pins()
+        self._record_pins()
         usage = self._usage()
         effective = self._configuration.watermarks(usage)
         if effective is None:  # the spec was withdrawn in this very moment
             return CollectionResult(skipped=INVALID)
         wanted = need_bytes + self._reserved()
         if need_bytes or not fits(usage, wanted, effective.watermarks.high_percent):
-            self._remove_trees(shown, effective.watermarks, wanted)
+            self._remove_trees(mounted, effective.watermarks, wanted)
         full = not fits(self._usage(), 0, effective.watermarks.high_percent)
         return CollectionResult(nothing_to_remove=full)
 
@@ -207,34 +207,34 @@ class Collector:
         for digest in choose_failures(failures, present=present, now=now):
             cache.digest_records.forget(digest)
 
-    def _note_pins(self) -> None:
-        """Remember which trees are pinned, and since when one is no more."""
+    def _record_pins(self) -> None:
+        """Record which trees are pinned, and when a pin was removed."""
         spec, records = self._configuration.spec, self._cache.digest_records
         for marker in self._cache.trees.markers():
             pinned = spec is not None and marker.digest in spec.pinned
             if records.get(marker.digest).pinned != pinned:
                 unpinned_at = None if pinned else self._clock.now()
                 try:
-                    records.remember(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
-                except HostFault as fault:  # it holds for this process
+                    records.update(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
+                except HostFault as fault:  # it is still kept in memory
                     _log.error("pin not recorded: %s detail=%s", fault, fault.detail)
 
     def _last_asked(self, digest: str, now: float) -> float:
         """Return when a mount last asked for a digest; one day is counted from there.
 
-        A time ahead of the clock was noted before a node booted with its clock behind. It counts
-        from now on, or the half of a download that a Pod waits for would be thrown away.
+        A future time means that the node booted with its clock behind. It is reset to now, so that
+        a partial download that a Pod waits for is not removed as stale.
         """
         asked_at = self._cache.digest_records.get(digest).asked_at or 0.0
         if asked_at <= now:
             return asked_at
-        self._cache.digest_records.remember(digest, asked_at=now)
+        self._cache.digest_records.update(digest, asked_at=now)
         return now
 
-    def _remove_trees(self, shown: set[str], watermarks: Watermarks, wanted_bytes: int) -> None:
-        """Remove trees, oldest use first, until usage and want are down to the low watermark."""
+    def _remove_trees(self, mounted: set[str], watermarks: Watermarks, wanted_bytes: int) -> None:
+        """Remove the least recently used trees until `wanted_bytes` fit under the low watermark."""
         cache, now = self._cache, self._clock.now()
-        referenced = shown | cache.references.digests()
+        referenced = mounted | cache.references.digests()
         records = cache.digest_records.all()
 
         def used_at(digest: str) -> float | None:
@@ -243,7 +243,7 @@ class Collector:
         def in_use(digest: str) -> bool:
             """Say whether a tree is in use or was since it was chosen: removals take their time."""
             used_since = cache.digest_records.get(digest).used_at != used_at(digest)
-            return used_since or cache.references.names(digest)
+            return used_since or cache.references.is_referenced(digest)
 
         trees = (
             StoredTree(
@@ -256,7 +256,7 @@ class Collector:
         chosen = choose_trees(
             trees,
             referenced=referenced,
-            pinned={digest for digest, record in records.items() if record.is_kept(now)},
+            pinned={digest for digest, record in records.items() if record.is_pinned(now)},
             downloading=self._running,
             now=now,
         )
@@ -271,7 +271,9 @@ class Collector:
                 _log.info("collected: digest=%s size=%s", tree.digest, size)
 
     def _reserved(self) -> int:
-        return outstanding_bytes(claim.measure() for claim in self._claims.values())
+        return outstanding_bytes(
+            reservation.measure() for reservation in self._reservations.values()
+        )
 
     def _usage(self) -> FilesystemUsage:
         return self._disk.usage(self._cache.root.path)

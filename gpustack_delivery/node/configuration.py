@@ -1,9 +1,8 @@
-"""The node's applied configuration: which spec is in force, and the way to the hubs it makes.
+"""The node's applied configuration: the current spec and the hub client made from it.
 
-The reporter hands every spec it reads to `apply`. One that fails the plugin's own check puts
-nothing in force: no download starts and nothing is collected, not under an earlier spec either,
-until a good one comes. A good one takes effect without a restart; requests that are already running
-keep the way they began on.
+The reporter passes every spec it reads to `apply`. An invalid one does not fall back to the
+previous spec: no download starts and nothing is collected until a valid one arrives. A valid one
+takes effect without a restart; running requests keep their hub client.
 
 Rules: NS-RES-04, NS-RES-22, NS-DL-11, NS-DL-13, NS-GC-08, NS-GC-09, OP-CAP-02.
 """
@@ -12,14 +11,18 @@ from __future__ import annotations
 
 import logging
 import threading
-import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from gpustack_delivery.decisions import capacity
 from gpustack_delivery.decisions.configuration import check
-from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason
+from gpustack_delivery.errors import (
+    AttemptFault,
+    ConfigurationFault,
+    FailureReason,
+    describe_defect,
+)
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import FilesystemUsage, Hub
@@ -28,11 +31,11 @@ from gpustack_delivery.vocabulary.artifact import HubKind
 from gpustack_delivery.vocabulary.node_store import CA_BUNDLE_KEY, HubAccess, NodeStoreSpec
 
 _log = logging.getLogger(__name__)
-NOT_YET: Final = "no configuration has been applied yet"
+NOT_CONFIGURED: Final = "no configuration has been applied yet"
 
 
 class HubClient(Protocol):
-    """The way to the hubs under one `spec.hub`."""
+    """Hub APIs and downloads for one `spec.hub`."""
 
     def hub(self, kind: HubKind) -> Hub:
         """Return a hub.
@@ -71,43 +74,46 @@ Connect = Callable[[HubAccess, str], HubClient]
 
 @dataclass(frozen=True, slots=True)
 class _State:
-    fault: str = NOT_YET
+    fault: str = NOT_CONFIGURED
     spec: NodeStoreSpec | None = None
     bundle: str = ""
     hub_client: HubClient | None = None
 
 
 class Configuration:
-    """What is in force on the node; read by everyone, changed by the reporter alone.
+    """The node's applied spec; read from any thread, changed only by the reporter.
 
     Args:
         connect: makes the hub client of a valid spec.
         limits: the node's one set of download limits, kept in step with the spec.
-        beside_kubelet: says whether the cache shares kubelet's filesystem.
+        shares_kubelet_filesystem: says whether the cache shares kubelet's filesystem.
     """
 
     def __init__(
-        self, connect: Connect, limits: NodeDownloadLimits, beside_kubelet: Callable[[], bool]
+        self,
+        connect: Connect,
+        limits: NodeDownloadLimits,
+        shares_kubelet_filesystem: Callable[[], bool],
     ) -> None:
         self._connect = connect
         self._limits = limits
-        self._beside_kubelet = beside_kubelet
+        self._shares_kubelet_filesystem = shares_kubelet_filesystem
         self._lock = threading.Lock()
         self._state = _State()
 
     @property
     def fault(self) -> str:
-        """Return why nothing is in force, or "" if something is."""
+        """Return why no spec is applied, or "" if one is."""
         return self._state.fault
 
     @property
     def spec(self) -> NodeStoreSpec | None:
-        """Return the spec in force; None while there is none."""
+        """Return the applied spec; None while there is none."""
         state = self._state
         return None if state.fault else state.spec
 
     def apply(self, spec: NodeStoreSpec, bundle_of: Callable[[str], str | None]) -> None:
-        """Check a spec and put it in force, or nothing.
+        """Validate and apply a spec; an invalid one leaves the node without a configuration.
 
         Args:
             spec: the NodeModelStore's.
@@ -119,34 +125,33 @@ class Configuration:
         bundle, bundle_fault = _bundle(spec.hub.ca_bundle_config_map, bundle_of)
         faults += [bundle_fault] if bundle_fault else []
         hub_client = before.hub_client
-        if not faults and (hub_client is None or _moved(before, spec, bundle)):
+        if not faults and (hub_client is None or _hub_changed(before, spec, bundle)):
             try:
                 hub_client = self._connect(spec.hub, bundle)
             except ConfigurationFault as fault:
                 faults.append(str(fault))
-            except Exception as error:  # noqa: BLE001 - the store must say it; reports must go on
-                stack = "".join(traceback.format_tb(error.__traceback__))
-                _log.error("spec.hub cannot be used: %s at\n%s", type(error).__name__, stack)
+            except Exception as error:  # noqa: BLE001 - reported in the status
+                _log.error("spec.hub cannot be used: %s", describe_defect(error))
                 faults.append(
                     f"spec.hub cannot be used, the plugin's log says why: {type(error).__name__}"
                 )
-        # A spec that failed is no base for comparison: the next good one makes its client afresh.
-        kept = _State("; ".join(faults), None if faults else spec, bundle, hub_client)
+        # An invalid spec is not kept, so the next valid one gets a new client.
+        state = _State("; ".join(faults), None if faults else spec, bundle, hub_client)
         if not faults:
             self._limits.change(
                 concurrency=spec.download.concurrency,
                 bytes_per_second=spec.download.bytes_per_second,
             )
         with self._lock:
-            self._state = kept
+            self._state = state
         if before.hub_client is not None and before.hub_client is not hub_client:
             before.hub_client.close()
 
     def hub_client(self) -> HubClient:
-        """Return the way to the hubs.
+        """Return the current hub client.
 
         Raises:
-            AttemptFault: `InvalidRequest`, nothing is in force.
+            AttemptFault: `InvalidRequest`, no spec is applied.
         """
         state = self._state
         if state.fault or state.hub_client is None:
@@ -154,23 +159,23 @@ class Configuration:
         return state.hub_client
 
     def watermarks(self, usage: FilesystemUsage) -> capacity.EffectiveWatermarks | None:
-        """Return the watermarks in force on this filesystem; None while nothing is in force."""
+        """Return the effective watermarks on this filesystem; None while no spec is applied."""
         spec = self.spec
         if spec is None:
             return None
-        if not self._beside_kubelet():
+        if not self._shares_kubelet_filesystem():
             return capacity.EffectiveWatermarks(spec.watermarks)
         return capacity.effective(spec.watermarks, spec.kubelet, usage.total_bytes)
 
     def close(self) -> None:
-        """Close the hub client; nothing is in force afterwards."""
+        """Close the hub client; no spec is applied afterwards."""
         with self._lock:
             state, self._state = self._state, _State("the plugin is stopping")
         if state.hub_client is not None:
             state.hub_client.close()
 
 
-def _moved(before: _State, spec: NodeStoreSpec, bundle: str) -> bool:
+def _hub_changed(before: _State, spec: NodeStoreSpec, bundle: str) -> bool:
     return before.spec is None or before.spec.hub != spec.hub or before.bundle != bundle
 
 

@@ -1,9 +1,9 @@
 """The CSI socket: protobuf in, records out, and every error mapped to a gRPC code in one place.
 
-Identity and Node on a unix socket, for kubelet alone. A call is translated once on entry, its
-credential apart from everything that can be printed, and handed to `mounting`. Nothing of a request
-is ever logged: a volume context may carry a service account's token, and the secrets map is one.
-Calls that this plugin has no capability for are answered by gRPC itself, as unimplemented.
+The Identity and Node services on a unix socket. A request is translated once, with its credential
+in a type that does not print, and passed to `mounting`. Requests are never logged: the volume
+context may carry a service account token, besides the secrets. gRPC itself answers UNIMPLEMENTED
+for other methods.
 
 Rules: NS-AUT-12, NS-DL-01, NS-DL-26, NS-REF-04, NS-FR-08.
 """
@@ -11,7 +11,6 @@ Rules: NS-AUT-12, NS-DL-01, NS-DL-26, NS-REF-04, NS-FR-08.
 from __future__ import annotations
 
 import logging
-import traceback
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from importlib.metadata import version
@@ -28,6 +27,7 @@ from gpustack_delivery.errors import (
     NotReady,
     Pending,
     Refused,
+    describe_defect,
 )
 from gpustack_delivery.node.mounting import Mounting, follow
 from gpustack_delivery.node.socket_server import SocketServer
@@ -47,22 +47,22 @@ _CODES: Final[dict[type[DeliveryError], grpc.StatusCode]] = {
     NotReady: grpc.StatusCode.UNAVAILABLE,
 }
 _ACCESS: Final = {"mount": AccessType.MOUNT, "block": AccessType.BLOCK, None: AccessType.UNSTATED}
-Replaced = Callable[[], AbstractContextManager[None]]
+ExtraThread = Callable[[], AbstractContextManager[None]]
 _log = logging.getLogger(__name__)
 
 
 class DriverSocket(SocketServer):
-    """The driver on its socket.
+    """The CSI driver's gRPC server.
 
     Args:
         path: where kubelet finds it.
         node_name: what NodeGetInfo answers.
-        mounting: who answers mount calls.
+        mounting: handles mount calls.
     """
 
     def __init__(self, path: Path, node_name: str, mounting: Mounting) -> None:
         services = csi_pb2.DESCRIPTOR.services_by_name
-        node = _Node(node_name, mounting, self.replaced)
+        node = _Node(node_name, mounting, self.extra_thread)
         super().__init__(path, {services["Identity"]: _Identity(), services["Node"]: node})
 
 
@@ -70,65 +70,67 @@ class _Identity:
     """csi.v1.Identity."""
 
     def GetPluginInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the wire's name
-        """Say who we are."""
+        """Return the driver's name and version."""
         return csi_pb2.GetPluginInfoResponse(
             name=DRIVER_NAME, vendor_version=version("gpustack-delivery")
         )
 
     def GetPluginCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
-        """Say that there is no controller and nothing else optional."""
+        """Return no capabilities: there is no controller service."""
         return csi_pb2.GetPluginCapabilitiesResponse()
 
     def Probe(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
-        """Answer: a process that answers is one that serves."""
+        """Report the plugin as healthy."""
         return csi_pb2.ProbeResponse()
 
 
 class _Node:
     """csi.v1.Node. What is not here answers Unimplemented."""
 
-    def __init__(self, node_name: str, mounting: Mounting, replaced: Replaced) -> None:
+    def __init__(self, node_name: str, mounting: Mounting, extra_thread: ExtraThread) -> None:
         self._node_name = node_name
         self._mounting = mounting
-        self._replaced = replaced
+        self._extra_thread = extra_thread
 
     def NodeGetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the wire's name
-        """Say which node this is."""
+        """Return the node's name."""
         return csi_pb2.NodeGetInfoResponse(node_id=self._node_name)
 
     def NodeGetCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
-        """Say that there is no staging, no statistics and no expansion."""
+        """Return no capabilities: no staging, statistics or expansion."""
         return csi_pb2.NodeGetCapabilitiesResponse()
 
     def NodePublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
         """Mount, or answer why not yet."""
         token = Token.of_text(request.secrets.get(TOKEN_KEY, ""))
-        caller = _Caller(context, self._replaced)
-        _answered(context, lambda: self._mounting.publish(_read(request), token or None, caller))
+        caller = _Caller(context, self._extra_thread)
+        _abort_on_error(
+            context, lambda: self._mounting.publish(_read(request), token or None, caller)
+        )
         return csi_pb2.NodePublishVolumeResponse()
 
     def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
         """Unmount."""
         volume_id, target = request.volume_id, request.target_path
-        _answered(context, lambda: self._mounting.unpublish(volume_id, target))
+        _abort_on_error(context, lambda: self._mounting.unpublish(volume_id, target))
         return csi_pb2.NodeUnpublishVolumeResponse()
 
 
 class _Caller:
-    """The other end of one call."""
+    """`mounting.Caller` for a gRPC context."""
 
-    def __init__(self, context: Any, replaced: Replaced) -> None:
+    def __init__(self, context: Any, extra_thread: ExtraThread) -> None:
         self._context = context
         self.deadline_seconds: float = context.time_remaining()
-        self.waiting = replaced
+        self.waiting = extra_thread
 
     @property
-    def gone(self) -> bool:
-        """Say whether the caller has hung up."""
+    def cancelled(self) -> bool:
+        """Say whether the RPC was cancelled or has timed out."""
         return not self._context.is_active()
 
 
-def _answered(context: Any, call: Callable[[], None]) -> None:
+def _abort_on_error(context: Any, call: Callable[[], None]) -> None:
     """Run a call; its error ends the RPC with the error's code and text."""
     try:
         call()
@@ -137,13 +139,12 @@ def _answered(context: Any, call: Callable[[], None]) -> None:
         if code is None:
             _log.error("call failed: %s detail=%s", error, error.detail)
         message, code = str(error), code or grpc.StatusCode.INTERNAL
-    except Exception as error:  # noqa: BLE001 - the last door: an unknown text never leaves
-        stack = "".join(traceback.format_tb(error.__traceback__))
-        _log.error("call failed by a mistake of ours: %s at\n%s", type(error).__name__, stack)
+    except Exception as error:  # noqa: BLE001 - gRPC would send its text to the caller
+        _log.error("call failed by a mistake of ours: %s", describe_defect(error))
         message, code = "an internal error; the plugin's log names it", grpc.StatusCode.INTERNAL
     else:
         return
-    # Most kubelets make the text the format of their event, in which this sign stands for a value.
+    # Most kubelet versions use the message as a format string for their event.
     context.abort(code, message.replace("%", "\N{FULLWIDTH PERCENT SIGN}"))
 
 

@@ -1,15 +1,15 @@
 """What an attempt does, from a listing to a published tree.
 
-List at the resolved commit and bind the listing to the digest; count what an earlier attempt left;
-reserve room; download and verify; publish. Artifacts that asked are tried in order: only a refused
-credential or a configuration that cannot be executed lets the next one try. Every way to fail
-leaves here as one `AttemptFault`.
+List at the resolved commit and check the listing against the digest; count what an earlier attempt
+left; reserve space; download and verify; publish. Artifacts that asked are tried in order: only a
+refused credential or an invalid configuration lets the next one try. Every way to fail leaves here
+as one `AttemptFault`.
 
 With node-to-node sync the files come from peers as long as there is one, even if it still downloads
-them itself, and what is missing then from the hub. Each source goes on at the checkpoints of the
-one before. A peer's listing stands in for the hub's when the hub cannot be reached, and is the only
-one for an artifact that resolved to its own anchor: that one has no commit to list at, and the hub
-is never asked about it.
+them itself, and what is missing then from the hub. Each source resumes at the previous one's
+checkpoints. A peer's listing stands in for the hub's when the hub cannot be reached, and is the
+only one for an artifact that resolved to its `expectedDigest`: that one has no commit to list at,
+and the hub is never asked about it.
 
 Rules: NS-DL-02..05, NS-DL-10, NS-DL-16, NS-DL-18, NS-FR-02..05, NS-RES-09, NS-RES-14, NS-REQ-05,
 PS-CLI-02, PS-CLI-03.
@@ -20,7 +20,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Final
 
@@ -44,7 +44,7 @@ from gpustack_delivery.node.downloading import (
     resumable,
     resumable_bytes,
 )
-from gpustack_delivery.node.linking import Wish, link_known
+from gpustack_delivery.node.linking import Linker
 from gpustack_delivery.node.links import linked_bytes
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
@@ -56,41 +56,28 @@ from gpustack_delivery.ports import Clock, Hub
 from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.vocabulary.node_store import ByteSource
 
-_LISTINGS: Final = 6
+_LISTING_TRIES: Final = 6
 _NEXT_SOURCE: Final = frozenset({FailureReason.ACCESS_DENIED, FailureReason.INVALID_REQUEST})
 
 
-@dataclass(frozen=True, slots=True)
-class DeliveryContext:
-    """What an attempt works with; `peers` is None where node-to-node sync is off."""
-
-    cache: NodeCache
-    collector: Collector
-    configuration: Configuration
-    metrics: Metrics
-    clock: Clock
-    peers: PeerSync | None = None
-
-
-def deliver(attempt: Attempt, context: DeliveryContext, changed: Callable[[], None]) -> None:
-    """Publish an attempt's digest, from whichever source can.
-
-    Args:
-        attempt: whom to ask for sources and credentials, and whom to tell the progress.
-        context: what to work with.
-        changed: called when the size has become known.
+def deliver(
+    attempt: Attempt,
+    cache: NodeCache,
+    new_delivery: Callable[[MountGrant, Attempt, Workspace], Delivery],
+) -> None:
+    """Publish an attempt's digest from the first of its artifacts that can deliver it.
 
     Raises:
         AttemptFault: no source delivered; the last one's reason.
     """
-    cache, digest = context.cache, attempt.digest
+    digest = attempt.digest
     try:
         workspace = cache.partials.begin(digest, cache.digest_records.get(digest).last_attempt)
-        cache.digest_records.remember(digest, last_attempt=workspace.number)
+        cache.digest_records.update(digest, last_attempt=workspace.number)
         refusal = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "no artifact asks for it")
         for grant in attempt.sources():
             try:
-                return _Delivery(grant, attempt, workspace, context).run(changed)
+                return new_delivery(grant, attempt, workspace).run()
             except AttemptFault as fault:
                 if fault.reason not in _NEXT_SOURCE:
                     raise
@@ -101,22 +88,34 @@ def deliver(attempt: Attempt, context: DeliveryContext, changed: Callable[[], No
 
 
 @dataclass(frozen=True, slots=True)
-class _Delivery:
-    """One source's turn in an attempt."""
+class Delivery:
+    """The part of an attempt that uses one artifact's repository and credential.
+
+    Args:
+        peers: None when peer sync is off.
+        changed: called once the size is known.
+    """
 
     grant: MountGrant
     attempt: Attempt
     workspace: Workspace
-    context: DeliveryContext
+    _: KW_ONLY
+    cache: NodeCache
+    collector: Collector
+    configuration: Configuration
+    metrics: Metrics
+    clock: Clock
+    peers: PeerSync | None
+    changed: Callable[[], None]
 
-    def run(self, changed: Callable[[], None]) -> None:
+    def run(self) -> None:
         """List, reserve, download and publish."""
         with self._search() as search:
-            self._run(search, changed)
+            self._run(search)
 
-    def _run(self, search: PeerSearch | None, changed: Callable[[], None]) -> None:
-        context, attempt, digest = self.context, self.attempt, self.attempt.digest
-        hub_client = context.configuration.hub_client()
+    def _run(self, search: PeerSearch | None) -> None:
+        attempt, digest = self.attempt, self.attempt.digest
+        hub_client = self.configuration.hub_client()
         hub = self._hub(hub_client)
         if search is not None and hub is not None:
             search.next_peer(wait=True)  # first of all: another node may be about to have it
@@ -124,21 +123,21 @@ class _Delivery:
         targets = self._targets(hub, manifest)
         self.workspace.keep(manifest.entries)
         attempt.listed(manifest.size_bytes, resumable_bytes(targets, self.workspace.state))
-        changed()
+        self.changed()
         if hub is not None and self._link_known(hub_client, targets):
             attempt.listed(manifest.size_bytes, resumable_bytes(targets, self.workspace.state))
         own_bytes = manifest.size_bytes - linked_bytes(self.workspace.state, manifest.entries)
-        context.collector.reserve(digest, own_bytes, self.workspace.size_bytes)
+        self.collector.reserve(digest, own_bytes, self.workspace.size_bytes)
         while search is None or not self._fetched_from_peers(search, manifest, targets, hub):
             if hub is None:
-                raise self._nobody()
+                raise self._no_peer_fault()
             if self._fetched_from_hub(hub_client, targets, search):
                 break
-        context.cache.trees.publish(self.workspace.path, manifest, self._marker(manifest))
+        self.cache.trees.publish(self.workspace.path, manifest, self._marker(manifest))
 
     def _search(self) -> AbstractContextManager[PeerSearch | None]:
         """Return a search for peers, None while nothing may come from them."""
-        peers, spec = self.context.peers, self.context.configuration.spec
+        peers, spec = self.peers, self.configuration.spec
         if peers is None or spec is None or spec.peer_sync_enabled is False:
             return nullcontext()
         return peers.search(self.attempt.digest, self.attempt.cancellation)
@@ -156,39 +155,39 @@ class _Delivery:
             ) from fault
 
     def _manifest(self, hub: Hub | None, search: PeerSearch | None) -> Manifest:
-        """Return the listing of the hub, or of a peer where the hub has none or is away.
+        """Return the listing of the hub, or of a peer where the hub has none or is unavailable.
 
         A rate limit is waited out: it is shared with every node behind the same address.
         """
-        for chances in reversed(range(_LISTINGS)):
-            away = self._nobody()
+        for retries_left in reversed(range(_LISTING_TRIES)):
+            unavailable = self._no_peer_fault()
             if hub is not None:
                 try:
                     return self._list(hub)
                 except AttemptFault as fault:
                     if fault.reason is not FailureReason.SOURCE_UNAVAILABLE:
                         raise
-                    away = fault
+                    unavailable = fault
             if search is not None and (manifest := search.listing()) is not None:
                 return manifest
-            if not (away.pause_seconds and chances):
+            if not (unavailable.pause_seconds and retries_left):
                 break
-            # Not all nodes at the same moment, or most would meet the next limit.
-            spread = random.uniform(1.0, 1.2)  # noqa: S311 - spreads load, keeps no secret
-            self.attempt.cancellation.pause(self.context.clock, away.pause_seconds * spread)
-        raise away
+            # Jitter, or all nodes would retry together and hit the limit again.
+            jitter = random.uniform(1.0, 1.2)  # noqa: S311 - spreads load, keeps no secret
+            self.attempt.cancellation.pause(self.clock, unavailable.pause_seconds * jitter)
+        raise unavailable
 
-    def _nobody(self) -> AttemptFault:
+    def _no_peer_fault(self) -> AttemptFault:
         return AttemptFault(
             FailureReason.SOURCE_UNAVAILABLE, f"no node holds {self.attempt.digest}"
         )
 
     def _list(self, hub: Hub) -> Manifest:
-        """List the files at the resolved commit and bind them to the digest."""
+        """List the files at the resolved commit and check them against the digest."""
         repository, commit = self.grant.source.repository, self.grant.resolved.revision
         cancellation = self.attempt.cancellation
         with (
-            HubTimeouts(self.context.clock).hub_call() as open_request,
+            HubTimeouts(self.clock).hub_call() as open_request,
             cancellation.attached(open_request.abort),
         ):
             try:
@@ -209,7 +208,7 @@ class _Delivery:
         return manifest
 
     def _targets(self, hub: Hub | None, manifest: Manifest) -> tuple[TargetFile, ...]:
-        """Return what is to be there in the end, with the hub's URLs if there is a hub."""
+        """Return the files to download, with the hub's URLs if there is a hub."""
         repository, commit = self.grant.source.repository, self.grant.resolved.revision
         tree = self.workspace.tree
         return tuple(
@@ -224,8 +223,14 @@ class _Delivery:
     def _link_known(self, hub_client: HubClient, targets: Sequence[TargetFile]) -> bool:
         """Link files that published trees have; say whether there are any."""
         credential = partial(self.attempt.credential, self.grant)
-        wish = Wish(targets, self.workspace.state, credential, self.attempt.cancellation)
-        return link_known(wish, self.context.cache.trees, hub_client)
+        linker = Linker(
+            trees=self.cache.trees,
+            hub_client=hub_client,
+            state=self.workspace.state,
+            credential=credential,
+            cancellation=self.attempt.cancellation,
+        )
+        return linker.link(targets)
 
     def _fetched_from_peers(
         self, search: PeerSearch, manifest: Manifest, targets: Sequence[TargetFile], hub: Hub | None
@@ -245,11 +250,11 @@ class _Delivery:
         self, hub_client: HubClient, targets: Sequence[TargetFile], search: PeerSearch | None
     ) -> bool:
         """Download from the hub; False when a peer became the better source meanwhile."""
-        beside: AbstractContextManager[Cancellation] = nullcontext(self.attempt.cancellation)
+        monitor: AbstractContextManager[Cancellation] = nullcontext(self.attempt.cancellation)
         if search is not None:
-            beside = search.beside_hub(self.attempt.held_bytes)
+            monitor = search.beside_hub(self.attempt.held_bytes)
         try:
-            with beside as cancellation:
+            with monitor as cancellation:
                 fetch = partial(
                     hub_client.fetch,
                     targets,
@@ -268,52 +273,52 @@ class _Delivery:
         targets: Sequence[TargetFile],
         fetch: Callable[[Callable[[int], None]], None],
     ) -> None:
-        """Download from one source, and leave the attempt's figures as the checkpoints have them.
+        """Download from one source; after a failure, reset the progress to the checkpoints.
 
-        Files may have begun at an earlier source, whose bytes are not proven before a file's end.
-        One of them that turns out wrong starts over before the last source is blamed.
+        A file may hold bytes from an earlier source, which are verified only when it is complete.
+        If its hash is wrong, it is downloaded again before the current source is blamed.
         """
         held = resumable(targets, self.workspace.state)
         sizes = {target.entry.path: target.entry.size_bytes for target in targets}
-        unproven = {path for path, size in held.items() if size < sizes[path]}
+        unverified = {path for path, size in held.items() if size < sizes[path]}
         while True:
             try:
                 return fetch(partial(self._received, source))
             except AttemptFault as fault:
                 held = resumable(targets, self.workspace.state)
-                self.attempt.corrected(source, sum(held.values()))
+                self.attempt.roll_back(source, sum(held.values()))
                 wrong = fault.reason is FailureReason.INTEGRITY_MISMATCH
-                if self.context.peers is None or not (wrong and unproven - held.keys()):
+                if self.peers is None or not (wrong and unverified - held.keys()):
                     raise
-                unproven &= held.keys()
+                unverified &= held.keys()
 
     def _received(self, source: ByteSource, size_bytes: int) -> None:
         self.attempt.received(source, size_bytes)
-        self.context.metrics.received(source, size_bytes)
+        self.metrics.received(source, size_bytes)
 
     def _marker(self, manifest: Manifest) -> Marker:
         return Marker(
             digest=manifest.digest,
             size_bytes=manifest.size_bytes,
             file_count=manifest.file_count,
-            published_at=self.context.clock.now(),
+            published_at=self.clock.now(),
             attempt=self.workspace.number,
             source=self.attempt.progress().source,
         )
 
 
-def _listing_fault(fault: HubFault, words: str) -> AttemptFault:
-    """Return what a hub's refusal to list means for an attempt, in the hub's words by default."""
+def _listing_fault(fault: HubFault, summary: str) -> AttemptFault:
+    """Translate a failed listing into an AttemptFault; `summary` overrides the hub's message."""
     kept = {
         ResolutionReason.ACCESS_DENIED: FailureReason.ACCESS_DENIED,
         ResolutionReason.SOURCE_UNAVAILABLE: FailureReason.SOURCE_UNAVAILABLE,
     }
     if fault.reason is ResolutionReason.INVALID_MANIFEST:
-        # Its words quote the repository's file names, and every tenant reads a node's status.
+        # Its message quotes the repository's file names, and every tenant reads a node's status.
         message = "the listing cannot be a manifest; the plugin's log says why"
         return AttemptFault(FailureReason.INTEGRITY_MISMATCH, message, detail=str(fault))
     # Whatever else it is, the commit does not hold what the artifact was resolved to.
     reason = kept.get(fault.reason, FailureReason.INTEGRITY_MISMATCH)
     return AttemptFault(
-        reason, words or str(fault), detail=fault.detail, pause_seconds=fault.pause_seconds
+        reason, summary or str(fault), detail=fault.detail, pause_seconds=fault.pause_seconds
     )

@@ -1,9 +1,7 @@
-"""What a node remembers of a digest: attempts, failures, when it was used and when it was asked
-for.
+"""The node's record of each digest: attempts, failures, last use and last request.
 
-One small file a digest, written before what it says is acted on, so that backoff and ages survive
-any kill. A file that is damaged counts as missing: the digest starts afresh, which costs a retry
-and no more.
+One small file per digest, written before it is acted on, so that backoff and ages survive any kill.
+A file that is damaged counts as missing: the digest starts afresh, which costs a retry and no more.
 
 Rules: NS-DL-25, NS-GC-04, NS-GC-05, NS-RES-08.
 """
@@ -33,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class DigestRecord:
-    """What is remembered of one digest; times are seconds since the epoch, None for never.
+    """The record of one digest; times are seconds since the epoch, None for never.
 
     `failures` counts those in a row that back off. `reason` is None after a success. `failed_at` is
     the last failure, `retry_at` the earliest next attempt. `pinned` is as the last collection saw
@@ -91,17 +89,17 @@ class DigestRecord:
             }
         )
 
-    def is_kept(self, now: float) -> bool:
-        """Say whether a pin keeps it: one counts for ten minutes more, as a mount does.
+    def is_pinned(self, now: float) -> bool:
+        """Say whether it is pinned, or was unpinned less than ten minutes ago.
 
-        A NodeModelStore that was made anew has no pins before the worker has found them out.
+        A recreated NodeModelStore has no pins until the worker writes them again.
         """
         lately = self.unpinned_at is not None and abs(now - self.unpinned_at) < GRACE_SECONDS
         return self.pinned or lately
 
 
 class DigestRecords:
-    """The records of one cache, in memory and on disk. Safe from any thread."""
+    """The records of one cache, in memory and on disk. Thread-safe."""
 
     def __init__(self, root: CacheRoot, disk: Disk) -> None:
         self._root = root
@@ -110,7 +108,7 @@ class DigestRecords:
         self._records: dict[str, DigestRecord] = {}
 
     def load(self) -> None:
-        """Read every record; unknown and damaged ones are passed over."""
+        """Read every record; unknown and damaged ones are skipped."""
         found = {}
         for path in sorted(self._root.digests.glob("*.json")):
             digest = digest_of(path.stem)
@@ -125,7 +123,7 @@ class DigestRecords:
             self._records = found
 
     def get(self, digest: str) -> DigestRecord:
-        """Return what is remembered of a digest; an empty record if nothing is."""
+        """Return a digest's record; an empty one if there is none."""
         with self._lock:
             return self._records.get(digest, DigestRecord())
 
@@ -134,11 +132,11 @@ class DigestRecords:
         with self._lock:
             return dict(self._records)
 
-    def remember(self, digest: str, **changes: Any) -> DigestRecord:
+    def update(self, digest: str, **changes: Any) -> DigestRecord:
         """Change a digest's record: at once for this process, and durably before this returns.
 
         Raises:
-            HostFault: it holds for this process and could not be written.
+            HostFault: it could not be written; the change stays in memory.
         """
         with self._lock:
             changed = replace(self._records.get(digest, DigestRecord()), **changes)
@@ -146,27 +144,27 @@ class DigestRecords:
             write_record(self._path(digest), changed.to_wire(), self._disk)
         return changed
 
-    def asked(self, digest: str, now: float) -> None:
-        """Note that a mount asks for a digest: kubelet asks often, and the rule counts a day.
+    def mark_requested(self, digest: str, now: float) -> None:
+        """Record a mount request; written only once in ten minutes, as kubelet retries often.
 
         Raises:
             HostFault: it could not be written.
         """
-        due = _is_next(now, self.get(digest).asked_at, ASKED_STEP_SECONDS)
-        self._note(digest, asked_at=now, durably=due)
+        due = _in_new_step(now, self.get(digest).asked_at, ASKED_STEP_SECONDS)
+        self._set(digest, asked_at=now, durably=due)
 
-    def used(self, digest: str, now: float) -> None:
-        """Note that a mount came or went: many may in a second, and the rules count minutes.
+    def mark_used(self, digest: str, now: float) -> None:
+        """Record a mount or unmount; written only once a minute, as there may be many.
 
         Raises:
             HostFault: it could not be written.
         """
-        due = _is_next(now, self.get(digest).used_at, USED_STEP_SECONDS)
-        self._note(digest, used_at=now, durably=due)
+        due = _in_new_step(now, self.get(digest).used_at, USED_STEP_SECONDS)
+        self._set(digest, used_at=now, durably=due)
 
-    def _note(self, digest: str, *, durably: bool, **changes: Any) -> None:
+    def _set(self, digest: str, *, durably: bool, **changes: Any) -> None:
         if durably:
-            self.remember(digest, **changes)
+            self.update(digest, **changes)
         else:
             with self._lock:
                 known = self._records.get(digest, DigestRecord())
@@ -186,7 +184,7 @@ class DigestRecords:
         return self._root.digests / f"{hex_of(digest)}.json"
 
 
-def _is_next(now: float, before: float | None, step_seconds: float) -> bool:
+def _in_new_step(now: float, before: float | None, step_seconds: float) -> bool:
     """Say whether a time lies in another step than the one that was noted before."""
     return before is None or now // step_seconds != before // step_seconds
 

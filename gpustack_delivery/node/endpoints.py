@@ -22,7 +22,7 @@ from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.node.attempt import AttemptProgress
 from gpustack_delivery.node.metrics import CONTENT_TYPE, Metrics
 
-# Each costs a thread: a few probes and scrapers come, whatever else stays is closed for them.
+# Each connection costs a thread; at the limit old ones are closed so that probes get through.
 _LIMITS: Final = ServerLimits(body_bytes=0, connections=128)
 
 
@@ -52,7 +52,7 @@ class Endpoints:
         self._server = Server(
             self._handle, name="endpoints", host=host, port=port, tls=context, limits=_LIMITS
         )
-        self._answers: dict[str, Callable[[], Response]] = {
+        self._handlers: dict[str, Callable[[], Response]] = {
             "/metrics": self._show_metrics,
             "/readyz": self._show_ready,
             "/livez": lambda: _text(200, "ok"),
@@ -73,18 +73,18 @@ class Endpoints:
         self._server.start()
 
     def stop(self) -> None:
-        """Close; safe twice."""
+        """Close; idempotent."""
         self._server.stop(drain_seconds=1.0)
 
     def _handle(self, request: Request) -> Response:
-        answer = self._answers.get(request.path)
-        if answer is None:
+        handler = self._handlers.get(request.path)
+        if handler is None:
             return _text(404, "not found")
         if request.method not in ("GET", "HEAD"):
             refusal = _text(405, "method not allowed")
             refusal.headers.append(("Allow", "GET"))
             return refusal
-        return answer()
+        return handler()
 
     def _show_metrics(self) -> Response:
         return Response(200, [("Content-Type", CONTENT_TYPE)], self._metrics.text())

@@ -1,12 +1,11 @@
-"""Whether a published tree still is what its listing says, as far as that shows without reading.
+"""Compares a published tree with its manifest by names, types, sizes and modes, without hashing.
 
-A mount that finds a tree published waits for this look, so it is short where nothing happened. A
-directory's change time moves with every name that comes into it or goes, and with its mode. So the
-directories of a tree that was found right are not listed again while theirs stand still; what
-remains is to ask each listed file for its mode and size. A change time is as fine as the kernel's
-tick, or as the filesystem keeps it: a fresh one may hide the next change, and is not remembered.
+Every mount waits for this check, so it has a fast path. A directory's ctime changes when an entry
+is added or removed, or its mode changes. While the ctimes of a checked tree are unchanged, only its
+files need a stat. A recent ctime is not cached: timestamps are coarse, and a second change in the
+same tick would be missed.
 
-`trees` looks before each mount. Rules: NS-MNT-05, NS-DL-20.
+`trees` runs it before each mount. Rules: NS-MNT-05, NS-DL-20.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ FRESH_SECONDS: Final = 2.0
 
 
 class Inspection:
-    """The looks at one published tree; safe from any thread.
+    """Checks one published tree. Thread-safe.
 
     Args:
-        tree: where the files stand.
-        manifest: what they are to be.
-        clock: the one that files get their times from, and nobody else's.
+        tree: the directory with the files.
+        manifest: the expected files.
+        clock: must be the clock that file timestamps come from.
     """
 
     def __init__(
@@ -46,7 +45,7 @@ class Inspection:
         self._tree = str(tree)
         self._clock = clock
         self.manifest = manifest
-        self._changed_at: dict[str, int] = {}  # each directory of a tree that was found right
+        self._changed_at: dict[str, int] = {}  # ctimes at the last successful check
 
     def difference(self) -> str:
         """Return how the tree differs in names, kinds, sizes and modes; "" if it does not.
@@ -54,7 +53,7 @@ class Inspection:
         Raises:
             OSError: it cannot be read.
         """
-        if self._changed_at and self._stands_still():
+        if self._changed_at and self._is_unchanged():
             return ""
         changed_at: dict[str, int] = {}
         now = self._clock.now()
@@ -62,27 +61,27 @@ class Inspection:
         remembered = (
             not found
             and len(changed_at) <= _REMEMBERED_DIRECTORIES
-            and all(abs(now - moment / 1e9) >= FRESH_SECONDS for moment in changed_at.values())
+            and all(abs(now - ctime_ns / 1e9) >= FRESH_SECONDS for ctime_ns in changed_at.values())
         )
         self._changed_at = changed_at if remembered else {}
         return found
 
-    def _stands_still(self) -> bool:
-        """Say that nothing differs, without listing; if something may, the long look names it."""
+    def _is_unchanged(self) -> bool:
+        """Say whether the cached ctimes and all files' modes and sizes still match."""
         try:
             return all(
                 os.lstat(directory).st_ctime_ns == before
                 for directory, before in self._changed_at.items()
             ) and all(
-                (facts := os.lstat(f"{self._tree}/{entry.path}")).st_mode == _FILE
-                and facts.st_size == entry.size_bytes
+                (info := os.lstat(f"{self._tree}/{entry.path}")).st_mode == _FILE
+                and info.st_size == entry.size_bytes
                 for entry in self.manifest.entries
             )
         except OSError:
             return False
 
     def _difference(self, changed_at: dict[str, int]) -> str:
-        """Look at everything, and note when each directory had changed before it was listed."""
+        """Check the whole tree, and store each directory's ctime from before it was listed."""
         sizes = {entry.path: entry.size_bytes for entry in self.manifest.entries}
         start = len(self._tree) + 1
         top = os.lstat(self._tree)
@@ -93,12 +92,12 @@ class Inspection:
         while pending:
             with os.scandir(pending.pop()) as listing:
                 for found in listing:
-                    facts = found.stat(follow_symlinks=False)
-                    if facts.st_mode == _DIRECTORY:
-                        changed_at[found.path] = facts.st_ctime_ns
+                    info = found.stat(follow_symlinks=False)
+                    if info.st_mode == _DIRECTORY:
+                        changed_at[found.path] = info.st_ctime_ns
                         pending.append(found.path)
-                    elif facts.st_mode != _FILE:
+                    elif info.st_mode != _FILE:
                         return f"a file's or directory's mode has changed: {found.path}"
-                    elif sizes.pop(found.path[start:], None) != facts.st_size:
+                    elif sizes.pop(found.path[start:], None) != info.st_size:
                         return f"a file is foreign or its size has changed: {found.path}"
         return f"a file is missing: {next(iter(sizes))!r}" if sizes else ""

@@ -1,10 +1,10 @@
-"""Trees on their way between clusters: a folder, or a tar archive with the same names in it.
+"""The export format. A medium is a folder, or a tar archive with the same paths.
 
     <hex>/manifest.json    the listing, as in a cache; it comes first
     <hex>/tree/<path>      the files
 
-An archive is read and written from its beginning to its end, so it may be a pipe. What a medium
-says is believed by nobody: the listing has to make the digest, and each file its own.
+An archive is read and written from its beginning to its end, so it may be a pipe. Its content is
+untrusted: the listing must hash to the digest, and each file must match the listing.
 
 `exporting` writes one, `importing` reads one.
 """
@@ -35,7 +35,7 @@ class MediumWriter(Protocol):
     """Takes a medium's members in their order."""
 
     def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
-        """Write a member; it is there under its name when all of it was read."""
+        """Write a member, reading `content` to its end."""
 
 
 class MediumReader(Protocol):
@@ -50,15 +50,15 @@ class _FolderWriter:
         self._folder = folder
 
     def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
-        place = self._folder / name
-        place.parent.mkdir(parents=True, exist_ok=True)
-        fresh = place.parent / ".unfinished"
-        with fresh.open("wb") as file:
-            while piece := content.read(COPY_BYTES):
-                file.write(piece)
+        path = self._folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        temporary = path.parent / ".unfinished"
+        with temporary.open("wb") as file:
+            while chunk := content.read(COPY_BYTES):
+                file.write(chunk)
             file.flush()
             os.fsync(file.fileno())
-        fresh.replace(place)
+        temporary.replace(path)
 
 
 class _ArchiveWriter:
@@ -75,7 +75,7 @@ class _ArchiveWriter:
 def write_medium(target: str) -> Iterator[MediumWriter]:
     """Open a medium to write: `-` is standard output, a name that ends in .tar an archive.
 
-    An archive gets its name when it is whole.
+    An archive is written under a temporary name and renamed when complete.
 
     Raises:
         ConfigurationFault: it is a terminal, or neither a folder nor an archive of ours.
@@ -93,13 +93,13 @@ def write_medium(target: str) -> Iterator[MediumWriter]:
             yield _ArchiveWriter(archive)
         sys.stdout.buffer.flush()
     elif target.endswith(".tar"):
-        fresh = Path(f"{target}.unfinished")
-        with fresh.open("wb") as file:
+        temporary = Path(f"{target}.unfinished")
+        with temporary.open("wb") as file:
             with tarfile.open(fileobj=file, mode="w|") as archive:
                 yield _ArchiveWriter(archive)
             file.flush()
             os.fsync(file.fileno())
-        fresh.replace(target)
+        temporary.replace(target)
     else:
         try:
             Path(target).mkdir(parents=True, exist_ok=True)
@@ -121,10 +121,10 @@ class _FolderReader:
             yield f"{tree.name}/{LISTING}", len(content), io.BytesIO(content)
             for folder, _, files in os.walk(tree / "tree"):
                 for path in (Path(folder, name) for name in sorted(files)):
-                    facts = path.lstat()
-                    if stat.S_ISREG(facts.st_mode):  # a link or a pipe is as good as missing
+                    info = path.lstat()
+                    if stat.S_ISREG(info.st_mode):  # a link or a pipe is as good as missing
                         with path.open("rb", buffering=0) as file:
-                            yield str(path.relative_to(self._folder)), facts.st_size, file
+                            yield str(path.relative_to(self._folder)), info.st_size, file
 
 
 class _ArchiveReader:

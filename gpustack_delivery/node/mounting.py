@@ -1,16 +1,15 @@
-"""A mount call from top to bottom, and its undoing.
+"""NodePublishVolume and NodeUnpublishVolume.
 
-    already mounted there?  ->  have the artifacts been read?  ->  may this Pod?  ->  is it
-    published?
-        ->  record the reference, bind, done;  otherwise ask for the download and say how far it is
+    already mounted?  ->  informer synced?  ->  authorized?  ->  published?
+        yes: record the reference and bind-mount
+        no:  start or join the download and return its progress
 
-The first call for a target hears that at once. The next ones wait for the download, so that a Pod
-starts with its last byte. They wait with nothing locked: the target can be unmounted meanwhile.
+The first call for a target returns the progress at once. Later calls wait for the download, so that
+the Pod starts as soon as it ends. They hold no lock meanwhile, so the target can be unmounted.
 
-A repeated call whose target already shows the same digest read-only is no new mount and succeeds
-before anything is judged: kubelet publishes running volumes again after its restart, and a
-revocation stops new mounts only. Anything else at the target, another digest, a writable mount, a
-foreign one, is taken off before ours goes on. Unmounting asks for nothing but the target.
+A call whose target already has the same digest mounted read-only succeeds without authorization:
+kubelet republishes running volumes after its restart, and a revocation stops only new mounts. Any
+other mount at the target is unmounted first. Unpublishing needs only the target.
 
 Rules: NS-AUT-11, NS-AUT-13, NS-AUT-14, NS-DL-02, NS-DL-30, NS-REF-01..04, NS-RES-23.
 """
@@ -31,8 +30,8 @@ from gpustack_delivery.decisions.authorization import (
     KubeletDirectory,
     MountRequest,
     authorize,
-    check_form,
-    lies_in,
+    check_required_fields,
+    is_under,
 )
 from gpustack_delivery.decisions.waiting import Patience
 from gpustack_delivery.errors import (
@@ -42,6 +41,7 @@ from gpustack_delivery.errors import (
     NotReady,
     Pending,
     Refused,
+    as_host_fault,
 )
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
@@ -54,23 +54,23 @@ from gpustack_delivery.ports import Clock, Mount, Mounts
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 
-_MOST_STACKED: Final = 64
+_MAX_STACKED_MOUNTS: Final = 64
 _log = logging.getLogger(__name__)
 
 
 class Caller(Protocol):
-    """Who waits for the answer to a mount call."""
+    """The RPC context of a mount call."""
 
     @property
     def deadline_seconds(self) -> float:
-        """Return how much longer the caller waits for an answer."""
+        """Return the seconds until the RPC's deadline."""
 
     @property
-    def gone(self) -> bool:
-        """Say whether nobody waits for the answer any more."""
+    def cancelled(self) -> bool:
+        """Say whether the RPC was cancelled or has timed out."""
 
     def waiting(self) -> AbstractContextManager[None]:
-        """Let the call wait without being in the way of others.
+        """Let the call wait without blocking other calls.
 
         Raises:
             HostFault: it must not wait now.
@@ -78,14 +78,14 @@ class Caller(Protocol):
 
 
 class _KeyedLocks:
-    """One lock a name, made when needed and forgotten when nobody waits for it."""
+    """One lock per name, created on demand and dropped when unused."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._locks: dict[str, tuple[threading.Lock, int]] = {}
 
     @contextmanager
-    def turn(self, name: str) -> Iterator[None]:
+    def locked(self, name: str) -> Iterator[None]:
         """Hold a name's lock."""
         with self._lock:
             lock, waiting = self._locks.get(name, (threading.Lock(), 0))
@@ -104,11 +104,11 @@ class _KeyedLocks:
 
 @dataclass(eq=False, kw_only=True)
 class Mounting:
-    """Publishes and unpublishes volumes. Thread-safe; calls for one target follow one another.
+    """Publishes and unpublishes volumes. Thread-safe; calls for one target are serialized.
 
     Args:
         kubelet: the directory that every target lies in.
-        changed: called after a reference came or went; must be quick.
+        changed: called after a reference is added or removed; must be quick.
     """
 
     cache: NodeCache
@@ -129,70 +129,70 @@ class Mounting:
         Args:
             request: the call.
             token: the credential that came with it, if any.
-            caller: who waits for the answer.
+            caller: the RPC's context.
 
         Raises:
             Malformed, Refused: this request can never succeed.
             Pending, NotReady: not yet; ask again.
             HostFault: the kernel or the filesystem failed; nothing is mounted.
         """
-        check_form(request)
+        check_required_fields(request)
         try:
             self._publish_or_wait(request, token, caller)
         except ExpectedError:
             raise
         except Exception:
-            self.metrics.answered("failed")
+            self.metrics.mount_call("failed")
             raise
 
     def _publish_or_wait(self, request: MountRequest, token: Token | None, caller: Caller) -> None:
-        told_at = self.cache.waiting.told_at(request.resolved_target)
+        last_pending_at = self.cache.waiting.last_pending_at(request.resolved_target)
         pending = self._publish(request, token, caller)
-        if pending and told_at is not None and self._wait(request, caller, told_at):
+        if pending and last_pending_at is not None and self._wait(request, caller, last_pending_at):
             pending = self._publish(request, token, caller, waited=True)
         if pending:
-            self._tell_to_wait(request)
+            self._mark_pending(request)
             raise pending
 
     def _publish(
         self, request: MountRequest, token: Token | None, caller: Caller, *, waited: bool = False
     ) -> Pending | None:
         """Mount, or return how far the download is."""
-        with self._targets.turn(request.resolved_target):
-            if self._shows(Path(request.resolved_target), request.manifest_digest):
-                # A plugin that was killed after the mount had no time for it.
+        with self._targets.locked(request.resolved_target):
+            if self._is_mounted(Path(request.resolved_target), request.manifest_digest):
+                # The record remains if the plugin was killed right after the mount.
                 self.cache.waiting.forget(request.resolved_target)
                 return None
-            if caller.gone:  # it may have unmounted the volume since, or may be about to
+            if caller.cancelled:  # kubelet may have unpublished the volume since
                 raise Pending("nobody waits for this mount any more")
-            if waited and not self._awaited(request):
+            if waited and not self._is_waiting(request):
                 raise Pending("the volume was unmounted while its mount waited")
             if not self.artifacts.synced:
                 raise NotReady("the plugin is starting and has not read the ModelArtifacts yet")
             if not self.cache.references.rebuilt:
-                raise NotReady(self.health.trouble)
+                raise NotReady(self.health.problem)
             try:
-                self._judge_and_mount(request, token)
+                self._authorize_and_mount(request, token)
             except Refused:
-                self.metrics.answered("denied")
-                self.artifacts.look_again()  # for one that was made a moment ago, say
+                self.metrics.mount_call("denied")
+                self.artifacts.look_again()  # the artifact may have just been created
                 raise
             except NotReady:
-                self._tell_to_wait(request)
+                self._mark_pending(request)
                 raise
             except Pending as pending:
                 return pending
         return None
 
-    def _wait(self, request: MountRequest, caller: Caller, told_at: float) -> bool:
+    def _wait(self, request: MountRequest, caller: Caller, last_pending_at: float) -> bool:
         """Wait for a digest's download as long as that helps; say whether that was possible."""
         began = self.clock.monotonic()
-        patience = Patience(caller.deadline_seconds, began - told_at)
+        patience = Patience(caller.deadline_seconds, began - last_pending_at)
         if not patience.waits:
             return False
 
         def seconds_left(needed: float | None) -> float:
-            if caller.gone or not self._awaited(request):
+            if caller.cancelled or not self._is_waiting(request):
                 return 0.0
             return patience.seconds_left(self.clock.monotonic() - began, needed)
 
@@ -204,16 +204,16 @@ class Mounting:
             return False
         return True
 
-    def _awaited(self, request: MountRequest) -> bool:
+    def _is_waiting(self, request: MountRequest) -> bool:
         """Say whether the volume still waits: it may have been unmounted meanwhile."""
-        return self.cache.waiting.told_at(request.resolved_target) is not None
+        return self.cache.waiting.last_pending_at(request.resolved_target) is not None
 
-    def _tell_to_wait(self, request: MountRequest) -> None:
-        self.cache.waiting.told(request, self.clock)
-        self.metrics.answered("pending")
+    def _mark_pending(self, request: MountRequest) -> None:
+        self.cache.waiting.mark_pending(request, self.clock)
+        self.metrics.mount_call("pending")
 
     def unpublish(self, volume_id: str, target: str) -> None:
-        """Take a volume off its target; a target that was never mounted is a success.
+        """Unmount a volume; a target that was never mounted is a success.
 
         Raises:
             Malformed: there is no volume id or no target.
@@ -222,23 +222,23 @@ class Mounting:
         if not volume_id or not target:
             raise Malformed("the request has no volume id or no target path")
         path = Path(follow(target))
-        if not lies_in(str(path), self.kubelet.resolved):
+        if not is_under(str(path), self.kubelet.resolved):
             _log.warning(
                 "unpublish outside the kubelet directory, nothing is mounted: %r", target[:1000]
             )
             return
-        with self._targets.turn(str(path)):
+        with self._targets.locked(str(path)):
             self._clear(path)
-            # Only an empty directory goes: whatever else stands there, we did not put it there.
+            # Remove only an empty directory: any content is not ours.
             with suppress(OSError):
                 path.rmdir()
             self.cache.waiting.forget(str(path))
             reference = self.cache.references.drop(str(path))
             if reference is not None:
-                self._used(reference.digest)
+                self._record_use(reference.digest)
                 self.changed()
 
-    def _judge_and_mount(self, request: MountRequest, token: Token | None) -> None:
+    def _authorize_and_mount(self, request: MountRequest, token: Token | None) -> None:
         artifact = self.artifacts.get(request.artifact, request.pod_namespace)
         grant = authorize(request, self.kubelet, artifact)
         if os.path.islink(request.resolved_target):  # noqa: PTH114 - never raises
@@ -246,16 +246,16 @@ class Mounting:
                 "the target path must lie under the kubelet directory, symlinks followed: it is "
                 "itself a symlink"
             )
-        self.cache.root.lay_out()
-        # The tree may be published between `hold` and `ask`; the second pass then mounts it.
+        self.cache.root.ensure_layout()
+        # If the tree is published just after `hold`, the second pass mounts it.
         for _ in range(2):
             with self.cache.trees.hold(grant.digest) as tree:
                 if tree is not None:
-                    commit, shown = grant.resolved.revision, tree
+                    commit, source = grant.resolved.revision, tree
                     if request.layout == HUB_CACHE:
-                        shown = self._views.view(tree, grant.source, commit)
-                    return self._mount(request, grant.digest, shown)
-            self.attempts.ask(grant, token)
+                        source = self._views.view(tree, grant.source, commit)
+                    return self._mount(request, grant.digest, source)
+            self.attempts.start_or_join(grant, token)
         raise NotReady("the published tree was damaged; it is delivered again")
 
     def _mount(self, request: MountRequest, digest: str, tree: Path) -> None:
@@ -276,42 +276,42 @@ class Mounting:
             self.mounts.bind_read_only(tree, target)
         except HostFault:
             references.drop(str(target))
-            self.changed()  # a report may have told of it meanwhile
+            self.changed()  # the status may already show the reference
             with suppress(OSError):
                 target.rmdir()
             raise
         since, now = self.cache.waiting.forget(str(target)), self.clock.now()
         self.metrics.mounted(None if since is None else max(now - since, 0.0))
-        self._used(digest)
+        self._record_use(digest)
         self.changed()
 
-    def _used(self, digest: str) -> None:
-        """Note a use; a ledger that cannot be written costs an age, not a mount."""
+    def _record_use(self, digest: str) -> None:
+        """Record the last use; a failed write is logged and does not fail the call."""
         cache, now = self.cache, self.clock.now()
         try:
-            if cache.references.names(digest):
-                cache.digest_records.used(digest, now)
-            else:  # the last one: the grace is counted from it, after a restart too
-                cache.digest_records.remember(digest, used_at=now)
+            if cache.references.is_referenced(digest):
+                cache.digest_records.mark_used(digest, now)
+            else:  # the last reference: the grace period starts now and must survive a restart
+                cache.digest_records.update(digest, used_at=now)
         except HostFault as fault:
             _log.error("last use not recorded: digest=%s detail=%s", digest, fault.detail)
 
-    def _at(self, target: Path) -> list[Mount]:
+    def _mounts_at(self, target: Path) -> list[Mount]:
         return [mount for mount in self.mounts.table() if mount.target == target]
 
-    def _shows(self, target: Path, digest: str) -> bool:
-        """Say whether the topmost mount of a target shows a digest, read-only."""
-        found = self._at(target)
-        return bool(found) and self.cache.references.shows_ours(found[-1], digest)
+    def _is_mounted(self, target: Path, digest: str) -> bool:
+        """Say whether the topmost mount of a target is a digest's tree, read-only."""
+        found = self._mounts_at(target)
+        return bool(found) and self.cache.references.is_own_mount(found[-1], digest)
 
     def _clear(self, target: Path) -> None:
-        """Take every mount off a target, stacked ones included.
+        """Remove every mount from a target, stacked ones included.
 
         Raises:
             HostFault: the kernel refused, or mounts keep coming back.
         """
-        for _ in range(_MOST_STACKED):
-            if not self._at(target):
+        for _ in range(_MAX_STACKED_MOUNTS):
+            if not self._mounts_at(target):
                 return
             self.mounts.unmount(target)
         raise HostFault("the target has more mounts on it than can be taken off")
@@ -319,15 +319,12 @@ class Mounting:
 
 def follow(target: str) -> str:
     """Return a target as the mount table writes it: symlinks of its parent followed, no dots."""
-    if "\0" in target:  # no path at all, and no rule will take it for one
+    if "\0" in target:  # not a valid path; authorization refuses it
         return target
     parent, name = os.path.split(os.path.normpath(target))
     return str(Path(os.path.realpath(parent)) / name)
 
 
 def _make_target(target: Path) -> None:
-    try:
+    with as_host_fault("the target directory cannot be made"):
         target.mkdir(mode=0o750, parents=True, exist_ok=True)
-    except OSError as error:
-        message = f"the target directory cannot be made: {error.strerror}"
-        raise HostFault(message, detail=str(error)) from error

@@ -1,9 +1,8 @@
-"""Unfinished downloads: one directory an attempt, resumed by renaming it to the next attempt's
-number.
+"""Partial downloads: one directory per attempt, renamed to the next attempt's number to resume.
 
 An attempt's number is never used twice on a node, so two attempts of one digest never meet in one
-directory. What is kept for a resume is the newest attempt of a digest the ledger knows; older ones,
-and directories that no attempt can own, go when the plugin starts.
+directory. What is kept for a resume is the newest attempt of a digest that has a record; older
+ones, and directories that no attempt can own, are deleted when the plugin starts.
 
 Rules: NS-DL-18, NS-DL-29, NS-REF-06, NS-GC-04, NS-RES-05.
 """
@@ -16,7 +15,7 @@ import threading
 from collections.abc import Set
 from pathlib import Path
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, delete_tree, digest_of, hex_of
 from gpustack_delivery.node.trees import clear, directories
 from gpustack_delivery.node.workspace import Workspace
@@ -25,7 +24,7 @@ _log = logging.getLogger(__name__)
 
 
 class Partials:
-    """The unfinished downloads of one cache. An attempt alone touches its own digest's."""
+    """The unfinished downloads of one cache. Only a digest's attempt writes to its files."""
 
     def __init__(self, root: CacheRoot) -> None:
         self._root = root
@@ -40,26 +39,23 @@ class Partials:
             last_attempt: the newest number on record; the directories on disk are counted too.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         parent = self._root.partial / hex_of(digest)
-        try:
-            _remove_other(parent)
+        with as_host_fault("the download cannot be prepared"):
+            _remove_non_directory(parent)
             parent.mkdir(mode=0o755, exist_ok=True)
-            newest = max(_numbered(parent), default=0)
+            newest = max(_attempt_numbers(parent), default=0)
             number = max(last_attempt, newest) + 1
             workspace = Workspace(parent / str(number), number)
-            _remove_other(workspace.path)
+            _remove_non_directory(workspace.path)
             if newest:
                 (parent / str(newest)).rename(workspace.path)
             for directory in (workspace.tree, workspace.state):
-                _remove_other(directory)
+                _remove_non_directory(directory)
                 directory.mkdir(mode=0o755, parents=True, exist_ok=True)
-            _keep_files(workspace.state)
-            (workspace.path / "marker").unlink(missing_ok=True)  # of a publication that was cut
-        except OSError as error:
-            message = f"the download cannot be prepared: {error.strerror}"
-            raise HostFault(message, detail=str(error)) from error
+            _remove_non_files(workspace.state)
+            (workspace.path / "marker").unlink(missing_ok=True)  # of an interrupted publication
         with self._lock:
             self._known[digest] = workspace
         return workspace
@@ -70,7 +66,7 @@ class Partials:
         return frozenset(digest for digest in found if digest)
 
     def sizes(self) -> dict[str, int]:
-        """Return the bytes of each digest's partial files; each partial is looked through once."""
+        """Return the bytes of each digest's partial files; each partial is scanned once."""
         found = {digest: self._workspace(digest) for digest in self.digests()}
         return {digest: one.size_bytes() for digest, one in found.items()}
 
@@ -83,7 +79,7 @@ class Partials:
     def discard_orphans(self, recorded: Set[str]) -> None:
         """Delete what belongs to no attempt: foreign names, unrecorded digests, older attempts."""
         for path in directories(self._root.partial):
-            numbers = sorted(_numbered(path))
+            numbers = sorted(_attempt_numbers(path))
             if digest_of(path.name) not in recorded or not numbers:
                 _log.info("partial download of no attempt removed: path=%s", path)
                 clear(path)
@@ -97,26 +93,26 @@ class Partials:
         parent = self._root.partial / hex_of(digest)
         with self._lock:
             if digest not in self._known:
-                newest = max(_numbered(parent), default=0)
+                newest = max(_attempt_numbers(parent), default=0)
                 self._known[digest] = Workspace(parent / str(newest), newest)
             return self._known[digest]
 
 
-def _remove_other(path: Path) -> None:
-    """Delete what stands in a directory's place and is none: a link, whatever it leads to."""
+def _remove_non_directory(path: Path) -> None:
+    """Delete a path that is a symlink or anything else but a directory."""
     if path.is_symlink() or (path.exists() and not path.is_dir()):
         path.unlink()
 
 
-def _keep_files(folder: Path) -> None:
-    """Delete what is no plain file in a folder that holds nothing else."""
+def _remove_non_files(folder: Path) -> None:
+    """Delete everything but regular files from a folder."""
     with os.scandir(folder) as listing:
         odd = [Path(found.path) for found in listing if not found.is_file(follow_symlinks=False)]
     for path in odd:
         delete_tree(path)
 
 
-def _numbered(parent: Path) -> list[int]:
+def _attempt_numbers(parent: Path) -> list[int]:
     """Return the attempt numbers among a directory's children."""
     names = (child.name for child in directories(parent))
     return [int(name) for name in names if name.isascii() and name.isdecimal() and name[0] != "0"]

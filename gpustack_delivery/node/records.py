@@ -1,13 +1,14 @@
-"""Small JSON files that survive a kill and a power cut: written whole or not at all.
+"""Small JSON files, written atomically and durably.
 
-A record is written beside its place, synced, renamed over it, and its directory synced. Reading
-never raises for what stands in a file: one that is missing, cut or foreign reads as None, and its
-reader decides what the absence means. Markers, references and digest records are made of these.
+A record is written to a temporary file, synced and renamed, and its directory is synced. A missing
+or malformed record reads as None, and the caller decides what that means. Markers, references and
+digest records use this.
 """
 
 from __future__ import annotations
 
 import errno
+import hashlib
 import logging
 import os
 from collections.abc import Iterator
@@ -18,43 +19,44 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.vocabulary.resources import Json
 
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
-_PIECE_BYTES: Final = 64 << 10
+_CHUNK_BYTES: Final = 64 << 10
 _log = logging.getLogger(__name__)
 
 
+def record_name(target: str) -> str:
+    """Return the file name of a target path's record: a hash, as a path may hold any character."""
+    return hashlib.sha256(target.encode("utf-8", "surrogateescape")).hexdigest() + ".json"
+
+
 def write_record(path: Path, record: Json, disk: Disk, *, mode: int = 0o600) -> None:
-    """Write a record in one step that outlives a power cut.
+    """Write a record atomically and durably.
 
     Raises:
-        HostFault: the filesystem refused; the record that stood there before still does.
+        HostFault: a filesystem call failed; the previous record is intact.
     """
     write_durably(path, msgspec.json.encode(record), disk, mode=mode)
 
 
 def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) -> None:
-    """Write a small file in one step that outlives a power cut; see `write_record`."""
-    fresh = path.with_name(path.name + ".tmp")
-    try:
-        write_afresh(fresh, content, mode)
-        disk.sync_file(fresh)
-        fresh.replace(path)
+    """Write a small file atomically and durably; see `write_record`."""
+    temporary = path.with_name(path.name + ".tmp")
+    with as_host_fault("a record cannot be written"):
+        write_afresh(temporary, content, mode)
+        disk.sync_file(temporary)
+        temporary.replace(path)
         disk.sync_directory(path.parent)
-    except OSError as error:
-        raise HostFault(
-            f"a record cannot be written: {error.strerror}", detail=str(error)
-        ) from error
 
 
 def write_afresh(path: Path, content: bytes, mode: int) -> None:
-    """Write a new file in place of whatever has its name: what a link leads to is not ours.
+    """Create a file, unlinking an existing one first so that no link's target is overwritten.
 
     Raises:
-        OSError: the filesystem refused.
+        OSError: a filesystem call failed.
     """
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     try:
@@ -63,23 +65,27 @@ def write_afresh(path: Path, content: bytes, mode: int) -> None:
         path.unlink()
         descriptor = os.open(path, flags, mode)
     try:
-        os.fchmod(descriptor, mode)  # whatever this process's umask left of it
+        os.fchmod(descriptor, mode)  # regardless of the umask
         while content:
             content = content[os.write(descriptor, content) :]
     finally:
         os.close(descriptor)
 
 
+def open_nofollow(path: Path) -> int:
+    """Return a descriptor for reading, without following a symlink or blocking on a FIFO."""
+    return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+
+
 def content_of(path: Path) -> bytes:
-    """Return what a file of ours holds; a link is none, and a pipe is not waited for.
+    """Return a file's content, without following a symlink or blocking on a FIFO.
 
     Raises:
         OSError: it cannot be read, or is a link.
     """
-    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-    descriptor = os.open(path, flags)
+    descriptor = open_nofollow(path)
     try:
-        return b"".join(iter(partial(os.read, descriptor, _PIECE_BYTES), b""))
+        return b"".join(iter(partial(os.read, descriptor, _CHUNK_BYTES), b""))
     finally:
         os.close(descriptor)
 
@@ -88,10 +94,10 @@ def read_record(path: Path) -> Json | None:
     """Return a record, or None if it is missing or is no JSON object.
 
     Raises:
-        HostFault: this process can open nothing more, which says nothing of the record.
+        HostFault: the process is out of file descriptors or memory.
     """
     try:
-        with not_exhausted():
+        with raise_if_exhausted():
             record = msgspec.json.decode(content_of(path))
     except FileNotFoundError:
         return None
@@ -105,11 +111,11 @@ def read_record(path: Path) -> Json | None:
 
 
 @contextmanager
-def not_exhausted() -> Iterator[None]:
-    """Tell what this process lacks from what is wrong with a file.
+def raise_if_exhausted() -> Iterator[None]:
+    """Keep a lack of descriptors or memory from being mistaken for a damaged file.
 
     Raises:
-        HostFault: it has no memory, or no descriptor for another open file.
+        HostFault: on EMFILE, ENFILE or ENOMEM.
     """
     try:
         yield
@@ -121,14 +127,11 @@ def not_exhausted() -> Iterator[None]:
 
 
 def remove_record(path: Path, disk: Disk) -> None:
-    """Remove a record for good; one that is not there is no error.
+    """Remove a record durably; one that is not there is no error.
 
     Raises:
-        HostFault: the filesystem refused.
+        HostFault: a filesystem call failed.
     """
-    try:
+    with as_host_fault("a record cannot be removed"):
         path.unlink(missing_ok=True)
         disk.sync_directory(path.parent)
-    except OSError as error:
-        message = f"a record cannot be removed: {error.strerror}"
-        raise HostFault(message, detail=str(error)) from error

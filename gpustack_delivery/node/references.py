@@ -1,5 +1,4 @@
-"""References: which target shows which digest, on disk and in memory, and what the mount table
-says.
+"""References: which digest is mounted at which target, on disk and in memory.
 
 A reference is a mounted target. It is written before the bind, so that a tree is protected before
 it is in use, and removed after the unmount. When the plugin starts, the live mounts are the truth:
@@ -23,20 +22,20 @@ from typing import Final, Self
 
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
-from gpustack_delivery.node.records import read_record, remove_record, write_record
+from gpustack_delivery.node.records import read_record, record_name, remove_record, write_record
 from gpustack_delivery.ports import Disk, Mount
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import present
 
-# Also one that was taken out since: whoever shows it keeps it.
-_SHOWN_TREE: Final = re.compile(r"/(?:published|trash)/([0-9a-f]{64})(?:-[0-9-]+)?/tree$")
+# Also matches a tree in the trash, which is kept while it is mounted.
+_MOUNTED_TREE: Final = re.compile(r"/(?:published|trash)/([0-9a-f]{64})(?:-[0-9-]+)?/tree$")
 _POD_VOLUME: Final = re.compile(r"/pods/([^/]+)/volumes/kubernetes\.io~csi/([^/]+)/mount$")
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """One target that shows one digest, and whose volume it is; the Pod stays on the node."""
+    """A digest mounted at a target, with its volume and Pod; the Pod is never reported."""
 
     target: str
     digest: str
@@ -76,11 +75,11 @@ class Reference:
 
 
 class References:
-    """The references of one node. Safe from any thread.
+    """The references of one node. Thread-safe.
 
     Args:
         root: the cache they are recorded in.
-        disk: for writes that last.
+        disk: for fsync.
         kubelet: the kubelet directory as configured and with its symlinks followed; only mounts
             below count.
     """
@@ -91,7 +90,7 @@ class References:
         self._kubelet = kubelet
         self._lock = threading.Lock()
         self._by_target: dict[str, Reference] = {}
-        self._gone: set[str] = set()  # dropped before the references were known
+        self._dropped_early: set[str] = set()  # dropped before the references were known
         self._rebuilt = False
 
     @property
@@ -100,23 +99,25 @@ class References:
         return self._rebuilt
 
     def rebuild(self, table: Iterable[Mount]) -> frozenset[str]:
-        """Make the references what the live mounts are, and the records what the references are.
+        """Rebuild the references and their records from the mount table.
 
-        A record that cannot be mended now is mended by the next start: the mounts are the truth.
+        A record that cannot be corrected now is corrected at the next start.
 
         Returns:
-            The digests of references whose mount went while nobody looked, by a reboot say.
+            The digests of references whose mount vanished while no plugin ran, as in a reboot.
         """
         recorded = {}
         for path in sorted(self._root.references.glob("*.json")):
-            if path.is_dir():  # nobody's record, and it is in nobody's way
+            if path.is_dir():  # not a record, and harmless
                 continue
             reference = _read(path)
             if reference is None or path != self._path(reference.target):
                 self._remove(path)
             if reference is not None:
                 recorded[reference.target] = reference
-        live = {str(mount.target): shown for mount in table if (shown := self.shown_by(mount))}
+        live = {
+            str(mount.target): digest for mount in table if (digest := self.mounted_digest(mount))
+        }
         lost = recorded.keys() - live.keys()
         for target in lost:
             _log.info("reference without a mount dropped: target=%s", target)
@@ -129,31 +130,31 @@ class References:
                 _log.info("mount without a reference adopted: target=%s digest=%s", target, digest)
                 reference, kept = _adopted(target, digest), False
             if not kept:
-                with _left_to_the_next_start():
+                with _log_write_failure():
                     write_record(self._path(target), reference.to_wire(), self._disk)
             found[target] = reference
         with self._lock:
-            for target in self._gone & found.keys():  # unmounted since the table was read
+            for target in self._dropped_early & found.keys():  # unmounted since the table was read
                 del found[target]
                 self._remove(self._path(target))
             self._by_target = found
             self._rebuilt = True
         return frozenset(recorded[target].digest for target in lost)
 
-    def shown_by(self, mount: Mount) -> str | None:
-        """Return the digest whose published tree a mount shows, or None for any other mount.
+    def mounted_digest(self, mount: Mount) -> str | None:
+        """Return the digest of a mounted tree, or None for any other mount.
 
-        The device is not asked: some filesystems have several numbers, and it is better to keep a
-        tree too long than to take one from under a Pod.
+        The device is not compared: some filesystems have several numbers, and it is better to keep
+        a tree too long than to take one from under a Pod.
         """
         below = any(directory in mount.target.parents for directory in self._kubelet)
-        return shown_digest(mount) if below else None
+        return digest_of_mount(mount) if below else None
 
-    def shows_ours(self, mount: Mount, digest: str) -> bool:
-        """Say whether a mount shows this very cache's tree of a digest, read-only."""
+    def is_own_mount(self, mount: Mount, digest: str) -> bool:
+        """Say whether a mount is this cache's tree of a digest, read-only."""
         return (
             mount.read_only
-            and self.shown_by(mount) == digest
+            and self.mounted_digest(mount) == digest
             and mount.device == self._disk.device(self._root.path)
         )
 
@@ -170,44 +171,41 @@ class References:
     def drop(self, target: str) -> Reference | None:
         """Remove a target's reference and return it; None if there was none.
 
-        A record that cannot be removed has no mount when the plugin starts again, and goes then.
+        A record that cannot be removed now is dropped at the next start.
         """
         with self._lock:
             reference = self._by_target.pop(target, None)
             if not self._rebuilt:
-                self._gone.add(target)
+                self._dropped_early.add(target)
             if reference is not None:
                 self._remove(self._path(target))
         return reference
 
     def digests(self) -> frozenset[str]:
-        """Return every digest that some target shows."""
+        """Return every digest that is mounted at some target."""
         with self._lock:
             return frozenset(reference.digest for reference in self._by_target.values())
 
-    def names(self, digest: str) -> bool:
-        """Say whether some target shows a digest."""
+    def is_referenced(self, digest: str) -> bool:
+        """Say whether a digest is mounted at some target."""
         return digest in self.digests()
 
     def _remove(self, path: Path) -> None:
-        with _left_to_the_next_start():
+        with _log_write_failure():
             remove_record(path, self._disk)
 
     def _path(self, target: str) -> Path:
-        # A target is unique on a node and may hold any character; its hash is both a key and a file
-        # name.
-        name = hashlib.sha256(target.encode("utf-8", "surrogateescape")).hexdigest()
-        return self._root.references / f"{name}.json"
+        return self._root.references / record_name(target)
 
 
-def shown_digest(mount: Mount) -> str | None:
-    """Return the digest whose published tree a mount shows, wherever that is, or None."""
-    match = _SHOWN_TREE.search(mount.root)
+def digest_of_mount(mount: Mount) -> str | None:
+    """Return the digest of a mounted tree, wherever that is, or None."""
+    match = _MOUNTED_TREE.search(mount.root)
     return f"sha256:{match[1]}" if match else None
 
 
 @contextmanager
-def _left_to_the_next_start() -> Iterator[None]:
+def _log_write_failure() -> Iterator[None]:
     try:
         yield
     except HostFault as fault:

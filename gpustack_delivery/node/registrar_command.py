@@ -28,7 +28,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Register, and stay until told to stop."""
+    """Register the driver, and run until a signal arrives."""
     address, registry = Path(args.csi_address), Path(args.plugins_registry)
     path = Path(args.registration_path or args.csi_address)
     for flag, given in (
@@ -41,12 +41,12 @@ def run(args: argparse.Namespace) -> int:
     start_log("info")
     registrar = Registrar(address, registry, path)
     with ending() as end:
-        over = threading.Event()
-        end.told = over.set
-        if end.come:  # before anybody listened
-            over.set()
+        stopping = threading.Event()
+        end.told = stopping.set
+        if end.come:  # the signal arrived before the callback was set
+            stopping.set()
         try:
-            registrar.run(over)
+            registrar.run(stopping)
         finally:
             registrar.stop()
     return 0

@@ -1,12 +1,12 @@
 """The plugin's side of its NodeModelStore: it applies the spec and writes the status.
 
 One thread does both, whenever something has changed, every ten seconds while a download runs, and
-every five minutes. A round reads the watched object, puts its spec in force, collects,
-gathers what is on the disk and what is mounted, and writes the status if that is due. The status is
-never made from an earlier one.
+every five minutes. A reconcile reads the watched object, applies its spec, collects, gathers what
+is on the disk and what is mounted, and writes the status if that is due. The status is never made
+from an earlier one.
 
-The plugin's own writes start no round: only a new generation, a new object or a changed ConfigMap
-does. A write that fails is tried again with a growing pause; mounts go on without it.
+The plugin's own writes trigger no reconcile: only a new generation, a new object or a changed
+ConfigMap does. A write that fails is retried with backoff; mounts go on without it.
 
 Rules: NS-RES-04..10, NS-RES-15..25, NS-OWN-11, NS-GC-01, NS-GC-08.
 """
@@ -15,15 +15,20 @@ from __future__ import annotations
 
 import logging
 import threading
-import traceback
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from math import inf
 from typing import Final
 
 from gpustack_delivery.decisions.capacity import used_percent
 from gpustack_delivery.decisions.reporting import ReportFacts, content, worth_writing
-from gpustack_delivery.errors import ApiFault, Conflict, FailureReason, HostFault, NotFound
+from gpustack_delivery.errors import (
+    ApiFault,
+    Conflict,
+    FailureReason,
+    HostFault,
+    NotFound,
+    describe_defect,
+)
 from gpustack_delivery.informer import Informer, Key
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.changes import Changes
@@ -34,7 +39,7 @@ from gpustack_delivery.node.health import Health
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.resuming import Resuming
-from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection, Mounts
+from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection
 from gpustack_delivery.vocabulary.node_store import (
     Capacity,
     ModelEntry,
@@ -57,32 +62,23 @@ _CONFLICTS: Final = 3
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class PluginPorts:
-    """What the plugin needs of the world; see `ports`."""
-
-    clock: Clock
-    kube: Kube
-    mounts: Mounts
-    disk: Disk
-
-
 class Reporter:
     """Applies the spec of a node's store and writes its status.
 
     Args:
         node_name: which NodeModelStore is ours.
         namespace: where CA ConfigMaps live.
-        world: clock, API, mounts and disk.
-        changes: what calls for a round.
+        changes: triggers a reconcile.
     """
 
-    def __init__(  # noqa: PLR0913 - by keyword: a report is made from all of them
+    def __init__(  # noqa: PLR0913 - keyword-only dependencies
         self,
         *,
         node_name: str,
         namespace: str,
-        world: PluginPorts,
+        kube: Kube,
+        clock: Clock,
+        disk: Disk,
         changes: Changes,
         cache: NodeCache,
         health: Health,
@@ -94,7 +90,9 @@ class Reporter:
     ) -> None:
         self._node_name = node_name
         self._namespace = namespace
-        self._world = world
+        self._kube = kube
+        self._clock = clock
+        self._disk = disk
         self._changes = changes
         self._cache = cache
         self._health = health
@@ -104,15 +102,15 @@ class Reporter:
         self._resuming = resuming
         self._metrics = metrics
         own = ListSelection(NODE_MODEL_STORES, field_selector=f"metadata.name={node_name}")
-        self._stores: Informer[Json] = Informer(world.kube, world.clock, own, _own)
+        self._stores: Informer[Json] = Informer(kube, clock, own, _checked_store)
         self._bundles: Informer[str] = Informer(
-            world.kube, world.clock, ListSelection(CONFIG_MAPS, namespace), ca_bundle_of
+            kube, clock, ListSelection(CONFIG_MAPS, namespace), ca_bundle_of
         )
         self._stores.subscribe(self._store_changed)
         self._bundles.subscribe(lambda key, old, new: changes.add())
         self._stores.when_synced(changes.add)
         self._bundles.when_synced(changes.add)
-        self._said_absent_at: float | None = None
+        self._missing_logged_at: float | None = None
         self._capacity = Capacity()
         self._written: Json | None = None
         self._written_at = -inf
@@ -125,7 +123,7 @@ class Reporter:
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop after the round that runs; safe twice, and before `start`."""
+        """Stop after the running reconcile; idempotent, and safe before `start`."""
         self._changes.stop()
         self._stores.stop()
         self._bundles.stop()
@@ -140,43 +138,40 @@ class Reporter:
         retry, pause = FIRST_RETRY_SECONDS, 0.0
         while self._changes.wait(pause):
             try:
-                self._round()
-                retry, pause = FIRST_RETRY_SECONDS, self._pause()
+                self._reconcile()
+                retry, pause = FIRST_RETRY_SECONDS, self._interval()
             except (ApiFault, HostFault) as fault:
                 _log.warning("report failed: %s detail=%s", fault, fault.detail)
                 pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
-            except Exception as error:  # noqa: BLE001 - the last door: a node must not fall silent
-                stack = "".join(traceback.format_tb(error.__traceback__))
-                _log.error(
-                    "report failed by a mistake of ours: %s at\n%s", type(error).__name__, stack
-                )
+            except Exception as error:  # noqa: BLE001 - the thread must keep reporting
+                _log.error("report failed by a mistake of ours: %s", describe_defect(error))
                 pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
 
-    def _pause(self) -> float:
-        soon = self._attempts.running() or self._health.trouble
+    def _interval(self) -> float:
+        soon = self._attempts.running() or self._health.problem
         return DOWNLOADING_SECONDS if soon else ROUND_SECONDS
 
-    def _round(self) -> None:
-        self._health.look()
-        if not self._health.trouble:
-            self._cache.trees.take_imported()
+    def _reconcile(self) -> None:
+        self._health.check()
+        if not self._health.problem:
+            self._cache.trees.publish_imported()
         body = self._current()
         if body is None and self._stores.synced:
-            self._say_absent()
+            self._log_missing_store()
         if body is not None and self._bundles.synced:
             spec = NodeModelStore.from_wire(body | {"status": {}}).spec
             self._configuration.apply(spec, self._bundle_of)
-            self._resuming.look()
-            # While the cache fails a removal would too, and say so in every round.
-            hindered = self._health.trouble and self._cache.references.rebuilt
-            self._report(body, FAILED if hindered else self._collector.collect())
+            self._resuming.resume()
+            # Skip collection while the cache fails: it would log an error every time.
+            cache_failed = self._health.problem and self._cache.references.rebuilt
+            self._report(body, FAILED if cache_failed else self._collector.collect())
 
-    def _say_absent(self) -> None:
-        """Say what the plugin waits for: at first that is usual, after a while it is a mistake."""
-        now, before = self._world.clock.monotonic(), self._said_absent_at
+    def _log_missing_store(self) -> None:
+        """Log that the NodeModelStore is missing: as info at first, later as a warning."""
+        now, before = self._clock.monotonic(), self._missing_logged_at
         if before is not None and now - before < ROUND_SECONDS:
-            return  # a change woke the reporter, and the wait is no longer by that
-        self._said_absent_at = now
+            return  # at most once per interval, however many changes there are
+        self._missing_logged_at = now
         level = logging.INFO if before is None else logging.WARNING
         _log.log(
             level,
@@ -198,28 +193,28 @@ class Reporter:
         return written
 
     def _report(self, body: Json, collection: CollectionResult) -> None:
-        """Write the status if it is due; take the object afresh when somebody else was faster."""
+        """Write the status if it is due; on a conflict, read the object again and retry."""
         for _ in range(_CONFLICTS):
             stored = _stored_status(body)
             facts = self._facts(body, collection)
-            status = content(facts, stored.conditions, now=self._world.clock.now())
-            since = self._world.clock.monotonic() - self._written_at
+            status = content(facts, stored.conditions, now=self._clock.now())
+            since = self._clock.monotonic() - self._written_at
             if not worth_writing(stored, status, seconds_since_write=since):
                 return
             try:
-                self._written = self._world.kube.update(
+                self._written = self._kube.update(
                     NODE_MODEL_STORES, body | {"status": status.to_wire()}, subresource="status"
                 )
-                self._written_at = self._world.clock.monotonic()
+                self._written_at = self._clock.monotonic()
                 return
             except Conflict:
-                body = self._world.kube.get(NODE_MODEL_STORES, self._node_name)
+                body = self._kube.get(NODE_MODEL_STORES, self._node_name)
             except NotFound:
                 return  # it was deleted; its successor will be seen
         self._changes.add()
 
     def _facts(self, body: Json, collection: CollectionResult) -> ReportFacts:
-        markers, trouble = self._cache.trees.markers(), self._health.trouble
+        markers, trouble = self._cache.trees.markers(), self._health.problem
         cap_note = ""
         try:
             cap_note = self._measure()
@@ -238,9 +233,9 @@ class Reporter:
         )
 
     def _measure(self) -> str:
-        """Learn the capacity, which stays where it cannot be measured; return the cap's note."""
+        """Update the capacity and its metrics; return the note about capped watermarks."""
         cache = self._cache
-        usage = self._world.disk.usage(cache.root.path)
+        usage = self._disk.usage(cache.root.path)
         stored_bytes = cache.trees.stored_bytes() + sum(cache.partials.sizes().values())
         self._capacity = Capacity(usage.total_bytes, stored_bytes, used_percent(usage))
         effective = self._configuration.watermarks(usage)
@@ -284,14 +279,14 @@ class Reporter:
 
 
 def _stored_status(body: Json) -> NodeStoreStatus:
-    """Return the status the API server holds; one that cannot be read is as good as none."""
+    """Return the status the API server holds; one that cannot be read counts as empty."""
     try:
         return NodeStoreStatus.from_wire(body.get("status") or {})
     except (KeyError, TypeError, ValueError, AttributeError):
         return NodeStoreStatus()
 
 
-def _own(body: Json) -> Json:
+def _checked_store(body: Json) -> Json:
     """Check that the spec can be read, and keep the whole object: a write needs all of it."""
     NodeModelStore.from_wire(body | {"status": {}})
     return body

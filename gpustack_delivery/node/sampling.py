@@ -1,14 +1,13 @@
-"""A small piece of a file, asked of its hub: whoever gets it would get the whole file.
+"""Requests a small range of a file from its hub, as proof of access to the whole file.
 
-The request is a download's: the same address, credential, redirects, slots and judgement of the
-answer. Being redirected is no proof yet, the content's own host has the last word.
+The request uses a download's URL, credential, redirects, concurrency limit and response checks. A
+redirect is no proof: the host that serves the content must send the bytes.
 
 `linking` asks before it links a local copy. Rules: NS-DL-12, NS-DL-22, NS-DL-23.
 """
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -28,11 +27,11 @@ from gpustack_delivery.redaction import Token
 
 _LIMIT_BYTES: Final = 1 << 20
 """What is read of a hub that ignores ranges; larger files are downloaded from it."""
-_PAUSES: Final = (1.0, 3.0)
+_RETRY_DELAYS: Final = (1.0, 3.0)
 
 
 class Sampler:
-    """Asks hubs for pieces under one HTTP configuration; safe from any thread."""
+    """Requests ranges from hubs under one HTTP configuration; thread-safe."""
 
     def __init__(self, http: Http, limits: NodeDownloadLimits, clock: Clock) -> None:
         self._http = http
@@ -46,21 +45,21 @@ class Sampler:
         credential: Callable[[], Token | None],
         cancellation: Cancellation,
     ) -> bytes:
-        """Return a file's bytes from the first place of a span to before the second.
+        """Return a file's bytes in the half-open range `span`.
 
         Raises:
             AttemptFault: the hub refuses, fails three times in a row, or has another file.
         """
-        for pause in (*_PAUSES, None):
+        for pause in (*_RETRY_DELAYS, None):
             try:
-                return self._ask(target, span, credential(), cancellation)
-            except RetryableFailure as again:
+                return self._request(target, span, credential(), cancellation)
+            except RetryableFailure as failure:
                 if pause is None:
-                    raise AttemptFault(again.reason, str(again)) from None
-                self._rest(max(pause, again.wish_seconds), cancellation)
+                    raise AttemptFault(failure.reason, str(failure)) from None
+                cancellation.pause(self._clock, max(pause, failure.wish_seconds))
         raise AssertionError("the last pause is None")
 
-    def _ask(
+    def _request(
         self,
         target: TargetFile,
         span: tuple[int, int],
@@ -69,14 +68,14 @@ class Sampler:
     ) -> bytes:
         begin, end = span
         headers = {"Range": f"bytes={begin}-{end - 1}", "Accept-Encoding": "identity"}
-        over = partial(getattr, cancellation, "requested")
+        cancelled = partial(getattr, cancellation, "requested")
         try:
             with (
                 cancellation.attached(self._limits.wake),
                 cancellation.ends_requests(),
-                self._limits.slot(over),
+                self._limits.slot(cancelled),
             ):
-                answer = self._http.call(
+                response = self._http.call(
                     "GET", target.url, token=token, headers=headers, limit_bytes=_LIMIT_BYTES
                 )
         except CredentialFault as fault:
@@ -85,22 +84,11 @@ class Sampler:
             raise RetryableFailure(str(fault)) from None
         except DownloadEnded:
             raise AttemptFault(FailureReason.CANCELED) from None
-        redirected = not same_place(target.url, answer.url)
+        redirected = not same_place(target.url, response.url)
         size = target.entry.size_bytes
         body = check_response(
-            answer.status, answer.headers, RangeRequest(begin, size, redirected, self._clock.now())
+            response.status,
+            response.headers,
+            RangeRequest(begin, size, redirected, self._clock.now()),
         )
-        return answer.body[begin - body.start : end - body.start]
-
-    def _rest(self, seconds: float, cancellation: Cancellation) -> None:
-        """Wait, unless the attempt ends."""
-        ended = threading.Condition()
-
-        def wake() -> None:
-            with ended:
-                ended.notify_all()
-
-        until = self._clock.monotonic() + seconds
-        with cancellation.attached(wake), ended:
-            while not cancellation.requested and (left := until - self._clock.monotonic()) > 0:
-                self._clock.wait(ended, left)
+        return response.body[begin - body.start : end - body.start]

@@ -1,13 +1,13 @@
-"""Published trees: how one comes to be, how long it stays, and what a mount may trust.
+"""Published trees: publication, the check before a mount, and removal.
 
-A tree is published when its directory stands under `published/` with a marker that names its
-digest. It gets there in one rename, after every file, every directory and the marker are durable;
-whatever a kill leaves before that is a partial, and whatever it leaves after that is whole.
+A tree is published when its directory is under `published/` with a marker that names its digest. It
+gets there in one rename, after every file, every directory and the marker are durable; whatever a
+kill leaves before that is a partial, and whatever it leaves after that is whole.
 
-A mount holds the digest from the moment it looks until its bind is done, and removal refuses what
-is held. Removal, too, is one rename, out into the trash; deleting comes after. Before a tree is
-mounted its files are compared with its own listing by size, kind and permission, so that a damaged
-one is delivered again instead.
+A mount holds the digest from its lookup until its bind is done, and removal refuses what is held.
+Removal, too, is one rename, out into the trash; deleting comes after. Before a tree is mounted its
+files are compared with its own listing by size, kind and permission, so that a damaged one is
+delivered again instead.
 
 Rules: NS-MNT-05, NS-DL-19, NS-DL-20, NS-REF-02, NS-RES-11, NS-GC-06.
 """
@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.decisions.collection import STALE_SECONDS
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, delete_tree, digest_of, hex_of
 from gpustack_delivery.node.inspection import Inspection
 from gpustack_delivery.node.links import place
@@ -36,7 +36,7 @@ from gpustack_delivery.node.markers import (
     read_marker,
 )
 from gpustack_delivery.node.occupancy import Occupancy
-from gpustack_delivery.node.records import not_exhausted
+from gpustack_delivery.node.records import raise_if_exhausted
 from gpustack_delivery.node.sealing import seal
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.manifest import Manifest
@@ -46,7 +46,7 @@ _log = logging.getLogger(__name__)
 
 
 class Trees:
-    """The published trees of one cache. Every method is safe from any thread."""
+    """The published trees of one cache. Every method is thread-safe."""
 
     def __init__(self, root: CacheRoot, disk: Disk, clock: Clock) -> None:
         self._root = root
@@ -60,7 +60,7 @@ class Trees:
         self._occupancy = Occupancy(root.published)
 
     def load(self) -> None:
-        """Read every marker, and clear what cut publications and forgotten imports left behind."""
+        """Read every marker; clean up after interrupted publications and abandoned imports."""
         found = {}
         for directory in directories(self._root.published):
             digest = digest_of(directory.name)
@@ -74,8 +74,8 @@ class Trees:
         with self._lock:
             self._markers = found
 
-    def discard_strays(self, mounted: Set[str]) -> None:
-        """Take out what stands among the published trees and is none, unless it is mounted."""
+    def discard_unmarked(self, mounted: Set[str]) -> None:
+        """Move directories without a valid marker to the trash, unless they are mounted."""
         for directory in directories(self._root.published):
             digest = digest_of(directory.name)
             with self._lock:
@@ -90,7 +90,7 @@ class Trees:
             return tuple(self._markers.values())
 
     def stored_bytes(self) -> int:
-        """Return the room that the published trees take, shared files counted once."""
+        """Return the space that the published trees take, shared files counted once."""
         return self._occupancy.total_bytes(self.markers())
 
     def own_bytes(self, digest: str) -> int:
@@ -105,9 +105,9 @@ class Trees:
             return digest in self._markers
 
     def directory(self, digest: str) -> Path | None:
-        """Return where a published tree and its listing stand, None for one that is not there.
+        """Return the directory with a published tree and its listing; None if not published.
 
-        It may be taken out at any moment; a file that is open by then can be read to its end.
+        It may be removed at any moment; a file that is open by then can be read to its end.
         """
         return self._root.published / hex_of(digest) if self.has(digest) else None
 
@@ -116,31 +116,31 @@ class Trees:
         """Yield the tree to mount, or None; while it is held it is not removed.
 
         Raises:
-            HostFault: it cannot be looked at now, or a damaged tree could not be set aside.
+            HostFault: it cannot be checked now, or a damaged tree could not be moved to the trash.
         """
         with self._lock:
             self._held[digest] += 1
         try:
-            yield self._sound_tree(digest)
+            yield self._intact_tree(digest)
         finally:
             with self._lock:
                 self._held[digest] -= 1
 
     def manifest(self, digest: str) -> Manifest | None:
-        """Return the listing of a published tree, or None if none makes the digest."""
+        """Return the listing of a published tree, or None if none matches the digest."""
         inspection = self._inspection(digest)
         return None if inspection is None else inspection.manifest
 
-    def distrust(self, digest: str, damage: str) -> None:
-        """Take out a tree in which damage was seen; what mounts it keeps it.
+    def discard_damaged(self, digest: str, damage: str) -> None:
+        """Move a damaged tree to the trash; existing mounts keep working.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         with self._lock:
             marker = self._markers.get(digest)
         if marker is not None:
-            self._set_aside(marker, damage)
+            self._trash_damaged(marker, damage)
 
     def publish(self, workspace: Path, manifest: Manifest, marker: Marker) -> None:
         """Make a verified download the published tree of its digest.
@@ -148,73 +148,66 @@ class Trees:
         Args:
             workspace: the attempt's directory, with every file whole under `tree/`.
             manifest: the listing that the files were verified against.
-            marker: what the tree will say of itself.
+            marker: the tree's metadata.
 
         Raises:
-            HostFault: the filesystem refused; the download stays a partial and can be resumed.
+            HostFault: a filesystem call failed; the download stays a partial and can be resumed.
         """
-        try:
+        with as_host_fault("the download cannot be published"):
             links = place(workspace, manifest.entries)
             seal(workspace, manifest, marker, self._disk)
             self._move_in(workspace, marker)
             if links:
                 self._occupancy.linked()
-        except OSError as error:
-            message = f"the download cannot be published: {error.strerror}"
-            raise HostFault(message, detail=str(error)) from error
-        # The engine's checkpoints travelled along, so that no moment existed without them or the
-        # tree.
+        # The checkpoints are deleted only now, so that a crash leaves either them or the tree.
         clear(self._root.published / hex_of(manifest.digest) / "state")
-        with suppress(OSError):  # another attempt's leftovers stand there; the collector knows them
+        with suppress(OSError):  # not empty: the collector removes the rest
             workspace.parent.rmdir()
 
-    def take_imported(self) -> None:
+    def publish_imported(self) -> None:
         """Publish what another process has imported: sealed trees that need no more than a rename.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         for directory in directories(self._root.imported):
             digest = digest_of(directory.name)
             marker = read_marker(directory, digest) if digest else None
             if marker is None:  # an import that is under way
                 continue
-            try:
+            with as_host_fault("an imported tree cannot be published"):
                 self._move_in(directory, marker)
-            except OSError as error:
-                message = f"an imported tree cannot be published: {error.strerror}"
-                raise HostFault(message, detail=str(error)) from error
             _log.info("imported: digest=%s", marker.digest)
 
     def remove(self, digest: str, *, in_use: Callable[[str], bool]) -> bool:
-        """Take a tree out of the cache unless it is held or `in_use` says so; say whether it went.
+        """Remove a tree unless it is held or `in_use`; say whether it was removed.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         with self._lock:
             if self._held[digest] or digest not in self._markers or in_use(digest):
                 return False
-            gone = self._move_out(digest)
-        clear(gone)
+            trashed = self._move_out(digest)
+        clear(trashed)
         return True
 
     def empty_trash(self, mounted_roots: Iterable[str]) -> None:
-        """Delete what was taken out, except what some mount still shows.
+        """Delete the trees in the trash that are not mounted.
 
         Args:
             mounted_roots: the roots of all live mounts, as the mount table writes them.
         """
-        shown = {match[1] for root in mounted_roots if (match := _TRASHED.search(root))}
+        mounted = {match[1] for root in mounted_roots if (match := _TRASHED.search(root))}
         for path in directories(self._root.trash):
-            if path.name not in shown:
+            if path.name not in mounted:
                 clear(path)
 
-    def _sound_tree(self, digest: str) -> Path | None:
-        """Return the published tree if it is whole; set a damaged one aside."""
+    def _intact_tree(self, digest: str) -> Path | None:
+        """Return the published tree if it is intact; move a damaged one to the trash."""
         if not self.has(digest):
-            with suppress(HostFault):  # the reporter tells of it
-                self.take_imported()
+            with suppress(HostFault):  # the reporter logs it
+                self.publish_imported()
         with self._lock:
             marker = self._markers.get(digest)
         if marker is None:
@@ -223,12 +216,12 @@ class Trees:
         damage = self._damage(digest, directory)
         if not damage:
             return directory / "tree"
-        # Where nothing can be read, nothing was seen to be damaged.
+        # Raises if the filesystem is unavailable, which is no damage to the tree.
         self._root.probe(writable=False)
-        self._set_aside(marker, damage)
+        self._trash_damaged(marker, damage)
         return None
 
-    def _set_aside(self, marker: Marker, damage: str) -> None:
+    def _trash_damaged(self, marker: Marker, damage: str) -> None:
         digest = marker.digest
         _log.error("published tree is damaged, delivering again: digest=%s %s", digest, damage)
         with self._lock:
@@ -243,7 +236,7 @@ class Trees:
         if inspection is None:
             return "its listing is missing or makes another digest"
         try:
-            with not_exhausted():
+            with raise_if_exhausted():
                 return inspection.difference()
         except OSError as error:
             return f"it cannot be read: {error}"
@@ -275,7 +268,7 @@ class Trees:
                 try:
                     self._disk.sync_directory(self._root.published)
                 except HostFault:
-                    with suppress(OSError):  # then it waits there for the next start, whole
+                    with suppress(OSError):  # if this fails too, the next start finds it
                         target.rename(workspace)
                     raise
                 self._inspections.pop(digest, None)
@@ -283,23 +276,25 @@ class Trees:
         clear(workspace)
 
     def _move_out(self, digest: str) -> Path:
-        gone = self._discard(self._root.published / hex_of(digest))
+        trashed = self._discard(self._root.published / hex_of(digest))
         self._markers.pop(digest, None)
         self._inspections.pop(digest, None)
         self._occupancy.removed(digest)
-        return gone
+        return trashed
 
     def _discard(self, path: Path) -> Path:
-        gone = self._root.trash / f"{path.name}-{int(self._clock.now() * 1e9)}-{next(self._serial)}"
+        trashed = (
+            self._root.trash / f"{path.name}-{int(self._clock.now() * 1e9)}-{next(self._serial)}"
+        )
         try:
-            path.rename(gone)
+            path.rename(trashed)
             self._disk.sync_directory(path.parent)
         except FileNotFoundError:
             _log.warning("a tree vanished by another hand: path=%s", path)
         except OSError as error:
             message = f"a tree cannot be taken out: {error.strerror}"
             raise HostFault(message, detail=str(error)) from error
-        return gone
+        return trashed
 
 
 def directories(parent: Path) -> list[Path]:
@@ -319,7 +314,7 @@ def directories(parent: Path) -> list[Path]:
 
 
 def clear(path: Path) -> None:
-    """Delete a directory if it is there; what cannot be deleted now is said and left for later."""
+    """Delete a directory if it exists; a failure is logged and left for later."""
     try:
         if path.exists():
             delete_tree(path)

@@ -1,9 +1,8 @@
-"""Published trees read back, byte by byte: the check that no mount has the time for.
+"""Hashes published trees again, which is too slow to do before a mount.
 
-A mount compares names, kinds, sizes and modes. What a disk changed silently, or a hand on the node
-changed without changing the size, only a second hashing finds. Everything here reads and nothing
-writes, takes no lock and stops nobody: a plugin may serve the same cache meanwhile. What it
-collects while it is being read is no damage.
+A mount compares only names, types, sizes and modes, and so misses silent corruption and edits that
+keep the size. This module only reads and takes no lock, so a plugin may serve the same cache
+meanwhile. A tree that is collected while it is read is not reported.
 
 `verify_command` prints what is found. Rules: NS-DL-16, NS-DL-19, NS-RES-11.
 """
@@ -22,12 +21,13 @@ from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.node.cache import LAYOUT, digest_of, hex_of
 from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
 from gpustack_delivery.node.markers import read_listing, read_marker
+from gpustack_delivery.node.records import open_nofollow
 from gpustack_delivery.node.trees import directories
 from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry
 
 READ_BYTES: Final = 1 << 20
 Shared = dict[tuple[int, str], str]
-"""What is wrong with a file of several names, by its inode and the digest that it should have."""
+"""What is wrong with a hard-linked file, by its inode and the digest that it should have."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class TreeReport:
 
 
 def published_digests(cache_root: Path) -> tuple[str, ...]:
-    """Return the digests that stand among a cache's published trees, marked or not.
+    """Return the digests under `published/`, with or without a marker.
 
     Raises:
         ConfigurationFault: the directory is no model cache, or cannot be read.
@@ -81,24 +81,24 @@ def examine(
     digest: str,
     hashing: Hashing,
     shared: Shared | None = None,
-    told: Callable[[int, int], None] = lambda done_bytes, total_bytes: None,
+    progress: Callable[[int, int], None] = lambda done_bytes, total_bytes: None,
 ) -> TreeReport | None:
-    """Hash a published tree; None when it is not published, or no more at the end.
+    """Hash a published tree; None when it is not published, or was removed meanwhile.
 
     Args:
         shared: what was found of files that other trees link; kept by the caller between calls.
-        told: hears after each file how many bytes of how many are done.
+        progress: called after each file with the bytes done and the total.
 
     Raises:
-        ConfigurationFault: what belongs to the plugin alone may not be read by this user.
+        ConfigurationFault: this user may not read the plugin's files.
     """
     directory = cache_root / "published" / hex_of(digest)
-    before = _identity(directory)
+    before = _inode(directory)
     if before is None:
         return None
     _check_access(directory)
-    finding = _examine(directory, digest, hashing, {} if shared is None else shared, told)
-    return finding if _identity(directory) == before else None
+    finding = _examine(directory, digest, hashing, {} if shared is None else shared, progress)
+    return finding if _inode(directory) == before else None
 
 
 def _examine(
@@ -106,7 +106,7 @@ def _examine(
     digest: str,
     hashing: Hashing,
     shared: Shared,
-    told: Callable[[int, int], None],
+    progress: Callable[[int, int], None],
 ) -> TreeReport:
     damages = []
     if read_marker(directory, digest) is None:
@@ -117,7 +117,7 @@ def _examine(
         return TreeReport(digest, 0, 0, tuple(damages))
     tree = directory / "tree"
     try:
-        damages += _foreign(tree, manifest)
+        damages += _unlisted(tree, manifest)
     except OSError as error:
         damages.append(Damage("", f"a directory cannot be read: {error.strerror}"))
     done_bytes = 0
@@ -131,12 +131,12 @@ def _examine(
         if what:
             damages.append(Damage(entry.path, what))
         done_bytes += entry.size_bytes
-        told(done_bytes, manifest.size_bytes)
+        progress(done_bytes, manifest.size_bytes)
     return TreeReport(digest, manifest.file_count, manifest.size_bytes, tuple(damages))
 
 
 def _shared_file(path: Path) -> int:
-    """Return the inode of a file that has several names, 0 for any other."""
+    """Return the inode of a hard-linked file, 0 for any other."""
     try:
         facts = path.lstat()
     except OSError:
@@ -145,32 +145,32 @@ def _shared_file(path: Path) -> int:
 
 
 def _check_access(directory: Path) -> None:
-    """Take nothing for damaged that the plugin can read and we cannot."""
-    ways = {directory: os.R_OK | os.X_OK}
-    ways |= dict.fromkeys((directory / "marker", directory / "manifest.json"), os.R_OK)
-    for path, way in ways.items():
-        if os.path.lexists(path) and not os.access(path, way, effective_ids=True):
+    """Raise if this user lacks read permission, which must not be reported as damage."""
+    modes = {directory: os.R_OK | os.X_OK}
+    modes |= dict.fromkeys((directory / "marker", directory / "manifest.json"), os.R_OK)
+    for path, mode in modes.items():
+        if os.path.lexists(path) and not os.access(path, mode, effective_ids=True):
             raise ConfigurationFault(f"{path} may not be read: run this as root, as the plugin is")
 
 
-def _identity(directory: Path) -> int | None:
+def _inode(directory: Path) -> int | None:
     try:
         return directory.lstat().st_ino
     except FileNotFoundError:
         return None
 
 
-def _foreign(tree: Path, manifest: Manifest) -> Iterator[Damage]:
-    """Yield what stands in a tree and not in its listing, and directories with another mode."""
+def _unlisted(tree: Path, manifest: Manifest) -> Iterator[Damage]:
+    """Yield what is in a tree and not in its listing, and directories with another mode."""
     listed = {entry.path for entry in manifest.entries}
     folders = Folders(manifest.entries)
     for folder, names, files in os.walk(tree, onerror=_raise):
         here = Path(folder)
-        shown = str(here.relative_to(tree))
-        if here != tree and shown not in folders:
-            yield Damage(shown, "the directory is not listed")
+        relative = str(here.relative_to(tree))
+        if here != tree and relative not in folders:
+            yield Damage(relative, "the directory is not listed")
         elif stat.S_IMODE(here.lstat().st_mode) != DIRECTORY_MODE:
-            yield Damage(shown, "the directory's mode has changed")
+            yield Damage(relative, "the directory's mode has changed")
         links = [name for name in names if (here / name).is_symlink()]
         for path in (str((here / name).relative_to(tree)) for name in [*files, *links]):
             if path not in listed:
@@ -192,19 +192,20 @@ def _difference(path: Path, entry: ManifestEntry, hashing: Hashing) -> str:
 
 
 def compare(
-    path: Path, entry: ManifestEntry, hashing: Hashing, over: Callable[[], bool] = lambda: False
+    path: Path,
+    entry: ManifestEntry,
+    hashing: Hashing,
+    cancelled: Callable[[], bool] = lambda: False,
 ) -> str:
     """Return how a file differs from its entry, "" if it does not.
 
     Args:
-        over: ends the reading early, with some difference.
+        cancelled: stops the reading early; the file is then reported as different.
 
     Raises:
         OSError: it cannot be read.
     """
-    # Not following and not blocking: a link or a pipe in place of the file is damage, no trap.
-    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-    with os.fdopen(os.open(path, flags), "rb", buffering=0) as file:
+    with os.fdopen(open_nofollow(path), "rb", buffering=0) as file:
         facts = os.fstat(file.fileno())
         if not stat.S_ISREG(facts.st_mode):
             return "it is no regular file"
@@ -212,7 +213,7 @@ def compare(
             return f"it has {facts.st_size} bytes in place of {entry.size_bytes}"
         hasher = hashing.start(entry.algorithm, entry.size_bytes)
         buffer = memoryview(bytearray(READ_BYTES))
-        while not over() and (count := file.readinto(buffer)):
+        while not cancelled() and (count := file.readinto(buffer)):
             hasher.update(buffer[:count])
     if hasher.hexdigest() != entry.hex:
         return f"its content does not have its {entry.algorithm} digest"

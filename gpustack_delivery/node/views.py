@@ -1,13 +1,12 @@
-"""A published tree in the layout of the Hugging Face client's cache, for programs that load a model
-by its repository's name.
+"""A published tree in the Hugging Face cache layout, for loading a model by repository name.
 
     models--org--name/refs/main              the commit
     models--org--name/snapshots/<commit>/    the tree's files
 
-A view is made of hard links beside the tree, when a Pod first asks for it, and goes with the tree;
-the tree itself does not change. It is looked through before each mount and made anew when it
-differs, so nothing has to be synced. Its own path ends like the tree's: that is how the mount table
-tells which digest a Pod shows, to earlier versions as well.
+A view is made of hard links beside the tree, when a Pod first asks for it, and is removed with the
+tree; the tree itself does not change. It is checked before each mount and rebuilt when it differs,
+so nothing has to be synced. Its own path ends like the tree's: that is how the mount table tells
+which digest a Pod mounts, to earlier versions as well.
 
 `mounting` asks for one. Rules: NS-MNT-05, NS-REF-05.
 """
@@ -23,19 +22,20 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.node.cache import walk
 from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
 from gpustack_delivery.node.records import write_afresh
 from gpustack_delivery.vocabulary.artifact import HubSource
 
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
-_REFERENCE: Final = re.compile(r"(?!.*\.\.)[\w.+-]{1,100}(/[\w.+-]{1,100}){0,5}", re.ASCII)
+# `refs/main` is always a file, so nothing can be created below it.
+_REFERENCE: Final = re.compile(r"(?!main/|.*\.\.)[\w.+-]{1,100}(/[\w.+-]{1,100}){0,5}", re.ASCII)
 """Branches and tags that get a file of their name; any other is still found as `main`."""
 
 
 class HubCacheViews:
-    """Makes views; safe from any thread."""
+    """Makes views; thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -44,12 +44,12 @@ class HubCacheViews:
         """Return the view of a published tree that must not be removed meanwhile.
 
         Args:
-            tree: where its files stand.
+            tree: the directory with its files.
             source: the repository, and the revision that the view knows beside `main`.
-            commit: what it was resolved to; "" where nobody knows, then the tree's digest serves.
+            commit: what it was resolved to; if "", a prefix of the tree's digest is used.
 
         Raises:
-            HostFault: the filesystem refused.
+            HostFault: a filesystem call failed.
         """
         published = tree.parent
         if not _COMMIT.fullmatch(commit):
@@ -61,14 +61,10 @@ class HubCacheViews:
         key = hashlib.sha256(repr((name, sorted(references.items()))).encode()).hexdigest()[:16]
         place = published / "views" / key
         view = place / "published" / published.name / "tree"
-        with self._lock:
-            try:
-                if not _is_whole(view / name, tree, references):
-                    _set_aside(place)
-                    _build(view / name, tree, references)
-            except OSError as error:
-                message = f"the files cannot be linked into a hub cache's layout: {error.strerror}"
-                raise HostFault(message, detail=str(error)) from error
+        with self._lock, as_host_fault("the files cannot be linked into a hub cache's layout"):
+            if not _is_intact(view / name, tree, references):
+                _set_aside(place)
+                _build(view / name, tree, references)
         return view
 
 
@@ -91,7 +87,7 @@ def _build(repository: Path, tree: Path, references: Mapping[str, str]) -> None:
         folder.chmod(DIRECTORY_MODE)
 
 
-def _is_whole(repository: Path, tree: Path, references: Mapping[str, str]) -> bool:
+def _is_intact(repository: Path, tree: Path, references: Mapping[str, str]) -> bool:
     """Say whether a view has the tree's very files and nothing else."""
     try:
         for name, commit in references.items():
@@ -111,7 +107,7 @@ def _files(top: Path) -> dict[str, int]:
 
 
 def _set_aside(place: Path) -> None:
-    """Move a view that is not whole aside: a Pod may show it."""
+    """Rename a damaged view instead of deleting it: a Pod may have it mounted."""
     if place.exists():
         free = (place.with_name(f"{place.name}-{n}") for n in itertools.count(1))
         place.rename(next(path for path in free if not path.exists()))

@@ -1,16 +1,14 @@
 """The volumes whose Pods wait for a download, in memory and on disk.
 
-A plugin that starts again knows from here for whom to go on, and whose next call is not the first.
-A record is written when a volume is told to wait, and goes when it is mounted or unmounted. That of
-a Pod that went while nobody looked is dropped at the next start: kubelet removes a volume's folder.
-No credential is ever written.
+After a restart these records say which downloads to resume and which calls are retries. A record is
+written when a volume's call first ends as pending, and removed on mount or unmount. At the start,
+records are dropped if kubelet has removed the volume's folder. No credential is ever written.
 
 Rules: NS-DL-22, NS-REF-06.
 """
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import threading
 from collections.abc import Iterator
@@ -21,9 +19,9 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.node.cache import CacheRoot
-from gpustack_delivery.node.records import read_record, remove_record, write_record
+from gpustack_delivery.node.records import read_record, record_name, remove_record, write_record
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.resources import Json
 
@@ -43,15 +41,15 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Wait:
-    """Since when a volume waits, by the epoch, and when it last heard so, monotonic."""
+    """A waiting volume; `since` is epoch time, `last_pending_at` is monotonic."""
 
     request: MountRequest
     since: float
-    told_at: float
+    last_pending_at: float
 
 
 class WaitingVolumes:
-    """The waiting volumes of one node. Safe from any thread."""
+    """The waiting volumes of one node. Thread-safe."""
 
     def __init__(self, root: CacheRoot, disk: Disk) -> None:
         self._folder = root.waiting
@@ -64,14 +62,14 @@ class WaitingVolumes:
         for path in sorted(self._folder.glob("*.json")):
             wait = _read(path)
             if wait is None or not Path(wait.request.target).parent.is_dir():
-                with _left_behind():
+                with _log_write_failure():
                     remove_record(path, self._disk)
                 continue
             with self._lock:
                 self._waits.setdefault(wait.request.resolved_target, wait)
 
-    def told(self, request: MountRequest, clock: Clock) -> None:
-        """Note that a mount was told to wait just now."""
+    def mark_pending(self, request: MountRequest, clock: Clock) -> None:
+        """Record that a mount call has just ended as pending."""
         target, now = request.resolved_target, clock.monotonic()
         with self._lock:
             known = self._waits.get(target)
@@ -79,26 +77,24 @@ class WaitingVolumes:
             since = clock.now() if known is None or is_new else known.since
             self._waits[target] = _Wait(request, since, now)
         if is_new:
-            with _left_behind():
-                _make(self._folder)
+            with _log_write_failure():
+                _make_folder(self._folder)
                 record = _to_wire(request) | {_SINCE: since}
                 write_record(self._path(target), record, self._disk)
 
-    def told_at(self, target: str) -> float | None:
-        """Return when a volume was last told to wait, -inf by an earlier plugin; None for never."""
+    def last_pending_at(self, target: str) -> float | None:
+        """Return when a volume was last pending: -inf if before a restart, None if never."""
         with self._lock:
             known = self._waits.get(target)
-        return known.told_at if known else None
+        return known.last_pending_at if known else None
 
     def forget(self, target: str) -> float | None:
-        """Note that a volume is mounted or unmounted; say since when it waited, None if it never
-        did.
-        """
+        """Remove a volume's record; return since when it waited, None if it did not."""
         with self._lock:
             known = self._waits.pop(target, None)
         if known is None:
             return None
-        with _left_behind():
+        with _log_write_failure():
             remove_record(self._path(target), self._disk)
         return known.since
 
@@ -109,26 +105,24 @@ class WaitingVolumes:
                 self.forget(request.resolved_target)
 
     def requests(self, since: float = -inf) -> tuple[MountRequest, ...]:
-        """Return the last mount request of every volume that was told to wait since a moment."""
+        """Return the last mount request of every volume that was pending at or after `since`."""
         with self._lock:
-            return tuple(wait.request for wait in self._waits.values() if wait.told_at >= since)
+            return tuple(
+                wait.request for wait in self._waits.values() if wait.last_pending_at >= since
+            )
 
     def count_pods(self) -> int:
         """Return how many Pods wait."""
         return len({request.pod_uid for request in self.requests()})
 
     def _path(self, target: str) -> Path:
-        name = hashlib.sha256(target.encode("utf-8", "surrogateescape")).hexdigest()
-        return self._folder / f"{name}.json"
+        return self._folder / record_name(target)
 
 
-def _make(folder: Path) -> None:
+def _make_folder(folder: Path) -> None:
     """Make the folder of the records, which caches of earlier versions lack."""
-    try:
+    with as_host_fault("a folder cannot be made"):
         folder.mkdir(mode=0o700, exist_ok=True)
-    except OSError as error:
-        message = f"a folder cannot be made: {error.strerror}"
-        raise HostFault(message, detail=str(error)) from error
 
 
 def _to_wire(request: MountRequest) -> Json:
@@ -136,7 +130,7 @@ def _to_wire(request: MountRequest) -> Json:
 
 
 def _read(path: Path) -> _Wait | None:
-    """Return a recorded wait: its mount was judged before it was told so, and is judged again."""
+    """Read a record; its request is authorized again before it is used."""
     record = read_record(path) or {}
     fields = {field: record.get(key) for key, field in _FIELDS.items()}
     if not all(isinstance(value, str) for value in fields.values()):
@@ -148,8 +142,8 @@ def _read(path: Path) -> _Wait | None:
 
 
 @contextmanager
-def _left_behind() -> Iterator[None]:
-    """Let a record that cannot be written or removed cost no more than an earlier start."""
+def _log_write_failure() -> Iterator[None]:
+    """Log a failed write or removal: the records only speed up resuming after a restart."""
     try:
         yield
     except HostFault as fault:

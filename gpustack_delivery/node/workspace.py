@@ -1,8 +1,7 @@
 """One attempt's directory: `tree` takes the files, `state` belongs to the download engine.
 
-Others wait while it is asked how many bytes its files take, so it looks at them once and from then
-on counts what the engine says it has done. What a former attempt left is looked through before it
-is gone on with: a link of either kind, a pipe or a name that the listing does not have is damage.
+Its size is read under the collector's lock, so it is measured once and then updated by the engine.
+Before a resume, symlinks, hard links, FIFOs and unlisted files are deleted.
 
 Rules: NS-DL-08, NS-DL-18, NS-RES-05.
 """
@@ -21,7 +20,7 @@ from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.cache import walk
 from gpustack_delivery.vocabulary.manifest import Folders, ManifestEntry
 
-_SPARE: Final = 64
+_PATH_MARGIN_BYTES: Final = 64
 """The tree moves when it is published and when it is deleted, and its paths may grow with it."""
 _log = logging.getLogger(__name__)
 
@@ -34,7 +33,7 @@ class Workspace:
         number: the attempt's.
 
     Attributes:
-        hashed: is told how far each file can be read, from any thread.
+        hashed: called from any thread with a path and the offset up to which it can be read.
     """
 
     def __init__(self, path: Path, number: int) -> None:
@@ -54,7 +53,7 @@ class Workspace:
                     self._size_bytes = sum(
                         occupied_bytes(found.stat(follow_symlinks=False))
                         for found in walk(self.tree)
-                        if _is_ours(found.stat(follow_symlinks=False))
+                        if _is_unshared_file(found.stat(follow_symlinks=False))
                     )
                 except FileNotFoundError:  # the attempt has just moved it
                     return 0
@@ -64,7 +63,7 @@ class Workspace:
             return self._size_bytes
 
     def grew(self, size_bytes: int) -> None:
-        """Count bytes that a file took, negative ones that it gave back."""
+        """Add to the size; negative when a file shrank."""
         with self._lock:
             if self._size_bytes is not None:
                 self._size_bytes += size_bytes
@@ -73,10 +72,9 @@ class Workspace:
         """Keep what a former attempt left of these files, writable, and delete everything else.
 
         Raises:
-            AttemptFault: `InsufficientCapacity`, what is missing has more names than the filesystem
-                has inodes left.
-            HostFault: a file cannot have its name here.
-            OSError: the filesystem refused.
+            AttemptFault: `InsufficientCapacity`, the filesystem has too few free inodes.
+            HostFault: a path is too long for the filesystem.
+            OSError: a filesystem call failed.
         """
         self._check_names(entries)
         listed, folders = {entry.path for entry in entries}, Folders(entries)
@@ -90,7 +88,7 @@ class Workspace:
                     missing -= 1
                 else:
                     foreign.append(path)
-            elif name in listed and _is_ours(facts := found.stat(follow_symlinks=False)):
+            elif name in listed and _is_unshared_file(facts := found.stat(follow_symlinks=False)):
                 path.chmod(0o644)
                 missing -= 1
                 size_bytes += occupied_bytes(facts)
@@ -108,7 +106,9 @@ class Workspace:
 
     def _check_names(self, entries: Sequence[ManifestEntry]) -> None:
         name_bytes = os.pathconf(self.tree, "PC_NAME_MAX")
-        path_bytes = os.pathconf(self.tree, "PC_PATH_MAX") - len(os.fsencode(self.tree)) - _SPARE
+        path_bytes = (
+            os.pathconf(self.tree, "PC_PATH_MAX") - len(os.fsencode(self.tree)) - _PATH_MARGIN_BYTES
+        )
         for entry in entries:
             path = entry.path.encode()
             if len(path) > path_bytes or max(map(len, path.split(b"/"))) > name_bytes:
@@ -116,7 +116,7 @@ class Workspace:
                 raise HostFault(message, detail=f"path={entry.path!r}")
 
     def _check_inodes(self, needed: int) -> None:
-        """Refuse what can never be whole; a filesystem that says it has none at all makes them."""
+        """Raise if too few inodes are free; a total of 0 means that there is no fixed limit."""
         facts = os.statvfs(self.tree)
         if facts.f_files and needed > facts.f_favail:
             message = (
@@ -125,8 +125,8 @@ class Workspace:
             raise AttemptFault(FailureReason.INSUFFICIENT_CAPACITY, message)
 
 
-def _is_ours(facts: os.stat_result) -> bool:
-    """Say whether this is a plain file of one name: under another it may be a published one."""
+def _is_unshared_file(facts: os.stat_result) -> bool:
+    """Say whether this is a regular file with one link; another link may be in a published tree."""
     return stat.S_ISREG(facts.st_mode) and facts.st_nlink == 1
 
 

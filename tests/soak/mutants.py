@@ -119,7 +119,7 @@ def _reference_dropped_before_unmount(patch: Patch) -> None:
     unpublish = mounting.Mounting.unpublish
 
     def unpublished(self: Any, volume_id: str, target: str) -> None:
-        self._context.cache.references.drop(target)
+        self.cache.references.drop(target)
         unpublish(self, volume_id, target)
 
     patch.setattr(mounting.Mounting, "unpublish", unpublished)
@@ -127,7 +127,7 @@ def _reference_dropped_before_unmount(patch: Patch) -> None:
 
 def _mounts_without_looking(patch: Patch) -> None:
     """Bind at every call, whatever is at the target already."""
-    patch.setattr(mounting.Mounting, "_shows", lambda *_: False)
+    patch.setattr(mounting.Mounting, "_is_mounted", lambda *_: False)
     patch.setattr(mounting.Mounting, "_clear", _idle)
 
 

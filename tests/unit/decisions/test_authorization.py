@@ -12,8 +12,8 @@ from gpustack_delivery.decisions.authorization import (
     KubeletDirectory,
     MountRequest,
     authorize,
-    check_form,
-    lies_in,
+    check_required_fields,
+    is_under,
 )
 from gpustack_delivery.errors import Malformed, Refused
 from gpustack_delivery.vocabulary.artifact import (
@@ -58,7 +58,7 @@ def artifact(
     status: str = "True",
     resolved: bool = True,
 ) -> ModelArtifact:
-    """Return a resolved artifact, bent where a test wants it bent."""
+    """Return a resolved artifact, with the given changes."""
     facts = Resolved(0.0, digest, DigestSource.HUB, "c" * 40) if resolved else None
     return ModelArtifact(
         Metadata("qwen", "team-a", uid),
@@ -86,12 +86,12 @@ def test_a_request_that_keeps_every_rule_is_granted() -> None:
 def test_a_request_without_its_parts_is_malformed(change: dict[str, object], missing: str) -> None:
     """The CSI specification's required fields are told apart from our own rules."""
     with pytest.raises(Malformed, match=missing):
-        check_form(replace(REQUEST, **change))  # type: ignore[arg-type]
+        check_required_fields(replace(REQUEST, **change))  # type: ignore[arg-type]
 
 
 def test_a_whole_request_is_well_formed() -> None:
-    """A request with all its parts passes the first door, whatever the rules say later."""
-    check_form(replace(REQUEST, ephemeral=False))
+    """A request with all its parts passes validation, whatever the rules say later."""
+    check_required_fields(replace(REQUEST, ephemeral=False))
 
 
 @pytest.mark.parametrize(
@@ -174,6 +174,6 @@ def test_a_symlinked_kubelet_directory_is_accepted() -> None:
         ("", False),
     ],
 )
-def test_lies_in_works_dots_out(path: str, *, inside: bool) -> None:
+def test_is_under_resolves_dots(path: str, *, inside: bool) -> None:
     """Strictly below the directory, and absolute."""
-    assert lies_in(path, PurePosixPath("/a/b")) is inside
+    assert is_under(path, PurePosixPath("/a/b")) is inside

@@ -1,4 +1,4 @@
-"""A hub in memory for the stage: it lists, and it downloads from itself through a gate."""
+"""An in-memory hub whose downloads block until the test sets its `gate` event."""
 
 from __future__ import annotations
 
@@ -134,8 +134,8 @@ class FakeHub:
                 self.fetching -= 1
 
 
-class FakeRoute:
-    """One way to the fake hub; counts its closing there."""
+class FakeHubClient:
+    """A `HubClient` for the fake hub, which counts how many were closed."""
 
     def __init__(self, hub: FakeHub) -> None:
         self._hub = hub

@@ -64,7 +64,7 @@ def published(stage: Stage, *digests: str) -> list[bool]:
 
 @pytest.mark.parametrize("how", ["unmounted before it", "mounts that it ended"])
 def test_the_grace_outlives_a_restart(stage: Stage, how: str) -> None:
-    """Ten minutes without a reference are ten minutes, for whom a reboot unmounted too."""
+    """The grace period continues after a restart, also for trees that a reboot unmounted."""
     small_disk(stage, 100 * KIB)
     stage.configure(watermarks={"highPercent": 60, "lowPercent": 1})
     stage.start()
@@ -90,7 +90,7 @@ def test_the_grace_outlives_a_restart(stage: Stage, how: str) -> None:
 
 
 def test_a_held_tree_is_not_removed(stage: Stage) -> None:
-    """Between the look and the bind nothing takes it away."""
+    """It is protected between the lookup and the bind mount."""
     small_disk(stage, 100 * KIB)
     stage.configure(watermarks={"highPercent": 2, "lowPercent": 1})
     stage.disk.total_bytes = 10_000 * KIB
@@ -118,7 +118,7 @@ def test_a_tree_delivered_again_has_its_grace(
     stage.start()
     use(stage, digest, "a")
     stage.clock.advance(3 * DAY)
-    monkeypatch.setattr(Attempts, "_conclude", lambda *_: None)
+    monkeypatch.setattr(Attempts, "_record_outcome", lambda *_: None)
     (stage.tree(digest) / "weights").unlink()
     assert stage.publish(digest, "b", name="a")[0] == "ABORTED"
     eventually(lambda: published(stage, digest) == [True], "the publication")
@@ -153,7 +153,7 @@ def test_pins_outlive_their_node_store(stage: Stage) -> None:
 
 @pytest.mark.parametrize("ended", [False, True])
 def test_a_tree_that_is_mounted_after_it_was_chosen_stays(stage: Stage, *, ended: bool) -> None:
-    """References and uses are asked again in the moment of removal: others may take minutes."""
+    """References and uses are checked again at removal: earlier removals may take minutes."""
     small_disk(stage, 100 * KIB)
     stage.configure(watermarks={"highPercent": 60, "lowPercent": 1})
     digest = model(stage, "a")
@@ -163,7 +163,7 @@ def test_a_tree_that_is_mounted_after_it_was_chosen_stays(stage: Stage, *, ended
     measured: list[int] = []
 
     def measure() -> int:
-        # The second look at the usage comes between the choice and the removal.
+        # The second measurement of the usage comes between the choice and the removal.
         measured.append(1)
         if len(measured) == 2:
             assert stage.publish(digest, "late", name="a") == ("OK", "")
@@ -201,7 +201,7 @@ def test_a_collection_that_must_not_run_removes_nothing_and_says_why(
     use(stage, digest, "a")
     if cause == "references":
         stage.mounts.fail = "table"
-        stage.in_time(lambda: "collection skipped" in stage.condition("Ready")["message"])
+        stage.advance_until(lambda: "collection skipped" in stage.condition("Ready")["message"])
     else:
         stage.configure(generation=2, watermarks={"highPercent": 20, "lowPercent": 20})
         eventually(lambda: stage.condition("Ready").get("reason") == "InvalidConfiguration")
@@ -211,7 +211,9 @@ def test_a_collection_that_must_not_run_removes_nothing_and_says_why(
     assert skipped
     assert published(stage, digest) == [True]
     assert (stage.cache / "partial" / partial.removeprefix("sha256:")).exists()
-    stage.in_time(lambda: f"collection skipped: {skipped}" in stage.condition("Ready")["message"])
+    stage.advance_until(
+        lambda: f"collection skipped: {skipped}" in stage.condition("Ready")["message"]
+    )
     stage.mounts.fail = ""
 
 

@@ -1,4 +1,4 @@
-"""A hub whose listing has no end: the attempt ends when it is to, and with a reason."""
+"""A hub that paginates for ever: the attempt times out or is cancelled."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from gpustack_delivery.node.plugin import Plugin
-from gpustack_delivery.node.reporter import PluginPorts
+from gpustack_delivery.node.plugin import Plugin, PluginPorts
 from spec_tests.waiting import eventually
 from tests.unit.node.stage import Stage
 from tests.unit.origin import Origin, Seen, Wire
@@ -33,12 +32,12 @@ class EndlessHub:
 
 @pytest.fixture
 def listing(stage: Stage) -> Iterator[str]:
-    """Start a plugin on a real way to an endless hub, and an attempt; give its digest."""
+    """Start an attempt against an endless hub over real HTTP; yield its digest."""
     with Origin(EndlessHub()) as origin:
         stage.configure(hub={"huggingFaceEndpoint": origin.url})
         digest = stage.artifact()
-        world = PluginPorts(stage.clock, stage.kube, stage.mounts, stage.disk)
-        stage.plugin = Plugin(stage.options(), world)
+        ports = PluginPorts(stage.clock, stage.kube, stage.mounts, stage.disk)
+        stage.plugin = Plugin(stage.options(), ports)
         stage.plugin.start()
         eventually(lambda: stage.publish(digest)[0] == "ABORTED", "an attempt")
         eventually(lambda: len(origin.seen) > 3, "a few pages")
@@ -52,7 +51,7 @@ def running(stage: Stage) -> list[object]:
     return found
 
 
-def test_a_mount_that_waits_hears_a_reason(stage: Stage, listing: str) -> None:
+def test_an_endless_listing_times_out_with_a_reason(stage: Stage, listing: str) -> None:
     """Five minutes of listing are enough: then the attempt has failed, and says so."""
     for _ in range(10):
         stage.clock.advance(29)

@@ -1,6 +1,4 @@
-"""The hub cache's layout: the hub's own client finds the model by its name, and the tree behind it
-stays what it was.
-"""
+"""The Hugging Face cache layout: its client finds the model, and the tree is unchanged."""
 
 from __future__ import annotations
 
@@ -16,7 +14,7 @@ from spec_tests.waiting import eventually
 from tests.unit.node.stage import COMMIT, FILES, Stage
 
 
-def shown(stage: Stage, pod: str = "u1") -> Path:
+def mount_source(stage: Stage, pod: str = "u1") -> Path:
     """Return the directory that a Pod's mount shows."""
     (mount,) = [m for m in stage.mounts.table() if m.target == stage.target(pod)]
     assert mount.read_only
@@ -26,7 +24,7 @@ def shown(stage: Stage, pod: str = "u1") -> Path:
 def mount(stage: Stage, digest: str, pod: str = "u1") -> Path:
     """Mount an artifact in the hub cache's layout; return what the mount shows."""
     stage.mounted(digest, pod, layout="HuggingFaceCache")
-    return shown(stage, pod)
+    return mount_source(stage, pod)
 
 
 def test_the_hubs_client_finds_a_model_by_its_name(stage: Stage) -> None:
@@ -60,11 +58,13 @@ def test_the_tree_stays_and_takes_no_more_room(stage: Stage) -> None:
     assert after == before
     assert main(["verify", "--cache-root", str(stage.cache)]) == 0
     stored = sum(map(len, FILES.values()))
-    stage.in_time(lambda: stage.status()["capacity"]["storedBytes"] == stored, "counted once")
+    stage.advance_until(lambda: stage.status()["capacity"]["storedBytes"] == stored, "counted once")
 
 
-def test_a_shown_tree_is_in_use_after_a_restart_and_goes_with_its_view(stage: Stage) -> None:
-    """The mount's own root names the digest; when nobody shows it, nothing of it is left."""
+def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
+    stage: Stage,
+) -> None:
+    """The mount's own root names the digest; when no Pod mounts it, nothing of it is left."""
     digest = stage.artifact(files=FILES)
     stage.start()
     mount(stage, digest)
@@ -74,17 +74,19 @@ def test_a_shown_tree_is_in_use_after_a_restart_and_goes_with_its_view(stage: St
     stage.start()
     stage.disk.used_bytes = 900_000_000
     stage.clock.advance(700)
-    stage.in_time(lambda: stage.condition("CapacityLow").get("status") == "True", "a collection")
+    stage.advance_until(
+        lambda: stage.condition("CapacityLow").get("status") == "True", "a collection"
+    )
     assert stage.tree(digest).exists()
     stage.unpublish()
     stage.clock.advance(700)
-    stage.in_time(lambda: not stage.tree(digest).exists(), "the tree is collected")
+    stage.advance_until(lambda: not stage.tree(digest).exists(), "the tree is collected")
     eventually(lambda: not list((stage.cache / "trash").iterdir()), "the trash is empty")
     assert not list(stage.cache.rglob("model.bin"))
 
 
 def test_a_view_that_somebody_changed_is_made_anew(stage: Stage) -> None:
-    """The Pod that shows the changed one keeps it."""
+    """The Pod that mounts the changed one keeps it."""
     digest = stage.artifact(files=FILES)
     stage.start()
     cache = mount(stage, digest)
@@ -92,26 +94,28 @@ def test_a_view_that_somebody_changed_is_made_anew(stage: Stage) -> None:
     config.parent.chmod(0o755)
     config.unlink()
     mount(stage, digest, "u2")
-    assert next(shown(stage, "u2").rglob("config.json")).read_bytes() == FILES["config.json"]
+    assert next(mount_source(stage, "u2").rglob("config.json")).read_bytes() == FILES["config.json"]
     assert len(list((stage.tree(digest).parent / "views").iterdir())) == 2
 
 
 def test_only_known_layouts_are_mounted(stage: Stage) -> None:
-    """A typing error is told, and the words name what there is."""
+    """An unknown layout is refused, and the message lists the valid ones."""
     digest = stage.artifact(files=FILES)
     stage.start()
     code, message = stage.publish(digest, layout="huggingface")
     assert code == "PERMISSION_DENIED"
     assert "Files or HuggingFaceCache" in message
     stage.mounted(digest, layout="Files")
-    assert shown(stage) == stage.tree(digest)
+    assert mount_source(stage) == stage.tree(digest)
 
 
-@pytest.mark.parametrize("revision", ["v1.0", "refs/pr/1", "../../../../out", "main", "a" * 3000])
+@pytest.mark.parametrize(
+    "revision", ["v1.0", "refs/pr/1", "../../../../out", "main", "main/v1", "a" * 3000]
+)
 def test_a_revision_is_found_by_its_name_and_leads_nowhere_else(
     stage: Stage, revision: str
 ) -> None:
-    """What is no plain name of a branch or tag is found as `main` alone."""
+    """A revision that cannot be a file under `refs/` is found only as `main`."""
     digest = stage.artifact(files=FILES)
     body = stage.kube.get(MODEL_ARTIFACTS, "qwen", "team-a")
     source = {"repository": "org/name", "revision": revision}

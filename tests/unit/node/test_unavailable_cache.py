@@ -1,4 +1,4 @@
-"""A cache whose filesystem does not answer: Pods still end, the rest waits and is told of once."""
+"""An unavailable cache filesystem: unmounts work, the rest waits, and it is logged once."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from gpustack_delivery.errors import DeliveryError, HostFault
 from gpustack_delivery.node.cache import CacheRoot
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
-from tests.unit.node.apart import run_apart
+from tests.unit.node.mount_namespace import run_in_mount_namespace
 from tests.unit.node.stage import Stage
 
 _CALLS = ("open", "stat", "lstat", "statvfs", "scandir", "mkdir", "rename", "replace", "unlink")
@@ -56,15 +56,15 @@ def dead(stage: Stage, number: int) -> Iterator[list[str]]:
         yield tried
 
 
-def told(caplog: pytest.LogCaptureFixture) -> list[str]:
-    """Return what was said at the level of errors."""
+def logged_errors(caplog: pytest.LogCaptureFixture) -> list[str]:
+    """Return the messages logged as errors."""
     return [r.getMessage() for r in caplog.records if r.levelno >= logging.ERROR]
 
 
 @pytest.mark.parametrize(
     "number", [errno.EIO, errno.ENODEV, errno.ESTALE, errno.ENOTCONN, errno.ECONNABORTED]
 )
-def test_a_plugin_on_a_dead_cache_unmounts_and_takes_it_when_it_answers(
+def test_a_plugin_unmounts_without_its_cache_and_opens_it_when_it_is_back(
     stage: Stage, caplog: pytest.LogCaptureFixture, number: int
 ) -> None:
     """Everything else waits and says why, in the log once, and nothing is downloaded again."""
@@ -91,22 +91,22 @@ def test_a_plugin_on_a_dead_cache_unmounts_and_takes_it_when_it_answers(
         assert stage.unpublish() == ("OK", "")
         assert [mount.target for mount in stage.mounts.mounts] == [stage.target("u2")]
         looks = len(tried)
-        stage.in_time(lambda: len(tried) >= looks + 3, "more looks")
-        assert len(told(caplog)) == 1
-    stage.in_time(lambda: stage.https("/readyz")[0] == 200, "the cache")
-    stage.in_time(lambda: stage.condition("Ready").get("status") == "True", "the report")
+        stage.advance_until(lambda: len(tried) >= looks + 3, "more looks")
+        assert len(logged_errors(caplog)) == 1
+    stage.advance_until(lambda: stage.https("/readyz")[0] == 200, "the cache")
+    stage.advance_until(lambda: stage.condition("Ready").get("status") == "True", "the report")
     assert stage.model(digest)["referenced"]
     assert stage.publish(digest, "u3") == ("OK", "")
     assert stage.unpublish("u2") == ("OK", "")
     assert len(list((stage.cache / "ledger" / "refs").iterdir())) == 1
     assert len(stage.hub.listed) == listed
-    assert len(told(caplog)) == 1
+    assert len(logged_errors(caplog)) == 1
 
 
-def test_a_tree_on_a_cache_that_died_at_work_is_not_called_damaged(
+def test_a_filesystem_failure_is_not_taken_for_a_damaged_tree(
     stage: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Nothing of it could be read, and the Pod hears that of the filesystem."""
+    """The mount call reports the filesystem's failure instead."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -118,8 +118,8 @@ def test_a_tree_on_a_cache_that_died_at_work_is_not_called_damaged(
     assert stage.publish(digest, "u2") == ("OK", "")
 
 
-def test_a_disk_that_only_syncs_no_more_is_waited_for_too(stage: Stage) -> None:
-    """What cannot be made durable is not begun with; the kernel answers reads from its memory."""
+def test_a_disk_that_fails_only_fsync_is_unavailable(stage: Stage) -> None:
+    """Reads succeed from the page cache while fsync fails; that counts as unavailable."""
     digest = stage.artifact()
     stage.start()
     stage.mounted(digest)
@@ -129,14 +129,14 @@ def test_a_disk_that_only_syncs_no_more_is_waited_for_too(stage: Stage) -> None:
     eventually(lambda: "(EIO)" in stage.publish(digest, "u2")[1], "the refusal")
     assert stage.unpublish() == ("OK", "")
     stage.disk.fail_sync = lambda path: False
-    stage.in_time(lambda: stage.https("/readyz")[0] == 200, "the cache")
+    stage.advance_until(lambda: stage.https("/readyz")[0] == 200, "the cache")
     assert stage.publish(digest, "u2") == ("OK", "")
     assert len(list((stage.cache / "ledger" / "refs").iterdir())) == 1
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.ENOTDIR, errno.EPERM])
-def test_what_a_person_must_mend_still_ends_the_start(stage: Stage, number: int) -> None:
-    """A wrong flag or a missing right does not go away by waiting."""
+def test_a_configuration_error_still_fails_the_start(stage: Stage, number: int) -> None:
+    """A wrong flag or a missing permission does not go away by waiting."""
     stage.start()
     stage.stop()
     with dead(stage, number), pytest.raises(DeliveryError, match="cannot be used"):
@@ -144,7 +144,7 @@ def test_what_a_person_must_mend_still_ends_the_start(stage: Stage, number: int)
     stage.plugin = None
 
 
-def test_a_tree_is_no_stray_because_the_disk_died_while_markers_were_read(
+def test_a_disk_failure_while_markers_are_read_removes_no_tree(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A marker that cannot be read counts as none, so the root is looked at once more."""
@@ -170,11 +170,11 @@ def test_a_tree_is_no_stray_because_the_disk_died_while_markers_were_read(
         patch.setattr(io, "open", dying(io.open))
         stage.start(synced=False)
         assert "marker" in read
-    stage.in_time(lambda: stage.https("/readyz")[0] == 200, "the cache")
+    stage.advance_until(lambda: stage.https("/readyz")[0] == 200, "the cache")
     assert stage.publish(digest) == ("OK", "")
 
 
-def test_a_pod_that_ends_while_the_references_are_learnt_leaves_none(stage: Stage) -> None:
+def test_an_unmount_during_the_rebuild_leaves_no_reference(stage: Stage) -> None:
     """The table was read before its unmount, and the references are known only after it."""
     digest = stage.artifact()
     stage.start()
@@ -192,12 +192,12 @@ def test_a_pod_that_ends_while_the_references_are_learnt_leaves_none(stage: Stag
     assert list((stage.cache / "ledger" / "refs").iterdir()) == []
 
 
-def test_a_cache_that_has_become_read_only_is_told_of(
+def test_a_cache_that_became_read_only_is_reported(
     stage: Stage, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """In the node's condition and once in the log, until it can be written again.
 
-    Nothing is tried to be removed meanwhile: it would fail again and again, and be said each time.
+    No removal is tried meanwhile: each would fail and be logged.
     """
     stage.start()
     eventually(lambda: stage.condition("Ready").get("status") == "True", "the first report")
@@ -212,20 +212,20 @@ def test_a_cache_that_has_become_read_only_is_told_of(
         removed = stage.cache / "trash" / "removed"
         removed.mkdir()
         stage.clock.advance(300)
-        stage.in_time(lambda: stage.condition("Ready").get("status") == "False", "the report")
+        stage.advance_until(lambda: stage.condition("Ready").get("status") == "False", "the report")
         ready = stage.condition("Ready")
         assert ready["reason"] == "InvalidConfiguration"
         assert "has become read-only" in ready["message"]
         assert ready["message"].endswith("; collection skipped: the filesystem failed")
-        stage.in_time(lambda: len(looked) >= 4, "more looks")
-        assert len(told(caplog)) == 1
+        stage.advance_until(lambda: len(looked) >= 4, "more looks")
+        assert len(logged_errors(caplog)) == 1
         assert removed.exists()
-    stage.in_time(lambda: stage.condition("Ready").get("status") == "True", "the report")
+    stage.advance_until(lambda: stage.condition("Ready").get("status") == "True", "the report")
     assert not removed.exists()
 
 
-def test_a_root_that_is_not_there_any_more_is_no_silent_filesystem(tmp_path: Path) -> None:
-    """Somebody's rm -rf is damage, and mounts find it; only what does not answer is away."""
+def test_a_deleted_root_is_not_an_unavailable_filesystem(tmp_path: Path) -> None:
+    """A deleted root is damage that mounts repair, not an unavailable filesystem."""
     CacheRoot(tmp_path / "gone", FakeDisk()).probe()
 
 
@@ -259,7 +259,7 @@ stage.mounted(digest)
 stage.mounted(digest, "u2")
 os.sync()
 kill()
-stage.in_time(lambda: "does not answer (EIO)" in stage.condition("Ready").get("message", ""))
+stage.advance_until(lambda: "does not answer (EIO)" in stage.condition("Ready").get("message", ""))
 code, message = stage.publish(digest, "u3")
 assert code == "INTERNAL"
 assert "does not answer (EIO)" in message
@@ -271,9 +271,9 @@ answered(digest, "does not answer (EIO)", "u3")
 assert stage.unpublish("u2") == ("OK", "")
 subprocess.run(["umount", stage.cache], check=True)
 mount()
-stage.in_time(lambda: stage.https("/readyz")[0] == 200)
+stage.advance_until(lambda: stage.https("/readyz")[0] == 200)
 assert stage.publish(digest, "u3") == ("OK", "")
-stage.in_time(lambda: stage.condition("Ready")["status"] == "True")
+stage.advance_until(lambda: stage.condition("Ready")["status"] == "True")
 assert len(list((stage.cache / "ledger" / "refs").iterdir())) == 1
 assert len(stage.hub.listed) == 1
 stage.stop()
@@ -285,4 +285,4 @@ stage.close()
 @pytest.mark.needs("kernel-mounts", "loop-mounts")
 def test_a_filesystem_that_really_died() -> None:
     """An ext4 that was shut down, under a plugin and at its start, and mounted anew."""
-    run_apart(_ON_A_REAL_ONE)
+    run_in_mount_namespace(_ON_A_REAL_ONE)

@@ -1,4 +1,4 @@
-"""Routes: which hub a kind of source leads to, and one real download through all of it."""
+"""Hub clients: which hub each kind of source gets, and which configurations are refused."""
 
 from __future__ import annotations
 
@@ -13,27 +13,27 @@ from gpustack_delivery.vocabulary.node_store import HubAccess
 
 
 @pytest.fixture
-def router() -> HubClientFactory:
-    """Return a router on the real machine."""
+def factory() -> HubClientFactory:
+    """Return a factory of real hub clients."""
     clock = SystemClock()
     return HubClientFactory(NodeDownloadLimits(clock), clock, KernelDisk())
 
 
-def test_each_kind_of_source_has_its_hub(router: HubClientFactory) -> None:
+def test_each_kind_of_source_has_its_hub(factory: HubClientFactory) -> None:
     """A ModelScope artifact on a node without that endpoint is a configuration error."""
-    route = router(HubAccess("https://hub.example", "https://scope.example"), "")
+    client = factory(HubAccess("https://hub.example", "https://scope.example"), "")
     assert (
-        route.hub(HubKind.HUGGING_FACE)
+        client.hub(HubKind.HUGGING_FACE)
         .file_url("o/n", "c", "a b")
         .startswith("https://hub.example/o/n/resolve/c/a%20b")
     )
     assert (
-        route.hub(HubKind.MODEL_SCOPE)
+        client.hub(HubKind.MODEL_SCOPE)
         .file_url("o/n", "c", "a")
         .startswith("https://scope.example/")
     )
-    route.close()
-    bare = router(HubAccess("https://hub.example"), "")
+    client.close()
+    bare = factory(HubAccess("https://hub.example"), "")
     with pytest.raises(ConfigurationFault, match="ModelScope endpoint"):
         bare.hub(HubKind.MODEL_SCOPE)
     bare.close()
@@ -46,9 +46,9 @@ def test_each_kind_of_source_has_its_hub(router: HubClientFactory) -> None:
         (HubAccess("https://hub.example"), "no certificate in here"),
     ],
 )
-def test_what_cannot_be_executed_is_refused_when_it_is_applied(
-    router: HubClientFactory, access: HubAccess, bundle: str
+def test_an_invalid_hub_configuration_is_refused_when_it_is_applied(
+    factory: HubClientFactory, access: HubAccess, bundle: str
 ) -> None:
     """Before any download asks for it."""
     with pytest.raises(ConfigurationFault):
-        router(access, bundle)
+        factory(access, bundle)
