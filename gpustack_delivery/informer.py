@@ -22,6 +22,7 @@ from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 from gpustack_delivery.errors import ApiFault, Gone
 from gpustack_delivery.ports import Clock, ListPage, ListSelection, Watch, WatchEvent
 from gpustack_delivery.vocabulary.resources import Json
+from gpustack_delivery.waiting import wait_until
 
 INITIAL_BACKOFF_SECONDS: Final = 1.0
 MAX_BACKOFF_SECONDS: Final = 30.0
@@ -249,8 +250,7 @@ class Informer(Generic[Record]):
     def _wait(self, seconds: float, ready: Callable[[], bool]) -> None:
         deadline = self._clock.monotonic() + seconds
         with self._changed:
-            while not ready() and (left := deadline - self._clock.monotonic()) > 0:
-                self._clock.wait(self._changed, left)
+            wait_until(self._clock, self._changed, ready, deadline)
 
 
 def _key(item: Json) -> Key:

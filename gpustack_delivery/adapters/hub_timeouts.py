@@ -20,6 +20,7 @@ from gpustack_delivery.adapters.open_requests import OpenRequest, tracked_by
 from gpustack_delivery.adapters.threads import start
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.ports import Clock
+from gpustack_delivery.waiting import wait_until
 
 HUB_CALL_SECONDS: Final = 300.0
 TOO_LONG: Final = f"the hub did not answer in full within {HUB_CALL_SECONDS / 60:.0f} minutes"
@@ -75,11 +76,10 @@ class HubTimeouts:
             self._changed.notify_all()
 
     def _watch(self, open_request: OpenRequest, until: float) -> None:
+        def ended() -> bool:
+            return self._over or open_request not in self._open_requests
+
         with self._changed:
-            while open_request in self._open_requests and not self._over:
-                left = until - self._clock.monotonic()
-                if left <= 0:
-                    break
-                self._clock.wait(self._changed, left)
+            wait_until(self._clock, self._changed, ended, until)
             if open_request in self._open_requests:
                 open_request.abort()

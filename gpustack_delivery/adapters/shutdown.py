@@ -26,6 +26,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from gpustack_delivery.adapters.host import SystemClock
+from gpustack_delivery.waiting import wait_until
 
 ORDERLY_SECONDS: Final = 5.0
 _SIGNALS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
@@ -81,9 +82,7 @@ class Shutdown:
         self.told()
         deadline = _clock.monotonic() + ORDERLY_SECONDS
         with self._changed:
-            while not self._over and (left := deadline - _clock.monotonic()) > 0:
-                _clock.wait(self._changed, left)
-            if self._over:
+            if wait_until(_clock, self._changed, lambda: self._over, deadline):
                 return
         self.hurry()
 

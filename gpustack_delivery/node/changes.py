@@ -7,6 +7,7 @@ from math import inf
 from typing import Final
 
 from gpustack_delivery.ports import Clock
+from gpustack_delivery.waiting import wait_until
 
 # A burst of ten, then five per second: client-go's default rate limit.
 INTERVAL_SECONDS: Final = 0.2
@@ -43,14 +44,9 @@ class Changes:
         """
         deadline = self._clock.monotonic() + seconds
         with self._condition:
-            while not self._due and (left := self._left(deadline)) > 0:
-                self._clock.wait(self._condition, left)
+            wait_until(self._clock, self._condition, lambda: self._due or self._stopping, deadline)
             soonest = self._clock.monotonic() - BURST * INTERVAL_SECONDS
             self._next_round = max(self._next_round, soonest) + INTERVAL_SECONDS
-            while (left := self._left(self._next_round)) > 0:
-                self._clock.wait(self._condition, left)
+            wait_until(self._clock, self._condition, lambda: self._stopping, self._next_round)
             self._due = False
             return not self._stopping
-
-    def _left(self, until: float) -> float:
-        return 0.0 if self._stopping else until - self._clock.monotonic()

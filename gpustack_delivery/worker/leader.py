@@ -20,7 +20,7 @@ from gpustack_delivery.errors import AlreadyExists, ApiFault, NotFound
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.resources import LEASES, Json
 from gpustack_delivery.vocabulary.wire import format_micro_time
-from gpustack_delivery.worker.waiting import wait_until
+from gpustack_delivery.waiting import wait_until
 
 LEASE_SECONDS: Final = 15
 MAX_LEASE_SECONDS: Final = 3600

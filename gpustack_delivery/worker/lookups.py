@@ -13,7 +13,7 @@ from typing import Final, NoReturn, TypeAlias, TypeVar
 
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.ports import Clock, Kube
-from gpustack_delivery.worker.waiting import wait_until
+from gpustack_delivery.waiting import wait_until
 
 AT_ONCE: Final = 32
 _OVERLOADED: Final = "too much is asked of the Kubernetes API at once"

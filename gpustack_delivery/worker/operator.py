@@ -23,6 +23,7 @@ from gpustack_delivery.decisions.settings import unknown_seeds
 from gpustack_delivery.errors import ConfigurationFault, Conflict, Unreachable
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.ports import Clock, Kube
+from gpustack_delivery.waiting import ClockEvent
 from gpustack_delivery.worker.ca_bundles import inject_ca_into_webhooks
 from gpustack_delivery.worker.certificates import (
     CertificateDirectory,
@@ -41,7 +42,6 @@ from gpustack_delivery.worker.metrics import Metrics
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.public_api.service import PublicApi, PublicApiPorts
-from gpustack_delivery.worker.waiting import ClockEvent
 from gpustack_delivery.worker.webhooks import LOOKUP_TIMEOUT_SECONDS, Webhooks
 
 CERTIFICATE_SECONDS: Final = 60.0

@@ -11,7 +11,7 @@ from typing import Final
 
 from gpustack_delivery.errors import Gone, NotFound
 from gpustack_delivery.ports import Clock, Kube, ListPage, ListSelection, Watch, WatchEvent
-from gpustack_delivery.worker.waiting import ClockEvent
+from gpustack_delivery.waiting import ClockEvent
 
 RELIST_SECONDS: Final = 30.0
 _NEVER: Final = "0"

@@ -17,6 +17,7 @@ LAYERS: Final[tuple[frozenset[str], ...]] = (
     frozenset({"vocabulary"}),
     frozenset({"decisions"}),
     frozenset({"ports"}),
+    frozenset({"waiting"}),
     frozenset({"adapters", "informer"}),
     frozenset({"node", "worker"}),
     frozenset({"commands"}),

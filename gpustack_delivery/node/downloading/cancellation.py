@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 from gpustack_delivery.adapters.open_requests import OpenRequest, tracked_by
 from gpustack_delivery.ports import Clock
+from gpustack_delivery.waiting import ClockEvent
 
 
 class Cancellation:
@@ -52,16 +53,9 @@ class Cancellation:
 
     def pause(self, clock: Clock, seconds: float) -> None:
         """Wait for so long, or until the attempt is to stop."""
-        changed = threading.Condition()
-
-        def wake() -> None:
-            with changed:
-                changed.notify_all()
-
-        until = clock.monotonic() + seconds
-        with self.attached(wake), changed:
-            while not self._requested and (left := until - clock.monotonic()) > 0:
-                clock.wait(changed, left)
+        cancelled = ClockEvent(clock)
+        with self.attached(cancelled.set):
+            cancelled.wait(seconds)
 
     @contextmanager
     def ends_requests(self) -> Iterator[None]:

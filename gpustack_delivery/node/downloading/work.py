@@ -20,6 +20,7 @@ from gpustack_delivery.node.downloading.files import Buffers, DownloadOptions, I
 from gpustack_delivery.node.downloading.limits import DownloadEnded, NodeDownloadLimits
 from gpustack_delivery.node.downloading.responses import ContentRange
 from gpustack_delivery.ports import Clock
+from gpustack_delivery.waiting import wait_until
 
 Task: TypeAlias = Callable[[], None]
 OPEN_FILES: Final = 16
@@ -133,12 +134,8 @@ class DownloadQueue:
         """
         until = self._clock.monotonic() + seconds
         with self._for_pauses:
-            while not self.over():
-                left = until - self._clock.monotonic()
-                if left <= 0:
-                    return
-                self._clock.wait(self._for_pauses, left)
-        raise DownloadEnded
+            if wait_until(self._clock, self._for_pauses, self.over, until):
+                raise DownloadEnded
 
     def accepted(self, file: IncomingFile, body: ContentRange) -> None:
         """Note that a source answers with a file's content: more of it may be asked for."""

@@ -23,6 +23,7 @@ from gpustack_delivery.node.peers.tree_files import open_file
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.manifest import Manifest
+from gpustack_delivery.waiting import wait_until
 
 HELD_SECONDS: Final = 20.0
 """How long an answer waits for bytes that have not come: less than a client stands silence."""
@@ -91,11 +92,7 @@ class PartialTree:
     def _wait(self, there: Callable[[], bool]) -> None:
         until = self._clock.monotonic() + HELD_SECONDS
         with self._moved:
-            while not (there() or self._over):
-                left = until - self._clock.monotonic()
-                if left <= 0:
-                    return
-                self._clock.wait(self._moved, left)
+            wait_until(self._clock, self._moved, lambda: there() or self._over, until)
 
     def open(self, path: str) -> int:
         """Open a listed file.

@@ -19,10 +19,10 @@ from gpustack_delivery.errors import ApiFault
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedRequest
 from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
+from gpustack_delivery.waiting import ClockEvent
 from gpustack_delivery.worker.public_api.documents import documents
 from gpustack_delivery.worker.public_api.statuses import StatusError, no_such_path
 from gpustack_delivery.worker.public_api.swagger import swagger
-from gpustack_delivery.worker.waiting import ClockEvent
 
 ROOT: Final = "/openapi/"
 STORED_PATH: Final = f"/openapi/v3/apis/{GROUP}/{STORED_VERSION}"
