@@ -26,7 +26,6 @@ secret.
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum
@@ -213,9 +212,3 @@ def as_host_fault(what: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise HostFault(f"{what}: {error.strerror}", detail=str(error)) from error
-
-
-def describe_defect(error: BaseException) -> str:
-    """Return an unexpected exception's type and stack, without its text: that may hold a secret."""
-    stack = "".join(traceback.format_tb(error.__traceback__))
-    return f"{type(error).__name__} at\n{stack}"

@@ -14,13 +14,13 @@ from __future__ import annotations
 import logging
 import random
 import threading
-import traceback
 from collections.abc import Callable
 from math import inf
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
 from gpustack_delivery.errors import ApiFault, Gone
 from gpustack_delivery.ports import Clock, ListPage, ListSelection, Watch, WatchEvent
+from gpustack_delivery.redaction import describe_defect
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.waiting import wait_until
 
@@ -150,10 +150,7 @@ class Informer(Generic[Record]):
                 self._log_fault(fault)
                 good, retry_after = False, fault.retry_after_seconds
             except Exception as error:  # noqa: BLE001 - a dead thread means a stale cache
-                stack = "".join(traceback.format_tb(error.__traceback__))
-                _log.error(
-                    "informer failed by a mistake of ours: %s at\n%s", type(error).__name__, stack
-                )
+                _log.error("informer failed by a mistake of ours: %s", describe_defect(error))
                 self._version, good = "", False
             if good or (not retry_after and self._clock.monotonic() - began >= MAX_BACKOFF_SECONDS):
                 backoff = INITIAL_BACKOFF_SECONDS

@@ -11,6 +11,7 @@ error, log lines and tracebacks included, passes `withhold` on its way out (see 
 from __future__ import annotations
 
 import re
+import traceback
 from typing import Final, NoReturn, Self
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
@@ -19,6 +20,7 @@ WITHHELD: Final = "(withheld)"
 _AROUND: Final = " \t\r\n\v\f'\"`\xa0\ufeff\u200b"
 # A shorter one is found in too many innocent words; by its surroundings it is still recognized.
 _SHORTEST_VALUE: Final = 8
+_QUOTED: Final = re.compile(r"""['"].*""", re.DOTALL)
 _PATTERNS: Final = (
     # The user and password of a URL. What follows host and port may hold an @, as NAME@REVISION.
     (re.compile(r"://(?:[^\s/'\"]*|[^\s/:'\"]+:(?!\d+[/?#\s])[^\s'\"]*)@"), f"://{WITHHELD}@"),
@@ -89,3 +91,13 @@ def withhold(text: str) -> str:
         if len(value) >= _SHORTEST_VALUE:
             text = text.replace(value, WITHHELD)
     return text
+
+
+def describe_defect(error: BaseException) -> str:
+    """Return an unexpected exception's type, redacted text and stack, for the log.
+
+    The text ends at its first quote: a value that it cites may be the content of a Secret.
+    """
+    text = withhold(_QUOTED.sub(WITHHELD, str(error)))
+    stack = "".join(traceback.format_tb(error.__traceback__))
+    return f"{type(error).__name__} at\n{stack}{text}"

@@ -27,6 +27,7 @@ from gpustack_delivery.httpd.messages import (
     ServerLimits,
 )
 from gpustack_delivery.httpd.reading import RequestHead, RequestReader
+from gpustack_delivery.redaction import describe_defect
 
 _LINGER_SECONDS = 2.0
 _log = logging.getLogger(__name__)
@@ -98,14 +99,13 @@ class Connection:
             _log.warning(
                 "an answer to %s was cut short: %s",
                 self._client[0],
-                error,
-                exc_info=error.__cause__,
+                describe_defect(error.__cause__) if error.__cause__ else error,
             )
         except OSError:
             pass  # disconnect, protocol error or write timeout
-        except Exception:  # noqa: BLE001 - a bug ends only this connection
+        except Exception as error:  # noqa: BLE001 - a bug ends only this connection
             graceful = False
-            _log.exception("the connection of %s failed", self._client[0])
+            _log.error("the connection of %s failed: %s", self._client[0], describe_defect(error))
         finally:
             self._close(graceful=graceful)
 
@@ -223,9 +223,9 @@ class Connection:
         body, done = response.body, response.done
         try:
             framed = self._frame(response, head, disconnects)
-        except Exception:  # noqa: BLE001 - an invalid response becomes a 500
+        except Exception as error:  # noqa: BLE001 - an invalid response becomes a 500
             _close_body(body)
-            _log.exception("a handler's answer cannot be sent")
+            _log.error("a handler's answer cannot be sent: %s", describe_defect(error))
             response = _internal_error()
             framed = self._frame(response, head, disconnects)
         self._sock.settimeout(self._limits.write_seconds)
@@ -295,8 +295,8 @@ class Connection:
 def _call_handler(handler: Handler, request: Request) -> Response:
     try:
         return handler(request)
-    except Exception:  # noqa: BLE001 - a handler's exception becomes a 500
-        _log.exception("%s %s failed", request.method, request.path)
+    except Exception as error:  # noqa: BLE001 - a handler's exception becomes a 500
+        _log.error("%s %s failed: %s", request.method, request.path, describe_defect(error))
         return _internal_error()
 
 
@@ -323,5 +323,5 @@ def _close_body(body: Body) -> None:
         return
     try:
         close()
-    except Exception:  # noqa: BLE001 - a body that cannot close must not end the thread
-        _log.exception("the body of an answer failed to close")
+    except Exception as error:  # noqa: BLE001 - a body that cannot close must not end the thread
+        _log.error("the body of an answer failed to close: %s", describe_defect(error))

@@ -30,7 +30,6 @@ from gpustack_delivery.errors import (
     HostFault,
     NotReady,
     Pending,
-    describe_defect,
 )
 from gpustack_delivery.node.attempt import Attempt, AttemptProgress
 from gpustack_delivery.node.cache import hex_of
@@ -41,7 +40,7 @@ from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.peers.syncing import PeerSync
 from gpustack_delivery.node.untried import UntriedCredentials
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.redaction import Token
+from gpustack_delivery.redaction import Token, describe_defect
 
 ABANDONED_SECONDS: Final = 300.0
 POLL_SECONDS: Final = 5.0

@@ -27,11 +27,10 @@ from gpustack_delivery.errors import (
     NotReady,
     Pending,
     Refused,
-    describe_defect,
 )
 from gpustack_delivery.node.mounting import Mounting, follow
 from gpustack_delivery.node.socket_server import SocketServer
-from gpustack_delivery.redaction import Token
+from gpustack_delivery.redaction import Token, describe_defect
 from gpustack_delivery.vocabulary.artifact import (
     ATTRIBUTE_ARTIFACT,
     ATTRIBUTE_DIGEST,

@@ -27,7 +27,6 @@ from gpustack_delivery.errors import (
     FailureReason,
     HostFault,
     NotFound,
-    describe_defect,
 )
 from gpustack_delivery.informer import Informer, Key
 from gpustack_delivery.node.attempts import Attempts
@@ -40,6 +39,7 @@ from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.resuming import Resuming
 from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection
+from gpustack_delivery.redaction import describe_defect
 from gpustack_delivery.vocabulary.node_store import (
     Capacity,
     ModelEntry,

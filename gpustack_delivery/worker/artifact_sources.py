@@ -9,7 +9,6 @@ Rules: AR-HF-01, AR-HF-02, AR-REV-01, AR-REV-03, AR-REV-04, AR-CLM-01.
 from __future__ import annotations
 
 import logging
-import traceback
 
 from gpustack_delivery.adapters.hub_timeouts import TOO_LONG, HubTimeouts
 from gpustack_delivery.decisions.outcomes import (
@@ -30,7 +29,7 @@ from gpustack_delivery.errors import (
     Unreachable,
 )
 from gpustack_delivery.ports import Hub, Kube
-from gpustack_delivery.redaction import Token
+from gpustack_delivery.redaction import Token, describe_defect
 from gpustack_delivery.vocabulary.artifact import ClaimSource, HubSource, ModelArtifact
 from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.vocabulary.metadata import Metadata
@@ -144,8 +143,7 @@ class ArtifactSources:
             # The client could not be configured, so no request was sent.
             return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, str(fault), from_hub=False)
         except Exception as error:  # noqa: BLE001 - reported in the artifact's status too
-            stack = "".join(traceback.format_tb(error.__traceback__))
-            _log.error("the hub cannot be asked: %s at\n%s", type(error).__name__, stack)
+            _log.error("the hub cannot be asked: %s", describe_defect(error))
             message = f"the hub cannot be asked, the worker's log says why: {type(error).__name__}"
             return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, message, from_hub=False)
 

@@ -20,6 +20,7 @@ from typing import Final, Protocol, TypeAlias
 from gpustack_delivery.errors import ApiFault, Conflict, DeliveryError, NotFound
 from gpustack_delivery.informer import Key
 from gpustack_delivery.ports import Clock
+from gpustack_delivery.redaction import describe_defect
 
 INITIAL_BACKOFF_SECONDS: Final = 1.0
 MAX_BACKOFF_SECONDS: Final = 300.0
@@ -127,8 +128,8 @@ class Controller:
             _log.log(level, "%s %s failed: %s %s", self._name, name, error, error.detail)
             retry_after = error.retry_after_seconds if isinstance(error, ApiFault) else 0.0
             return max(self._next_backoff(key), retry_after), not stale
-        except Exception:  # noqa: BLE001 - one defect must not end a thread that serves others
-            _log.exception("%s %s failed", self._name, "/".join(key))
+        except Exception as error:  # noqa: BLE001 - one defect must not end a thread that serves others
+            _log.error("%s %s failed: %s", self._name, "/".join(key), describe_defect(error))
             return self._next_backoff(key), True
         self._failures.pop(key, None)
         return requeue, False

@@ -15,7 +15,7 @@ from typing import Final
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.redaction import Token, withhold
+from gpustack_delivery.redaction import Token, describe_defect, withhold
 from gpustack_delivery.worker import manifest_command, operator
 from tests.unit.fakes import refusing_address, write_kubeconfig
 from tests.unit.worker.fake_hub import FakeHub
@@ -236,3 +236,13 @@ def said(capfd: pytest.CaptureFixture[str], *arguments: str) -> str:
 def test_a_token_is_read_as_people_save_it(text: str) -> None:
     """Notepad, `echo`, and a line of an `.env` file leave something around it."""
     assert Token.of_text(text) == Token("hf_x")
+
+
+@pytest.mark.parametrize("value", ["cGxhbnRlZA==", b"cGxhbnRlZA==", "it's\ncGxhbnRlZA==" * 99])
+def test_a_defect_is_logged_without_the_values_that_it_quotes(value: str | bytes) -> None:
+    """Data of a Secret looks like no token, and a long quote is cut before its closing mark."""
+    with pytest.raises(ValueError, match="cGxhbnRlZA") as caught:
+        int(value)
+    described = describe_defect(caught.value)
+    assert all(part in described for part in ("ValueError", "int(value)", "invalid literal"))
+    assert "cGxhbnRlZA" not in described
