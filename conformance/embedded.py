@@ -53,7 +53,7 @@ def host_fault(error: OSError) -> HostFault:
     return HostFault(os.strerror(error.errno or 0), detail=str(error))
 
 
-def _world(cluster: Cluster, kube: Kube, node: Node) -> PluginPorts:
+def _ports(cluster: Cluster, kube: Kube, node: Node) -> PluginPorts:
     # The emulator knows none of our records, so its mounts and usages are its own, field for field.
     return PluginPorts(cluster.clock, kube, cast(Mounts, node.mounts), cast(Disk, node.disk))
 
@@ -210,7 +210,7 @@ class Embedded:
             peer_sync=self._peer_sync(node, pod),
         )
         kube = connect(str(kubeconfig))
-        plugin = Plugin(options, _world(self._cluster, kube, node))
+        plugin = Plugin(options, _ports(self._cluster, kube, node))
         plugin.start()
         registrar = Registrar(node.csi_socket, node.plugins_registry)
         registrar.start()

@@ -123,7 +123,7 @@ class Informer(Generic[Record]):
         self._wait(seconds, lambda: self._synced or self._stopping)
         return self._synced
 
-    def look_again(self) -> None:
+    def restart_watch(self) -> None:
         """Restart the watch after a cache miss, at most every 30 seconds.
 
         A dead connection cannot be distinguished from an idle one.

@@ -153,7 +153,7 @@ class ForwardedReply(Protocol):
         """Yield the body's lines as they come; `close` from another thread ends it.
 
         Raises:
-            ReadTimeout: no line arrived within the timeout given to `pass_on`.
+            ReadTimeout: no line arrived within the timeout given to `forward`.
             Unreachable: the connection broke.
         """
 
@@ -164,7 +164,7 @@ class ForwardedReply(Protocol):
 class ApiForwarder(Protocol):
     """Forwards other clients' requests to the Kubernetes API."""
 
-    def pass_on(self, forwarded: ForwardedRequest, *, timeout_seconds: float) -> ForwardedReply:
+    def forward(self, forwarded: ForwardedRequest, *, timeout_seconds: float) -> ForwardedReply:
         """Send a request with our own credentials; an error status is returned, not raised.
 
         Args:

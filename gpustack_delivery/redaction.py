@@ -1,7 +1,7 @@
-"""What may be said aloud: never a token, a header or a signed URL.
+"""Keeps tokens, headers and signed URLs out of messages and logs.
 
 A `Token` cannot be printed by accident: `str`, `repr`, `format` and pickling all withhold it, and
-only `reveal()` gives it out, at the one place that writes an Authorization header. `speakable_url`
+only `reveal()` gives it out, at the one place that writes an Authorization header. `redacted_url`
 is the only way a URL enters a message or a log line.
 
 Libraries raise and log what they like. So everything that a program of ours writes to standard
@@ -76,7 +76,7 @@ class Token:
 _in_use: Final[WeakValueDictionary[int, Token]] = WeakValueDictionary()
 
 
-def speakable_url(url: str) -> str:
+def redacted_url(url: str) -> str:
     """Return scheme, host and path of a URL, without user, query and fragment."""
     parts = urlsplit(url)
     host = parts.netloc.rpartition("@")[2]

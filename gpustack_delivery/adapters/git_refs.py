@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from gpustack_delivery.adapters.http import Http
-from gpustack_delivery.adapters.hub_api import call, unavailable, useless
+from gpustack_delivery.adapters.hub_api import call, unavailable, unexpected_response
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.redaction import Token
 
@@ -47,7 +47,7 @@ def advertised_commit(http: Http, repository: str, revision: str, token: Token |
     if answer.status != 200:
         lacking = answer.status in {404, 405, 501}
         cure = ", no list of refs: a mirror without it needs a full commit as revision"
-        raise useless(answer, f"git: HTTP {answer.status}{cure if lacking else ''}")
+        raise unexpected_response(answer, f"git: HTTP {answer.status}{cure if lacking else ''}")
     if not answer.headers.get("Content-Type", "").startswith(_MEDIA_TYPE):
         raise unavailable(_UNREADABLE)
     refs = _refs(answer.body)

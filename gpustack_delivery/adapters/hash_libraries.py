@@ -85,7 +85,7 @@ class Libcrypto:
         self._final = library[f"{algorithm.upper()}_Final"]
         # Any: ctypes gives a structure's fields no types.
         self._context: Any = self._CONTEXTS[algorithm]()
-        _must(library[f"{algorithm.upper()}_Init"](ctypes.byref(self._context)))
+        _check_result(library[f"{algorithm.upper()}_Init"](ctypes.byref(self._context)))
         if state is not None:
             bits = state.byte_count * 8
             self._context.bits_low = bits & 0xFFFFFFFF
@@ -96,12 +96,12 @@ class Libcrypto:
         """Add bytes."""
         start, size = _memory(data)
         if size:
-            _must(self._update(ctypes.byref(self._context), start, size))
+            _check_result(self._update(ctypes.byref(self._context), start, size))
 
     def hexdigest(self) -> str:
         """Return the digest."""
         digest = ctypes.create_string_buffer(_DIGEST_BYTES[self._algorithm])
-        _must(self._final(digest, ctypes.byref(self._context)))
+        _check_result(self._final(digest, ctypes.byref(self._context)))
         return digest.raw.hex()
 
     def save(self) -> HashState:
@@ -151,7 +151,7 @@ def find(open_library: Open) -> HashFactory | None:
     for kind in (Libcrypto, Libnettle):
         for name in kind.NAMES:
             try:
-                make = _maker(kind, open_library(name))
+                make = _factory(kind, open_library(name))
                 if all(_proves_right(make, algorithm) for algorithm in WORDS):
                     log.debug("hashing by %s", name)
                     return make
@@ -160,7 +160,7 @@ def find(open_library: Open) -> HashFactory | None:
     return None
 
 
-def _maker(kind: type[Libcrypto | Libnettle], library: ctypes.CDLL) -> HashFactory:
+def _factory(kind: type[Libcrypto | Libnettle], library: ctypes.CDLL) -> HashFactory:
     def make(algorithm: str, state: HashState | None = None) -> ResumableHash:
         return kind(library, algorithm, state)
 
@@ -199,6 +199,6 @@ def _saved(algorithm: str, context: Any, byte_count: int) -> HashState:
     return HashState(algorithm, tuple(context.words), byte_count, tail)
 
 
-def _must(result: int) -> None:
+def _check_result(result: int) -> None:
     if result != 1:
         raise RuntimeError("libcrypto refused to hash")

@@ -106,7 +106,7 @@ class KernelMounts:
         one is a consistent table.
         """
         with (
-            self._calm(),
+            self._serialized(),
             _host_fault("read the mount table", self._table_file),
             self._table_file.open("rb", buffering=0) as file,
         ):
@@ -127,7 +127,7 @@ class KernelMounts:
 
     def bind_read_only(self, source: Path, target: Path) -> None:
         """Bind a directory read-only, nosuid and nodev; either all of it holds or nothing stays."""
-        with self._calm(), _host_fault("mount the model read-only", target):
+        with self._serialized(), _host_fault("mount the model read-only", target):
             try:
                 kernel.attach_read_only(source, target)
             except OSError as error:
@@ -143,7 +143,7 @@ class KernelMounts:
 
     def unmount(self, target: Path) -> None:
         """Take the topmost mount off a target; one that is not mounted is no error."""
-        with self._calm(), _host_fault("unmount the target", target):
+        with self._serialized(), _host_fault("unmount the target", target):
             try:
                 kernel.unmount(target)
             except OSError as error:
@@ -151,7 +151,7 @@ class KernelMounts:
                     raise
 
     @contextmanager
-    def _calm(self) -> Iterator[None]:
+    def _serialized(self) -> Iterator[None]:
         """Keep our own changes and readings apart, unless somebody takes unusually long.
 
         Without it eight mounts at a time leave no reading whole, however often it is made again.

@@ -135,7 +135,7 @@ class Http:
         ConfigurationFault: the proxy or the certificates cannot be used.
     """
 
-    def __init__(  # noqa: PLR0913 - by keyword, and each has a default
+    def __init__(
         self,
         *,
         proxy: str = "",
@@ -244,7 +244,7 @@ class Http:
         self, chain: RedirectChain, status: int, headers: Mapping[str, str]
     ) -> float:
         limits = self._rate_limits
-        return 0.0 if limits is None else limits.hear(chain.url, chain.token, status, headers)
+        return 0.0 if limits is None else limits.record(chain.url, chain.token, status, headers)
 
     def close(self) -> None:
         """Close idle connections; requests that run keep theirs until they end."""

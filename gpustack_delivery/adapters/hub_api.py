@@ -137,7 +137,7 @@ def unavailable(
     )
 
 
-def useless(answer: HttpResponse, said: str) -> HubFault:
+def unexpected_response(answer: HttpResponse, said: str) -> HubFault:
     """Return the fault of an answer that is neither success nor refusal.
 
     Args:

@@ -32,7 +32,7 @@ from gpustack_delivery.adapters.hub_api import (
     escaped_repository,
     is_commit,
     unavailable,
-    useless,
+    unexpected_response,
 )
 from gpustack_delivery.adapters.huggingface_entries import (
     add_entry,
@@ -81,7 +81,7 @@ class HuggingFace:
             if of_repository.status != 200:
                 raise _refusal(answer)
             answer = of_repository
-        details = decode(_good(answer), dict)
+        details = decode(_successful(answer), dict)
         commit, names = details.get("sha"), frozenset(dict(siblings(details)))
         self._named = str(commit), names
         if is_commit(commit) and (of_revision or revision == _DEFAULT):
@@ -153,8 +153,10 @@ class HuggingFace:
                 raise _CallMissing(f"HTTP {answer.status}")
             if answer.status != 200 and (read or folder):
                 # The credential has just been good for this repository.
-                raise useless(answer, f"HTTP {answer.status} for a later part of the list of files")
-            page = decode(_good(answer), list)
+                raise unexpected_response(
+                    answer, f"HTTP {answer.status} for a later part of the list of files"
+                )
+            page = decode(_successful(answer), list)
             repeated = repeated + 1 if answer.body == before else 0
             if url in read or (repeated and page):
                 raise unavailable("the hub repeats a page: it does not know the parameter cursor")
@@ -170,7 +172,7 @@ class HuggingFace:
     ) -> tuple[ManifestEntry, ...]:
         """Return every file by the details of a revision, for hubs that lack the listing."""
         url = self._api(repository, "revision", commit) + "?blobs=true"
-        details = decode(_good(self._ask(url, token)), dict)
+        details = decode(_successful(self._ask(url, token)), dict)
         files = {name: read_sibling(item) for name, item in siblings(details)}
         whole = files and len(files) == len(details["siblings"])
         if details.get("sha") != commit or not whole:
@@ -190,7 +192,9 @@ class HuggingFace:
         entry = read_head(path, answer.headers) if 200 <= answer.status < 400 else None
         if entry is None:
             said = f"nor the digest of a file: HTTP {answer.status}"
-            raise useless(answer, f"the hub does not know the call that lists files (tree), {said}")
+            raise unexpected_response(
+                answer, f"the hub does not know the call that lists files (tree), {said}"
+            )
         return entry
 
     def _compare(self, commit: str, files: list[ManifestEntry]) -> None:
@@ -228,9 +232,9 @@ class HuggingFace:
         answer = self._call("GET", self._tree(repository, commit, ""), token)
         if _lacks_call(answer, b"["):
             answer = self._ask(self._api(repository, "revision", commit), token)
-            paths = list(dict(siblings(decode(_good(answer), dict))))
+            paths = list(dict(siblings(decode(_successful(answer), dict))))
         else:
-            page = decode(_good(answer), list)
+            page = decode(_successful(answer), list)
             paths = [entry.path for item in page if (entry := read_entry(item)) is not None]
         if not paths:
             paths = [entry.path for entry in self.list_tree(repository, commit, token)]
@@ -271,7 +275,7 @@ def _lacks_call(answer: HttpResponse, begins: bytes) -> bool:
     return other or answer.status in _UNKNOWN_CALL
 
 
-def _good(answer: HttpResponse) -> HttpResponse:
+def _successful(answer: HttpResponse) -> HttpResponse:
     if answer.status != 200:
         raise _refusal(answer)
     return answer
@@ -289,4 +293,4 @@ def _refusal(answer: HttpResponse) -> HubFault:
         )
     if answer.status in {401, 403, 404}:
         return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {said}")
-    return useless(answer, said)
+    return unexpected_response(answer, said)

@@ -111,7 +111,7 @@ class KubeClient:
         self._base = self._identity.settings.host.rstrip("/")
         self._pool = self._identity.pool
 
-    def hang_up(self) -> None:
+    def abort_requests(self) -> None:
         """End every request that waits, and all that follow, as Unreachable; watches go on.
 
         What an aborted request was to change may be changed or not.
@@ -206,7 +206,7 @@ class KubeClient:
             call = _Call("GET", path, server=server)
             return drain(self._send(call, seconds=timeout_seconds))
 
-    def pass_on(self, forwarded: ForwardedRequest, *, timeout_seconds: float) -> ForwardedReply:
+    def forward(self, forwarded: ForwardedRequest, *, timeout_seconds: float) -> ForwardedReply:
         """Send a request as it is; its answer, good or bad, is the caller's to read and close."""
         with self._abortable():
             response = self._authorized(forwarded, timeout_seconds)

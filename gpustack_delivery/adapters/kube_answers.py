@@ -25,7 +25,7 @@ from gpustack_delivery.errors import (
 from gpustack_delivery.ports import WatchEvent
 from gpustack_delivery.vocabulary.resources import Json
 
-LONGEST_WISH_SECONDS: Final = 60.0
+LONGEST_RETRY_AFTER_SECONDS: Final = 60.0
 """A server may ask for a longer pause; it gets this one and then the next request."""
 
 _BY_CODE: Final[Mapping[int, type[ApiFault]]] = {
@@ -66,7 +66,7 @@ def fault_of(code: int, body: bytes, *, retry_after: str = "") -> ApiFault:
     status = decode(body) or {"message": body[:500].decode("utf-8", "replace")}
     fault = _from_status(code, status)
     if retry_after.isdecimal():
-        fault.retry_after_seconds = min(float(retry_after), LONGEST_WISH_SECONDS)
+        fault.retry_after_seconds = min(float(retry_after), LONGEST_RETRY_AFTER_SECONDS)
     return fault
 
 

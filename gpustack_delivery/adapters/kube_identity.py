@@ -50,7 +50,7 @@ class Kubeconfig:
         settings = client.Configuration()
         settings.host = ""  # the library's own default would hide that none is named
         try:
-            with _heard() as said:
+            with _captured_log() as said:
                 config.load_kube_config(  # type: ignore[no-untyped-call]  # the library's gap
                     self._path,
                     context=self._context or None,
@@ -133,7 +133,7 @@ class ServiceAccount:
 
 
 @contextmanager
-def _heard() -> Iterator[list[str]]:
+def _captured_log() -> Iterator[list[str]]:
     """Collect what the library says of a credential plugin, which it tells the root logger."""
     said: list[str] = []
 

@@ -32,7 +32,7 @@ from gpustack_delivery.adapters.hub_api import (
     invalid,
     is_commit,
     unavailable,
-    useless,
+    unexpected_response,
 )
 from gpustack_delivery.adapters.listing import Tree
 from gpustack_delivery.errors import HubFault, ResolutionReason
@@ -133,7 +133,7 @@ class ModelScope:
         if answer.status in {401, 403}:
             return False
         if answer.status != 200:
-            raise useless(answer, f"HTTP {answer.status}")
+            raise unexpected_response(answer, f"HTTP {answer.status}")
         return True
 
     def file_url(self, repository: str, commit: str, path: str) -> str:
@@ -190,7 +190,7 @@ def _refusal(answer: HttpResponse) -> HubFault:
         return HubFault(ResolutionReason.REVISION_NOT_FOUND, "the repository has no such revision")
     if code in _NO_ACCESS or answer.status in {401, 403, 404}:
         return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {said}")
-    return useless(answer, said)
+    return unexpected_response(answer, said)
 
 
 def _kind(item: Any) -> str:

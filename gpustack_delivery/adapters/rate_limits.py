@@ -90,7 +90,9 @@ class RateLimits:
                 self._until.pop(key, None)
         return max(left, 0.0)
 
-    def hear(self, url: str, token: Token | None, status: int, headers: Mapping[str, str]) -> float:
+    def record(
+        self, url: str, token: Token | None, status: int, headers: Mapping[str, str]
+    ) -> float:
         """Note an answer; return for how many seconds it asks for no further request."""
         seconds = asked_pause(headers, self._clock.now())
         # What a Retry-After asks for speaks of one call, unless all requests are spent.

@@ -6,11 +6,11 @@ sleeps on, with the handler due and nothing to wake it; on a busy machine one st
 was lost that way. So there is no handler. Every thread holds the signals back, and one waits for
 them by name.
 
-The commands that run until they are told to stop use `shutdown`. A command that ends by itself, and
+Commands that run until they are stopped use `shutdown_signals`. A command that ends by itself, and
 waits in short steps alone, cannot sleep on for long: `interruptible` gives it a handler.
 
-A program that was told has a grace before it is killed. What it has begun may come to its end for
-the first seconds of it; then `Shutdown.hurry` is called, to end whatever still waits for somebody.
+A program has a grace period between signal and kill. What it has begun may come to its end for
+the first seconds of it; then `Shutdown.on_timeout` is called, to abort whatever still waits.
 
 A program that crashes instead leaves no core file: what it held in memory, credentials above all,
 is written nowhere.
@@ -41,17 +41,17 @@ class Shutdown:
     """The end of a program: what it waits for, and what happens when it comes.
 
     Attributes:
-        come: whether the program was told to stop.
-        told: called at once when the program is told to stop, from another thread; set it early.
-        hurry: called some seconds later, if the program has not ended by then.
+        requested: whether the program was told to stop.
+        on_signal: called as soon as a signal arrives, from another thread; set it early.
+        on_timeout: called some seconds later, if the program has not ended by then.
     """
 
     def __init__(self) -> None:
-        self.told: Callable[[], None] = _nothing
-        self.hurry: Callable[[], None] = _nothing
+        self.on_signal: Callable[[], None] = _nothing
+        self.on_timeout: Callable[[], None] = _nothing
         self._changed = threading.Condition()
-        self.come = self._over = False
-        self._thread = threading.Thread(target=self._listen, name="ending", daemon=True)
+        self.requested = self._over = False
+        self._thread = threading.Thread(target=self._listen, name="shutdown", daemon=True)
 
     def start(self) -> None:
         """Listen for the signals, which every thread holds back."""
@@ -60,7 +60,7 @@ class Shutdown:
     def wait(self) -> None:
         """Wait until the program is told to stop."""
         with self._changed:
-            while not self.come:
+            while not self.requested:
                 _clock.wait(self._changed, None)
 
     def close(self) -> None:
@@ -68,7 +68,7 @@ class Shutdown:
         with self._changed:
             self._over = True
             self._changed.notify_all()
-            if not self.come:  # then it still listens, and cannot end before this block does
+            if not self.requested:  # then it still listens, and cannot end before this block does
                 signal.pthread_kill(self._thread.ident or 0, signal.SIGTERM)
         self._thread.join()
 
@@ -77,18 +77,18 @@ class Shutdown:
         with self._changed:
             if self._over:
                 return
-            self.come = True
+            self.requested = True
             self._changed.notify_all()
-        self.told()
+        self.on_signal()
         deadline = _clock.monotonic() + ORDERLY_SECONDS
         with self._changed:
             if wait_until(_clock, self._changed, lambda: self._over, deadline):
                 return
-        self.hurry()
+        self.on_timeout()
 
 
 @contextmanager
-def ending() -> Iterator[Shutdown]:
+def shutdown_signals() -> Iterator[Shutdown]:
     """Hold the signals back in this thread and in all that it starts; yield the end to wait for.
 
     More of them meanwhile change nothing. A crash meanwhile leaves no core file.
@@ -96,12 +96,12 @@ def ending() -> Iterator[Shutdown]:
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     core, most = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, most))
-    end = Shutdown()
-    end.start()
+    shutdown = Shutdown()
+    shutdown.start()
     try:
-        yield end
+        yield shutdown
     finally:
-        end.close()
+        shutdown.close()
         while signal.sigtimedwait(_SIGNALS, 0):
             pass
         resource.setrlimit(resource.RLIMIT_CORE, (core, most))

@@ -133,7 +133,7 @@ def tls_context(ca_pem: str, *, verify: bool) -> ssl.SSLContext:
 
 def transport_fault(error: Exception) -> TransportFault:
     """Return a failure in few words; the log's detail names classes and error numbers, no texts."""
-    kinds = list(_lineage(error))
+    kinds = list(_causes(error))
     names = [type(kind).__name__ for kind in kinds]
     refused = next((kind for kind in kinds if isinstance(kind, ssl.SSLCertVerificationError)), None)
     codes = [
@@ -164,7 +164,7 @@ _REFUSED_TUNNEL: Final = re.compile(r"Tunnel connection failed: (\d{3})\b")
 _TIMEOUTS: Final = frozenset({"TimeoutError", "ReadTimeoutError", "ConnectTimeoutError"})
 
 
-def _lineage(error: BaseException) -> Iterator[BaseException]:
+def _causes(error: BaseException) -> Iterator[BaseException]:
     """Yield an error and all it wraps: causes, contexts, and errors that libraries keep inside."""
     seen: set[int] = set()
     queue: list[object] = [error]

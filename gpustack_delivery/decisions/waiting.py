@@ -23,7 +23,7 @@ _LONGEST_WAIT_SECONDS: Final = CALL_SECONDS - ANSWER_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class WaitingCall:
     """What is known of one call.
 
     Args:

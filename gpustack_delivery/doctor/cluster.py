@@ -91,7 +91,7 @@ def _version(kube: KubeClient) -> str:
 
 def check_clock(kube: KubeClient, clock: Clock) -> str:
     """Compare this machine's clock with the API server's."""
-    reply = kube.pass_on(ForwardedRequest("GET", "/version"), timeout_seconds=_TIMEOUT_SECONDS)
+    reply = kube.forward(ForwardedRequest("GET", "/version"), timeout_seconds=_TIMEOUT_SECONDS)
     reply.read()
     if not (date := reply.header("Date")):
         return "not compared: the API server does not say its time"
@@ -120,7 +120,7 @@ def _webhooks(kube: KubeClient, namespace: str) -> str:
     target = f"{MODEL_ARTIFACTS.path(namespace)}?dryRun=All"
     headers = {"Content-Type": "application/json", "Accept": "application/json"}
     request = ForwardedRequest("POST", target, headers, json.dumps(body).encode())
-    reply = kube.pass_on(request, timeout_seconds=_TIMEOUT_SECONDS)
+    reply = kube.forward(request, timeout_seconds=_TIMEOUT_SECONDS)
     answer = reply.read()
     if reply.status < 300:
         return "they answer"

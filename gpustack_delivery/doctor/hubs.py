@@ -19,7 +19,7 @@ from gpustack_delivery.doctor.cluster import list_all
 from gpustack_delivery.doctor.finding import Finding, Problem, check
 from gpustack_delivery.errors import ApiFault, HubFault, ResolutionReason
 from gpustack_delivery.ports import Hub, Kube, ListSelection
-from gpustack_delivery.redaction import speakable_url
+from gpustack_delivery.redaction import redacted_url
 from gpustack_delivery.vocabulary.artifact import HubKind, HubSource, ModelArtifact
 from gpustack_delivery.vocabulary.node_store import HubAccess, ca_bundle_of
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS
@@ -103,7 +103,7 @@ def _proxy_description(access: HubAccess, endpoint: str) -> str:
     else:
         rule = ProxyRule.of_environment(os.environ)
     proxy = rule.proxy_for(endpoint)
-    return f"through the proxy {speakable_url(proxy)}" if proxy else "without a proxy"
+    return f"through the proxy {redacted_url(proxy)}" if proxy else "without a proxy"
 
 
 def _ca_bundle(kube: Kube, namespace: str, access: HubAccess) -> str:

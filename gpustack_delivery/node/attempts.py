@@ -64,7 +64,7 @@ class Attempts:
         changed: called after every beginning, listing and end; must be quick.
     """
 
-    def __init__(  # noqa: PLR0913 - keyword-only dependencies
+    def __init__(
         self,
         *,
         cache: NodeCache,

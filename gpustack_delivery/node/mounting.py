@@ -33,7 +33,7 @@ from gpustack_delivery.decisions.authorization import (
     check_required_fields,
     is_under,
 )
-from gpustack_delivery.decisions.waiting import Patience
+from gpustack_delivery.decisions.waiting import WaitingCall
 from gpustack_delivery.errors import (
     ExpectedError,
     HostFault,
@@ -175,7 +175,7 @@ class Mounting:
                 self._authorize_and_mount(request, token)
             except Refused:
                 self.metrics.mount_call("denied")
-                self.artifacts.look_again()  # the artifact may have just been created
+                self.artifacts.restart_watch()  # the artifact may have just been created
                 raise
             except NotReady:
                 self._mark_pending(request)
@@ -187,7 +187,7 @@ class Mounting:
     def _wait(self, request: MountRequest, caller: Caller, last_pending_at: float) -> bool:
         """Wait for a digest's download as long as that helps; say whether that was possible."""
         began = self.clock.monotonic()
-        patience = Patience(caller.deadline_seconds, began - last_pending_at)
+        patience = WaitingCall(caller.deadline_seconds, began - last_pending_at)
         if not patience.waits:
             return False
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from gpustack_delivery.adapters.host import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.adapters.kube import connect
-from gpustack_delivery.adapters.shutdown import ending
+from gpustack_delivery.adapters.shutdown import shutdown_signals
 from gpustack_delivery.node.peers.options import PeerOptions
 from gpustack_delivery.node.plugin import Plugin, PluginOptions, PluginPorts
 from gpustack_delivery.ports import Clock, Kube
@@ -19,14 +19,14 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Run the plugin until a signal stops it, on the machine's clock unless another is given."""
     options = options_of(args)
     start_log(args.log_level)
-    with ending() as end:
+    with shutdown_signals() as shutdown:
         kube = connect(args.kubeconfig)
-        end.told = kube.hang_up  # abort API requests in flight
+        shutdown.on_signal = kube.abort_requests  # abort API requests in flight
         try:
             plugin = Plugin(options, ports_of(args, kube, clock or SystemClock()))
             plugin.start()
             try:
-                end.wait()
+                shutdown.wait()
             finally:
                 plugin.stop()
         finally:

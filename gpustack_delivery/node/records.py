@@ -46,13 +46,13 @@ def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) 
     """Write a small file atomically and durably; see `write_record`."""
     temporary = path.with_name(path.name + ".tmp")
     with as_host_fault("a record cannot be written"):
-        write_afresh(temporary, content, mode)
+        write_new_file(temporary, content, mode)
         disk.sync_file(temporary)
         temporary.replace(path)
         disk.sync_directory(path.parent)
 
 
-def write_afresh(path: Path, content: bytes, mode: int) -> None:
+def write_new_file(path: Path, content: bytes, mode: int) -> None:
     """Create a file, unlinking an existing one first so that no link's target is overwritten.
 
     Raises:

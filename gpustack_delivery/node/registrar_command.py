@@ -6,7 +6,7 @@ import argparse
 import threading
 from pathlib import Path
 
-from gpustack_delivery.adapters.shutdown import ending
+from gpustack_delivery.adapters.shutdown import shutdown_signals
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.node.registrar import Registrar
 from gpustack_delivery.terminal import start_log
@@ -40,10 +40,10 @@ def run(args: argparse.Namespace) -> int:
             raise ConfigurationFault(f"{flag} must be an absolute path: {str(given)!r}")
     start_log("info")
     registrar = Registrar(address, registry, path)
-    with ending() as end:
+    with shutdown_signals() as shutdown:
         stopping = threading.Event()
-        end.told = stopping.set
-        if end.come:  # the signal arrived before the callback was set
+        shutdown.on_signal = stopping.set
+        if shutdown.requested:  # the signal arrived before the callback was set
             stopping.set()
         try:
             registrar.run(stopping)

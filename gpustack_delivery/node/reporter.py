@@ -71,7 +71,7 @@ class Reporter:
         changes: triggers a reconcile.
     """
 
-    def __init__(  # noqa: PLR0913 - keyword-only dependencies
+    def __init__(
         self,
         *,
         node_name: str,

@@ -56,7 +56,7 @@ class Sampler:
             except RetryableFailure as failure:
                 if pause is None:
                     raise AttemptFault(failure.reason, str(failure)) from None
-                cancellation.pause(self._clock, max(pause, failure.wish_seconds))
+                cancellation.pause(self._clock, max(pause, failure.retry_after_seconds))
         raise AssertionError("the last pause is None")
 
     def _request(
@@ -72,7 +72,7 @@ class Sampler:
         try:
             with (
                 cancellation.attached(self._limits.wake),
-                cancellation.ends_requests(),
+                cancellation.aborts_requests(),
                 self._limits.slot(cancelled),
             ):
                 response = self._http.call(

@@ -25,7 +25,7 @@ from typing import Final
 from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.node.cache import walk
 from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
-from gpustack_delivery.node.records import write_afresh
+from gpustack_delivery.node.records import write_new_file
 from gpustack_delivery.vocabulary.artifact import HubSource
 
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
@@ -82,7 +82,7 @@ def _build(repository: Path, tree: Path, references: Mapping[str, str]) -> None:
     for name, commit in references.items():
         reference = repository / "refs" / name
         reference.parent.mkdir(parents=True, exist_ok=True)
-        write_afresh(reference, commit.encode(), FILE_MODE)
+        write_new_file(reference, commit.encode(), FILE_MODE)
     for folder in folders:
         folder.chmod(DIRECTORY_MODE)
 

@@ -82,7 +82,7 @@ class HubObserver(Observer, Protocol):
 class Artifacts:
     """The controller of ModelArtifacts; keys are namespace and name."""
 
-    def __init__(  # noqa: PLR0913 - by keyword
+    def __init__(
         self,
         *,
         kube: Kube,

@@ -38,7 +38,7 @@ class Elector:
     the elector's thread, in pairs; another thread renews the Lease meanwhile.
     """
 
-    def __init__(  # noqa: PLR0913 - by keyword
+    def __init__(
         self,
         kube: Kube,
         clock: Clock,

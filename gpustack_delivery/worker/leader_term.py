@@ -53,7 +53,7 @@ class LeaderTerm:
         on_prefetch_change: called when a ModelPrefetch is created, changed or deleted.
     """
 
-    def __init__(  # noqa: PLR0913 - by keyword
+    def __init__(
         self,
         *,
         kube: Kube,

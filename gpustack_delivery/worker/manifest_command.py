@@ -20,7 +20,7 @@ from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.unused_patterns import describe_unused
 from gpustack_delivery.errors import ConfigurationFault, HubFault
 from gpustack_delivery.httpd.pem import read_certificates
-from gpustack_delivery.redaction import speakable_url
+from gpustack_delivery.redaction import redacted_url
 from gpustack_delivery.terminal import (
     Progress,
     add_output_argument,
@@ -171,7 +171,7 @@ def _list_repository(
             return hub.list_tree(repository, commit, token)
     except HubFault as fault:
         why = f" ({fault.detail.rpartition('>')[2]})" if fault.detail else ""
-        asked = f"{speakable_url(access.endpoint(kind))} {repository}"
+        asked = f"{redacted_url(access.endpoint(kind))} {repository}"
         # A mistyped folder looks like a repository without an owner, such as gpt2.
         taken = "" if hub_flag or "/" in repository else _TAKEN.format(args.source)
         raise HubFault(fault.reason, f"{asked}: {fault}{why}{taken}") from None

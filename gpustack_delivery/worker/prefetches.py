@@ -59,7 +59,7 @@ _log = logging.getLogger(__name__)
 class Prefetches:
     """The controller of ModelPrefetches; keys are namespace and name."""
 
-    def __init__(  # noqa: PLR0913 - by keyword
+    def __init__(
         self,
         *,
         kube: Kube,

@@ -8,7 +8,7 @@ from pathlib import Path
 from gpustack_delivery.adapters.host import SystemClock
 from gpustack_delivery.adapters.kube import connect
 from gpustack_delivery.adapters.plugin_port import PluginPort
-from gpustack_delivery.adapters.shutdown import ending
+from gpustack_delivery.adapters.shutdown import shutdown_signals
 from gpustack_delivery.errors import ConfigurationFault, Unreachable
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
@@ -25,7 +25,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Run the worker until a signal stops it; `clock` defaults to the system clock."""
     options = _options(args)
     start_log(args.log_level)
-    with ending() as end:
+    with shutdown_signals() as shutdown:
         kube = connect(args.kubeconfig)
         clock = clock or SystemClock()
         public = PublicApiPorts(kube, PluginPort())
@@ -33,15 +33,15 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
 
         def abandon() -> None:
             worker.begin_shutdown()
-            kube.hang_up()
+            kube.abort_requests()
 
-        end.told, end.hurry = abandon, kube.hang_up
+        shutdown.on_signal, shutdown.on_timeout = abandon, kube.abort_requests
         try:
             worker.start()
-            end.told = worker.begin_shutdown  # from now on there is a Lease to give back
-            end.wait()
+            shutdown.on_signal = worker.begin_shutdown  # from now on there is a Lease to give back
+            shutdown.wait()
         except Unreachable:
-            if not end.come:
+            if not shutdown.requested:
                 raise
         finally:
             worker.stop()

@@ -83,7 +83,7 @@ class Webhooks:
         namespace: where the plugin's Pods run.
     """
 
-    def __init__(  # noqa: PLR0913 - by keyword
+    def __init__(
         self,
         lookups: Lookups,
         observer: ReviewObserver,

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
 from spec_tests.registry import load
+from tests.house.tree import ROOT
 from tests.mutants import MUTANTS
 from tests.mutants.seams import Mutant
 
@@ -36,3 +38,16 @@ def test_no_mutant_hides_another() -> None:
     )
     assert found.keys() == MUTANTS.keys()
     assert [name for name, count in found.items() if count > 1] == []
+
+
+def test_every_mutant_can_be_applied() -> None:
+    """A rename that breaks one shows here, and not only in the long run of all of them."""
+    code = (
+        "import pytest, tests.mutants\n"
+        "for mutant in tests.mutants.MUTANTS.values():\n"
+        "    with pytest.MonkeyPatch.context() as patch: mutant.apply(patch)"
+    )
+    done = subprocess.run(  # noqa: S603 - our own code
+        [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr

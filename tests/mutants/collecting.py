@@ -11,7 +11,7 @@ from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.node.digest_records import DigestRecords
 from gpustack_delivery.node.reporter import Reporter
-from tests.mutants.seams import Around, Patch, breaks, change_world, never
+from tests.mutants.seams import Around, Patch, breaks, change_ports, never
 
 
 @breaks("NS-GC-03")
@@ -148,7 +148,7 @@ def counts_what_it_stored_alone(patch: Patch) -> None:
 
         return Around(disk, usage=usage)
 
-    change_world(patch, disk=changed)
+    change_ports(patch, disk=changed)
 
 
 @breaks("OP-CAP-02")

@@ -22,19 +22,19 @@ from gpustack_delivery.node.downloading.fetching import Fetcher
 from gpustack_delivery.node.downloading.files import IncomingFile
 from gpustack_delivery.node.mounting import Mounting
 from gpustack_delivery.vocabulary.manifest import Manifest
-from tests.mutants.seams import Around, Patch, breaks, change_world, idle
+from tests.mutants.seams import Around, Patch, breaks, change_ports, idle
 
 
 @breaks("NS-DL-16")
 def skips_the_hash(patch: Patch) -> None:
     """Take every file for what its listing says."""
-    settle = engine._AttemptThreads._settle
+    settle = engine._AttemptThreads._verify
 
     def settled(crew: Any, file: Any, segment: Any = None) -> None:
         file.hasher = _Says(file.target.entry.hex)
         settle(crew, file, segment)
 
-    patch.setattr(engine._AttemptThreads, "_settle", settled)
+    patch.setattr(engine._AttemptThreads, "_verify", settled)
 
 
 class _Says:
@@ -68,7 +68,7 @@ def lists_the_branch(patch: Patch) -> None:
 @breaks("NS-DL-19")
 def never_syncs(patch: Patch) -> None:
     """Trust the page cache."""
-    change_world(patch, disk=lambda disk: Around(disk, sync_file=idle, sync_directory=idle))
+    change_ports(patch, disk=lambda disk: Around(disk, sync_file=idle, sync_directory=idle))
 
 
 @breaks("NS-DL-20")
@@ -260,7 +260,7 @@ def starts_a_stalled_range_over(patch: Patch) -> None:
 @breaks("NS-DL-17")
 def hashes_from_the_disk(patch: Patch) -> None:
     """Read a file back when it is whole."""
-    settle = engine._AttemptThreads._settle
+    settle = engine._AttemptThreads._verify
 
     def settled(crew: Any, file: Any, segment: Any = None) -> None:
         if segment is None and file.size:
@@ -269,7 +269,7 @@ def hashes_from_the_disk(patch: Patch) -> None:
             file.hasher.update(file.target.destination.read_bytes())
         settle(crew, file, segment)
 
-    patch.setattr(engine._AttemptThreads, "_settle", settled)
+    patch.setattr(engine._AttemptThreads, "_verify", settled)
 
 
 @breaks("NS-DL-18")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from gpustack_delivery.adapters import huggingface
+from gpustack_delivery.adapters import huggingface, huggingface_entries
 from gpustack_delivery.decisions import backoff, capacity, reporting
 from gpustack_delivery.errors import FailureReason, HubFault, NotReady, ResolutionReason
 from gpustack_delivery.node import attempts, collector
@@ -124,7 +124,7 @@ def takes_a_bad_configuration_for_an_outage(patch: Patch) -> None:
 @breaks("NS-FR-02")
 def takes_masks_for_digests(patch: Patch) -> None:
     """Believe a gated listing's asterisks."""
-    patch.setattr(huggingface, "_MASKED", "")
+    patch.setattr(huggingface_entries, "_MASKED", "")
 
 
 @breaks("NS-FR-03")

@@ -7,7 +7,7 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Any
 
-from gpustack_delivery.adapters import huggingface, modelscope, next_page
+from gpustack_delivery.adapters import huggingface, huggingface_entries, modelscope, next_page
 from gpustack_delivery.decisions.outcomes import ResolvedRevision
 from gpustack_delivery.decisions.resolution import ResolutionAction
 from gpustack_delivery.errors import HubFault, ResolutionReason
@@ -52,7 +52,7 @@ def knows_no_codes(patch: Patch) -> None:
 @breaks("AR-HF-01")
 def stops_at_the_first_page(patch: Patch) -> None:
     """Follow no link to a next page."""
-    patch.setattr(huggingface.HuggingFace, "_next_page", lambda *_: "")
+    patch.setattr(huggingface, "next_page", lambda *_: "")
 
 
 @breaks("AR-HF-01")
@@ -83,7 +83,7 @@ def takes_every_404_for_a_missing_revision(patch: Patch) -> None:
 @breaks("AR-HF-02")
 def believes_masked_digests(patch: Patch) -> None:
     """Read a digest of stars as any other."""
-    patch.setattr(huggingface, "_MASKED", "")
+    patch.setattr(huggingface_entries, "_MASKED", "")
 
 
 @breaks("AR-HF-03")
@@ -148,7 +148,7 @@ def stops_stars_at_slashes(patch: Patch) -> None:
         wanted, segments = pattern.split("/"), path.split("/")
         return len(wanted) == len(segments) and all(map(fnmatchcase, segments, wanted))
 
-    patch.setattr(patterns, "_matches", matches)
+    patch.setattr(patterns, "matches", matches)
 
 
 def _make(patch: Patch, change: Any) -> None:

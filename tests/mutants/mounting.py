@@ -15,7 +15,7 @@ from gpustack_delivery.node import mounting, trees
 from gpustack_delivery.node.mounting import Mounting
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.references import References, _read
-from tests.mutants.seams import Around, Patch, breaks, change_world, idle
+from tests.mutants.seams import Around, Patch, breaks, change_ports, idle
 
 
 @breaks("NS-MNT-05")
@@ -28,7 +28,7 @@ def mounts_writable(patch: Patch) -> None:
 
         return Around(mounts, bind_read_only=bind)
 
-    change_world(patch, mounts=changed)
+    change_ports(patch, mounts=changed)
 
 
 @breaks("NS-REF-07")

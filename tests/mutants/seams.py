@@ -44,9 +44,9 @@ class Around:
         return getattr(self._port, name)
 
 
-def change_world(patch: Patch, **changes: Callable[[Any], Any]) -> None:
+def change_ports(patch: Patch, **changes: Callable[[Any], Any]) -> None:
     """Give plugins a world in which some ports were changed."""
-    world = embedded._world
+    world = embedded._ports
 
     def changed(*args: Any) -> Any:
         found = world(*args)
@@ -54,7 +54,7 @@ def change_world(patch: Patch, **changes: Callable[[Any], Any]) -> None:
             found, **{name: change(getattr(found, name)) for name, change in changes.items()}
         )
 
-    patch.setattr(embedded, "_world", changed)
+    patch.setattr(embedded, "_ports", changed)
 
 
 def change_chart(patch: Patch, change: Callable[[Any], None]) -> None:

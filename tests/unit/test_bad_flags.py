@@ -242,7 +242,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setattr(registrar, "DRIVER_SECONDS", 0.1)
     monkeypatch.setattr(operator, "_START_ATTEMPTS", 0)
     for module in (node_process, worker_process):
-        monkeypatch.setattr(module, "ending", lambda: nullcontext(accepted))
+        monkeypatch.setattr(module, "shutdown_signals", lambda: nullcontext(accepted))
     with refusing_address() as address:
         write_kubeconfig(tmp_path, f"https://{address}")
         yield tmp_path

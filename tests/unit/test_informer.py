@@ -194,12 +194,12 @@ def test_a_cache_miss_restarts_the_watch(stage: Stage) -> None:
     stage.kube.watches[0].silent = True
     stage.kube.put(CONFIG_MAPS, config_map("a", "1"))
     assert not stage.values()
-    stage.informer.look_again()
+    stage.informer.restart_watch()
 
     def seen() -> bool:
         stage.clock.advance(1)
         return stage.values() == {"a": "1"}
 
     eventually(seen, "the object")
-    stage.informer.look_again()
+    stage.informer.restart_watch()
     assert not stage.kube.watches[-1].closed

@@ -69,7 +69,7 @@ def test_a_client_that_hangs_up_waits_for_nobody(
         asking = threading.Thread(target=ask)
         asking.start()
         eventually(server.waited_for, "a request that waits")
-        kube.hang_up()
+        kube.abort_requests()
         eventually(lambda: not asking.is_alive(), "the end of the request")
         ask()
     assert len(faults) == 2

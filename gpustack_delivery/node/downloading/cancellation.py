@@ -1,7 +1,7 @@
 """How an attempt is told to stop: one flag that wakes whoever works for it.
 
 The attempt's owner holds one and calls `cancel`; the engine attaches what must be woken, so that a
-blocked read ends at once and not at its timeout; `ends_requests` does it for a listing. Rules:
+blocked read ends at once and not at its timeout; `aborts_requests` does it for a listing. Rules:
 NS-DL-29.
 """
 
@@ -58,7 +58,7 @@ class Cancellation:
             cancelled.wait(seconds)
 
     @contextmanager
-    def ends_requests(self) -> Iterator[None]:
+    def aborts_requests(self) -> Iterator[None]:
         """Have every request that this thread makes meanwhile end when the attempt does."""
         open_request = OpenRequest()
         with self.attached(open_request.abort), tracked_by(open_request):

@@ -25,7 +25,7 @@ from typing import Final
 
 from gpustack_delivery.adapters.hashing import HashState
 from gpustack_delivery.node.links import linked
-from gpustack_delivery.node.records import content_of, write_afresh
+from gpustack_delivery.node.records import content_of, write_new_file
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
@@ -82,7 +82,7 @@ class Checkpoints:
         self._directory.mkdir(parents=True, exist_ok=True)
         path = self._record(entry)
         scratch = path.with_suffix(".tmp")
-        write_afresh(scratch, json.dumps(record).encode(), _MODE)
+        write_new_file(scratch, json.dumps(record).encode(), _MODE)
         disk.sync_file(scratch)
         scratch.replace(path)
 
@@ -97,17 +97,17 @@ class Checkpoints:
             OSError, HostFault: the disk refused; none of the files may be begun.
         """
         gone = {tuple(_identity(entry)) for entry in entries}
-        noted = [line for line in _read(self._finished()).splitlines() if line]
-        kept = [line for line in noted if _noted(line) not in gone]
+        queued_offset = [line for line in _read(self._finished()).splitlines() if line]
+        kept = [line for line in queued_offset if _noted(line) not in gone]
         records = [entry for entry in entries if self._record(entry).exists()]
-        if len(kept) < len(noted):
+        if len(kept) < len(queued_offset):
             scratch = self._finished().with_suffix(".tmp")
-            write_afresh(scratch, "".join(f"{line}\n" for line in kept).encode(), _MODE)
+            write_new_file(scratch, "".join(f"{line}\n" for line in kept).encode(), _MODE)
             disk.sync_file(scratch)
             scratch.replace(self._finished())
         for entry in records:
             self.forget(entry)
-        if records or len(kept) < len(noted):
+        if records or len(kept) < len(queued_offset):
             disk.sync_directory(self._directory)
 
     def finish(self, entries: Iterable[ManifestEntry], disk: Disk) -> None:
@@ -127,11 +127,11 @@ class Checkpoints:
 
         So do files that are linked to those of another tree.
         """
-        noted = {_noted(line) for line in _read(self._finished()).splitlines()}
+        queued_offset = {_noted(line) for line in _read(self._finished()).splitlines()}
         return linked(self._directory, (target.entry for target in targets)) | {
             target.entry.path
             for target in targets
-            if tuple(_identity(target.entry)) in noted
+            if tuple(_identity(target.entry)) in queued_offset
             and _size(target.destination) == target.entry.size_bytes
         }
 
@@ -199,11 +199,11 @@ def _identity(entry: ManifestEntry) -> list[object]:
 def _noted(line: str) -> tuple[object, ...]:
     """Return the identity that a line of the list notes, () for one that is torn or not ours."""
     try:
-        noted = tuple(json.loads(line))
-        hash(noted)
+        queued_offset = tuple(json.loads(line))
+        hash(queued_offset)
     except (ValueError, TypeError, RecursionError):
         return ()
-    return noted
+    return queued_offset
 
 
 def _append(path: Path, text: str) -> None:

@@ -8,7 +8,7 @@
                finishes files, and adds fetchers when the node's limits grow
 
 A file that fits one segment is hashed by the fetcher that received it and written when it is
-right. The first fault ends the attempt: requests are brought down, what has arrived in order is
+right. The first fault ends the attempt: requests are aborted, what has arrived in order is
 hashed, and every begun file gets a last checkpoint.
 
 Rules: NS-DL-12..18, NS-DL-29, NS-FR-02..04.
@@ -46,7 +46,7 @@ from gpustack_delivery.node.downloading.responses import mismatch
 from gpustack_delivery.node.downloading.work import DownloadQueue, Task
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Clock, Disk
-from gpustack_delivery.redaction import Token, speakable_url
+from gpustack_delivery.redaction import Token, redacted_url
 
 HASHERS: Final = 4
 """Hashing threads of one attempt at most: four cores hash more than a fast network brings."""
@@ -119,7 +119,7 @@ class Downloader:
         threads = _AttemptThreads(
             work, context, DurableFiles(checkpoints, self._disk), self._options.checkpoint_bytes
         )
-        with self._limits.taking_part(work.wake), cancellation.attached(threads.cancel):
+        with self._limits.registered(work.wake), cancellation.attached(threads.cancel):
             threads.run(files)
         if work.fault is not None:
             raise work.fault
@@ -177,14 +177,14 @@ class _AttemptThreads:
         """Do the attempt's work on this and other threads, and leave every file in good order."""
         for file in files:
             if file.offset == file.size:  # an empty one, or whole at its last checkpoint
-                self._work.later(partial(self._settle, file))
+                self._work.later(partial(self._verify, file))
         for number in range(min(HASHERS, sum(not file.in_one_piece for file in files))):
             self._work.hasher_enters()
             leave = self._work.hasher_leaves
             if not self._start(f"hash-{number + 1}", self._hash, leave, first=not number):
                 break
         try:
-            self._keep()
+            self._run_tasks()
         finally:
             for thread in self._threads:
                 thread.join()
@@ -207,7 +207,7 @@ class _AttemptThreads:
             if file.in_one_piece:
                 fetcher.fetch(segment, partial(self._work.accepted, file))
                 file.hasher.update(segment.view)
-                self._settle(file, segment)
+                self._verify(file, segment)
             else:
                 if not file.opened:
                     file.open()
@@ -221,7 +221,7 @@ class _AttemptThreads:
                         handed_on = True
         except (AttemptFault, OSError) as error:
             fault = error if isinstance(error, AttemptFault) else disk_fault(error)
-            fault.detail = f"{_place(file)} {fault.detail}".rstrip()
+            fault.detail = f"{_log_detail(file)} {fault.detail}".rstrip()
             file.wrong = file.wrong or fault.reason is FailureReason.INTEGRITY_MISMATCH
             self._fail(fault)  # before the segment is given back: no other fetcher goes on
         finally:
@@ -233,23 +233,23 @@ class _AttemptThreads:
             file = piece.file
             file.hasher.update(piece.segment.view[: piece.segment.received])
             offset = file.offset + piece.segment.received
-            if offset < file.size and offset - file.noted >= self._checkpoint_bytes:
+            if offset < file.size and offset - file.queued_offset >= self._checkpoint_bytes:
                 state = file.hasher.save()
                 if state is not None:
-                    file.noted = offset
+                    file.queued_offset = offset
                     checkpoint = Checkpoint(offset, state)
                     self._work.later(partial(self._durable_files.save, file, checkpoint))
             self._work.hashed(piece)  # from here on another thread may go on with the file
             if offset == file.size:
-                self._settle(file)
+                self._verify(file)
 
-    def _settle(self, file: IncomingFile, segment: Segment | None = None) -> None:
+    def _verify(self, file: IncomingFile, segment: Segment | None = None) -> None:
         """Judge a file whose last byte is hashed; one in one piece is written only when right."""
         entry = file.target.entry
         if file.hasher.hexdigest() != entry.hex:
             file.wrong = True
             fault = mismatch(f"a file's content does not have its {entry.algorithm} digest")
-            fault.detail = _place(file)
+            fault.detail = _log_detail(file)
             self._fail(fault)
             return
         if file.in_one_piece:
@@ -262,11 +262,11 @@ class _AttemptThreads:
         else:
             file.finished = True
             self._work.later(partial(self._durable_files.finish, file))
-        file.tell()
+        file.report_readable()
 
-    def _keep(self) -> None:
+    def _run_tasks(self) -> None:
         self._add_fetchers()
-        while (tasks := self._work.tasks(self._end_stalled())) is not None:
+        while (tasks := self._work.tasks(self._abort_stalled())) is not None:
             self._add_fetchers()
             for task in tasks:
                 self._do(task)
@@ -287,32 +287,32 @@ class _AttemptThreads:
             name, fetch = f"fetch-{len(self._fetchers)}", partial(self._fetch, fetcher)
             self._growing = self._start(name, fetch, self._work.leave, first=first)
 
-    def _end_stalled(self) -> float:
-        """Bring down requests that got no further for too long; return when to look again."""
+    def _abort_stalled(self) -> float:
+        """Abort requests that got no further for too long; return when to look again."""
         now = self._context.clock.monotonic()
-        patience = STALL_SECONDS
+        timeout = STALL_SECONDS
         for fetcher in self._fetchers:
-            watch = fetcher.watch
-            if watch is None or watch.resting:
+            activity = fetcher.activity
+            if activity is None or activity.paused:
                 continue
-            left = watch.moved_at + STALL_SECONDS - now
-            if left <= 0 and not watch.stalled:
-                watch.stalled = True
-                watch.open_request.abort()
+            left = activity.moved_at + STALL_SECONDS - now
+            if left <= 0 and not activity.stalled:
+                activity.stalled = True
+                activity.open_request.abort()
             elif left > 0:
-                patience = min(patience, left)
-        return patience
+                timeout = min(timeout, left)
+        return timeout
 
     def _fail(self, fault: Exception) -> None:
         self._work.fail(fault)
         for fetcher in list(self._fetchers):
-            watch = fetcher.watch
-            if watch is not None:
-                watch.open_request.abort()
+            activity = fetcher.activity
+            if activity is not None:
+                activity.open_request.abort()
         self._context.limits.wake()
 
     def _start(self, name: str, target: Task, left: Task, *, first: bool) -> bool:
-        """Start a thread; where there is none left, the first of its kind is all others' end."""
+        """Start a thread; the attempt fails only if the first of a kind cannot start."""
         owner = threading.current_thread().name
         thread = threading.Thread(
             target=self._guard, args=(target, left), name=f"{owner}/{name}", daemon=True
@@ -336,6 +336,6 @@ class _AttemptThreads:
             left()
 
 
-def _place(file: IncomingFile) -> str:
+def _log_detail(file: IncomingFile) -> str:
     """Return what only the log may say: which file of which source."""
-    return f"path={file.target.entry.path!r} url={speakable_url(file.target.url)}"
+    return f"path={file.target.entry.path!r} url={redacted_url(file.target.url)}"

@@ -33,7 +33,7 @@ from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading.limits import DownloadEnded, NodeDownloadLimits
 from gpustack_delivery.node.downloading.responses import (
     CONTENT,
-    LONGEST_WISH_SECONDS,
+    LONGEST_RETRY_AFTER_SECONDS,
     ContentRange,
     RangeRequest,
     RetryableFailure,
@@ -80,7 +80,7 @@ class Segment:
 
 @dataclass(slots=True)
 class FetchContext:
-    """What an attempt lends its fetchers.
+    """What the fetchers of an attempt share.
 
     Args:
         over: says that the attempt ends; asked often.
@@ -106,7 +106,7 @@ class RequestActivity:
 
     open_request: OpenRequest
     moved_at: float
-    resting: bool = False  # it waits for bandwidth or for a buffer, not for its source
+    paused: bool = False  # it waits for bandwidth or for a buffer, not for its source
     stalled: bool = False
 
 
@@ -119,18 +119,18 @@ class _OpenResponse:
     body: ContentRange
     position: int
     held: ExitStack
-    watch: RequestActivity
+    activity: RequestActivity
 
 
 class Fetcher:
-    """Fetches segments one after another on one thread; another thread may look at `watch`."""
+    """Fetches segments one after another on one thread; another thread may look at `activity`."""
 
     def __init__(self, context: FetchContext) -> None:
         self._context = context
         self._random = random.Random()  # noqa: S311 - spreads retries, guards nothing
         self._open: _OpenResponse | None = None
         self._bytes_per_second = self._answer_seconds = 0.0
-        self.watch: RequestActivity | None = None
+        self.activity: RequestActivity | None = None
 
     @property
     def streaming(self) -> FileSource | None:
@@ -169,30 +169,32 @@ class Fetcher:
             except CredentialFault as fault:
                 raise AttemptFault(FailureReason.ACCESS_DENIED, str(fault)) from None
             except RateLimited as limited:
-                again = RetryableFailure(str(limited), min(limited.seconds, LONGEST_WISH_SECONDS))
+                again = RetryableFailure(
+                    str(limited), min(limited.seconds, LONGEST_RETRY_AFTER_SECONDS)
+                )
             except TransportFault as fault:
-                stalled = self.watch is not None and self.watch.stalled
+                stalled = self.activity is not None and self.activity.stalled
                 again = RetryableFailure("a timeout" if stalled else str(fault))
                 segment.source.signed_url = ""
-            except RetryableFailure as useless:
-                again = useless
+            except RetryableFailure as failure:
+                again = failure
                 if failures:  # once is an accident; then the hub may know a better place
                     segment.source.signed_url = ""
-                    segment.source.takes_ranges &= not useless.refuses_ranges
+                    segment.source.takes_ranges &= not failure.refuses_ranges
             if self._context.over():
                 raise DownloadEnded
-            if self.watch is not None:
-                self.watch.resting = True
+            if self.activity is not None:
+                self.activity.paused = True
             failures = 1 if segment.received > before else failures + 1
             if failures > self._context.retries:
                 raise AttemptFault(again.reason, str(again))
-            self._context.pause(max(self._jittered(failures), again.wish_seconds))
+            self._context.pause(max(self._jittered(failures), again.retry_after_seconds))
 
     def close(self) -> None:
         """Let go of an open answer and its slot."""
         closing, self._open = self._open, None
         if closing is not None:
-            closing.watch.resting = True
+            closing.activity.paused = True
             closing.held.close()
 
     def _try(self, segment: Segment, accepted: Callable[[ContentRange], None]) -> None:
@@ -203,9 +205,9 @@ class Fetcher:
             self.close()
             answer = self._open = self._ask(segment, wanted)
             accepted(answer.body)
-        watch = self.watch = answer.watch
+        activity = self.activity = answer.activity
         clock, before = self._context.clock, segment.received
-        watch.resting, watch.moved_at = False, (began := clock.monotonic())
+        activity.paused, activity.moved_at = False, (began := clock.monotonic())
         try:
             self._read_segment(answer, segment)
             seconds = max(clock.monotonic() - began, 1e-9)
@@ -218,7 +220,7 @@ class Fetcher:
             raise
         if ended:
             self.close()
-        watch.resting = True
+        activity.paused = True
 
     def _ask(self, segment: Segment, wanted: int) -> _OpenResponse:
         """Send a request and check its answer; the slot it takes is held until it is closed."""
@@ -233,13 +235,13 @@ class Fetcher:
                 stream = self._send(source.url, self._context.credential(), byte_range)
             held.callback(stream.close)
             redirected = not same_place(source.url, stream.url)
-            question = RangeRequest(wanted, source.size, redirected, clock.now())
-            body = check_response(stream.status, stream.headers, question)
+            request = RangeRequest(wanted, source.size, redirected, clock.now())
+            body = check_response(stream.status, stream.headers, request)
             self._answer_seconds = clock.monotonic() - asked_at
             if redirected:
                 source.signed_url = stream.url
-            assert self.watch is not None  # noqa: S101 - `_send` has set it
-            return _OpenResponse(stream, source, body, body.start, held.pop_all(), self.watch)
+            assert self.activity is not None  # noqa: S101 - `_send` has set it
+            return _OpenResponse(stream, source, body, body.start, held.pop_all(), self.activity)
 
     def _send_signed(
         self, source: FileSource, byte_range: Mapping[str, str]
@@ -257,7 +259,7 @@ class Fetcher:
 
     def _send(self, url: str, token: Token | None, byte_range: Mapping[str, str]) -> ResponseStream:
         open_request = OpenRequest()
-        self.watch = RequestActivity(open_request, self._context.clock.monotonic())
+        self.activity = RequestActivity(open_request, self._context.clock.monotonic())
         # Asked only now that the request can be aborted, so that no end is missed.
         if self._context.over():
             raise DownloadEnded
@@ -278,16 +280,16 @@ class Fetcher:
                 self._context.received(count)
 
     def _read(self, answer: _OpenResponse, view: memoryview) -> int:
-        limits, watch = self._context.limits, answer.watch
+        limits, activity = self._context.limits, answer.activity
         wanted = len(view)
         if limits.bytes_per_second:
-            watch.resting = True
+            activity.paused = True
             wanted = limits.take(wanted, self._context.over)
-            watch.moved_at, watch.resting = self._context.clock.monotonic(), False
+            activity.moved_at, activity.paused = self._context.clock.monotonic(), False
         count = answer.stream.read_into(view[:wanted])
         limits.give_back(wanted - count)
         answer.position += count
-        watch.moved_at = self._context.clock.monotonic()
+        activity.moved_at = self._context.clock.monotonic()
         return count
 
     def _ended(self, answer: _OpenResponse) -> Exception:
@@ -302,7 +304,7 @@ class Fetcher:
         if answer.stream.declared_bytes is not None:
             return
         count = 0
-        with suppress(TransportFault):  # every byte is here; how the connection ends is its affair
+        with suppress(TransportFault):  # every byte is here; a failure now loses nothing
             count = answer.stream.read_into(memoryview(bytearray(1)))
         if count:
             raise mismatch(f"the source's file has more than {answer.source.size} bytes")

@@ -31,7 +31,7 @@ _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 @dataclass(frozen=True, slots=True)
 class DownloadOptions:
-    """How finely files are cut, and how much patience a source gets.
+    """How finely files are cut, and how often a source is retried.
 
     Args:
         segment_bytes: bytes that are asked for and hashed at once, at most.
@@ -107,8 +107,8 @@ class IncomingFile:
         self.target = target
         self.hasher = hasher
         self.offset = offset
-        self.saved = offset  # what the ledger knows
-        self.noted = offset  # what it is about to know
+        self.saved = offset  # of the last checkpoint on disk
+        self.queued_offset = offset  # of the last one that was queued for writing
         self.finished = False
         self.wrong = False
         self.unsafe = False  # a sync of it has failed
@@ -120,9 +120,9 @@ class IncomingFile:
         self._ignores_ranges = False
         self._ready: dict[int, Piece] = {}
         self._writer: FileWriter | None = None
-        self.tell()
+        self.report_readable()
 
-    def tell(self) -> None:
+    def report_readable(self) -> None:
         """Say how far others may read the file: its end only when the whole has proven right."""
         if self.finished:
             self._workspace.hashed(self.target.entry.path, self.size)
@@ -203,7 +203,7 @@ class IncomingFile:
     def hashed(self, piece: Piece) -> None:
         """Note that the hash has passed a segment."""
         self.offset += piece.segment.received
-        self.tell()
+        self.report_readable()
 
     def dropped(self) -> None:
         """Note that a segment needs no hashing: nothing came, or the file is one piece."""

@@ -1,9 +1,8 @@
-"""What all downloads of a node share: a gate of requests, a bandwidth, and memory.
+"""What all downloads of a node share: request slots, a bandwidth, and memory.
 
 One `NodeDownloadLimits` lives as long as the plugin. Its numbers follow the node's spec while
 downloads run: a lower concurrency lets running requests end and starts fewer, a new bandwidth holds
-from the next
-read on.
+from the next read on.
 
 `fetching` takes slots and bandwidth, `engine` asks for its share of the memory, and `reporter`'s
 side calls `change`. Rules: NS-DL-12, NS-DL-13.
@@ -87,7 +86,7 @@ class NodeDownloadLimits:
             self._changed.notify_all()
 
     @contextmanager
-    def taking_part(self, wake_download: Callable[[], None]) -> Iterator[None]:
+    def registered(self, wake_download: Callable[[], None]) -> Iterator[None]:
         """Count a download in while it runs; it is called when its share or the numbers change."""
         with self._changed:
             self._downloads.append(wake_download)

@@ -28,7 +28,7 @@ from gpustack_delivery.adapters.rate_limits import asked_pause
 from gpustack_delivery.adapters.transport import explained
 from gpustack_delivery.errors import AttemptFault, FailureReason
 
-LONGEST_WISH_SECONDS: Final = 600.0
+LONGEST_RETRY_AFTER_SECONDS: Final = 600.0
 """A source may ask for a longer pause; the attempt asks once more after this one."""
 
 _CONTENT_RANGE: Final = re.compile(r"bytes (\d{1,19})-(\d{1,19})/(\d{1,19}|\*)")
@@ -42,22 +42,22 @@ class RetryableFailure(Exception):
 
     Args:
         words: why, for a person, without host, URL or tenant.
-        wish_seconds: how long the source asks to be left alone.
+        retry_after_seconds: how long the source asks to be left alone.
         reason: what the attempt ends with when nothing better comes.
         refuses_ranges: whether the source may serve the file to who asks for all of it.
     """
 
     def __init__(
         self,
-        words: str,
-        wish_seconds: float = 0.0,
+        message: str,
+        retry_after_seconds: float = 0.0,
         reason: FailureReason = FailureReason.SOURCE_UNAVAILABLE,
         *,
         refuses_ranges: bool = False,
     ) -> None:
-        super().__init__(words)
+        super().__init__(message)
         self.refuses_ranges = refuses_ranges
-        self.wish_seconds = wish_seconds
+        self.retry_after_seconds = retry_after_seconds
         self.reason = reason
 
 
@@ -91,22 +91,22 @@ class RangeRequest:
     now: float
 
 
-def check_response(status: int, headers: Mapping[str, str], question: RangeRequest) -> ContentRange:
+def check_response(status: int, headers: Mapping[str, str], request: RangeRequest) -> ContentRange:
     """Say what an answer holds.
 
     Raises:
         RetryableFailure: nothing usable, for now.
         AttemptFault: `AccessDenied` or `IntegrityMismatch`; asking again would not help.
     """
-    start, size = question.start, question.size
-    if status in _DENIED and question.redirected:
+    start, size = request.start, request.size
+    if status in _DENIED and request.redirected:
         raise RetryableFailure(f"HTTP {status}", reason=FailureReason.ACCESS_DENIED)
     if status in _DENIED:
         raise AttemptFault(FailureReason.ACCESS_DENIED, f"HTTP {status}")
     if status not in CONTENT:
-        wish = min(asked_pause(headers, question.now), LONGEST_WISH_SECONDS)
-        words, ranges = explained(status, f"HTTP {status}"), status in _NO_RANGES
-        raise RetryableFailure(words, wish, refuses_ranges=ranges)
+        retry_after = min(asked_pause(headers, request.now), LONGEST_RETRY_AFTER_SECONDS)
+        message, ranges = explained(status, f"HTTP {status}"), status in _NO_RANGES
+        raise RetryableFailure(message, retry_after, refuses_ranges=ranges)
     if headers.get("Content-Encoding", "identity").strip().lower() not in {"", "identity"}:
         raise RetryableFailure("a compressed body that was not asked for")
     if status == 200:
@@ -119,9 +119,9 @@ def check_response(status: int, headers: Mapping[str, str], question: RangeReque
     return ContentRange(start, whole=False)
 
 
-def mismatch(words: str) -> AttemptFault:
+def mismatch(message: str) -> AttemptFault:
     """Return the fault of content that is not what the manifest says."""
-    return AttemptFault(FailureReason.INTEGRITY_MISMATCH, words)
+    return AttemptFault(FailureReason.INTEGRITY_MISMATCH, message)
 
 
 def _judge_whole(headers: Mapping[str, str], size: int) -> ContentRange:

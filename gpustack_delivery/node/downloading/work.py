@@ -1,7 +1,7 @@
 """What is left to do in an attempt, shared by its threads under one lock.
 
 Files are worked on in the order of the attempt; a later file is begun only while an earlier one has
-no segment to give. Three kinds of threads wait here, each for its own news: fetchers for a segment
+no segment to give. Three kinds of threads wait here, each on its condition: fetchers for a segment
 or a buffer, hashers for the segment that comes next in some file, the main thread for work on disk.
 Nothing here touches disk or network.
 
@@ -41,7 +41,7 @@ class DownloadQueue:
         self._clock = clock
         lock = threading.Lock()
         # Fetchers without an open answer are all alike: one is woken for one piece, and wakes the
-        # next while there is more. Who waits for something of his own has a condition apart.
+        # next while there is more. Every other kind of wait has its own condition.
         self._for_fetchers = threading.Condition(lock)
         self._for_streams = threading.Condition(lock)
         self._for_pauses = threading.Condition(lock)
@@ -56,7 +56,7 @@ class DownloadQueue:
         self._tasks: deque[Task] = deque()
         self._fetchers = 0
         self._hashers = 0
-        self._news = False
+        self._notified = False
         self._fault: Exception | None = None
         self.pieces = sum(file.pieces for file in self._waiting)
 
@@ -101,24 +101,24 @@ class DownloadQueue:
 
         A fetcher whose open answer cannot go on by itself lets go of it.
         """
-        news = self._for_streams if fetcher.streaming else self._for_fetchers
-        with news:
+        condition = self._for_streams if fetcher.streaming else self._for_fetchers
+        with condition:
             while not self.over():
                 piece = self._next(fetcher)
                 if piece is not None:
-                    self._tell_another()
+                    self._wake_fetcher()
                     return piece
                 if not self._waiting and not self._begun:
                     return None
-                if fetcher.streaming and not self._goes_on(fetcher):
+                if fetcher.streaming and not self._waits_only_for_hash(fetcher):
                     break
-                self._clock.wait(news, None)
+                self._clock.wait(condition, None)
             else:
                 return None
         fetcher.close()
         return self.take(fetcher)
 
-    def _goes_on(self, fetcher: Fetcher) -> bool:
+    def _waits_only_for_hash(self, fetcher: Fetcher) -> bool:
         """Say whether an open answer waits for nothing but the hash.
 
         It counts as a request of the node. The segment that it would wait for may be one whose own
@@ -149,7 +149,7 @@ class DownloadQueue:
             if piece.file.arrived(piece):
                 self._hashable.append(piece.file)
                 self._for_hasher.notify()
-            self._tell_another()
+            self._wake_fetcher()
 
     def dropped(self, piece: Piece) -> None:
         """Take back a segment that needs no hashing: it brought nothing, or a whole small file."""
@@ -203,12 +203,12 @@ class DownloadQueue:
             self._tasks.append(task)
             self._for_main_thread.notify()
 
-    def tasks(self, patience_seconds: float) -> list[Task] | None:
+    def tasks(self, timeout_seconds: float) -> list[Task] | None:
         """Wait for something to do, or for news; None when all is done."""
         with self._for_main_thread:
-            if not (self._tasks or self._news or self._ended()):
-                self._clock.wait(self._for_main_thread, patience_seconds)
-            self._news = False
+            if not (self._tasks or self._notified or self._ended()):
+                self._clock.wait(self._for_main_thread, timeout_seconds)
+            self._notified = False
             tasks = list(self._tasks)
             self._tasks.clear()
             return None if not tasks and self._ended() else tasks
@@ -235,18 +235,18 @@ class DownloadQueue:
         if file.all_taken:
             self._begun.remove(file)
             if not self._waiting and not self._begun:
-                self._for_fetchers.notify_all()  # the others can go home
+                self._for_fetchers.notify_all()  # nothing is left, so they can exit
         return piece
 
     def _take_back(self, piece: Piece) -> None:
         keep = self._buffers.lent <= self._limits.share_segments
         self._buffers.take_back(piece.buffer, keep=keep)
-        self._tell_another()
+        self._wake_fetcher()
 
     def _has_room(self) -> bool:
         return self._buffers.lent < self._limits.share_segments
 
-    def _tell_another(self) -> None:
+    def _wake_fetcher(self) -> None:
         """Wake a fetcher if there may be a piece for it."""
         self._for_streams.notify_all()
         if self._has_room():
@@ -256,7 +256,7 @@ class DownloadQueue:
         return not self._fetchers and not self._hashers
 
     def _wake_all(self) -> None:
-        self._news = True
+        self._notified = True
         for condition in (
             self._for_fetchers,
             self._for_streams,

@@ -62,7 +62,7 @@ class FileWriter:
                 self.close()
                 raise
         self._grew = grew
-        self._entering = threading.Lock()  # into the file, as its filesystem lets one at a time in
+        self._lock = threading.Lock()  # filesystems serialize writes to a file anyway
         self._reserved = keep_bytes
         self._set_aside = keep_bytes  # how far of that the filesystem has really done so
         self._refused = self._direct < 0
@@ -85,7 +85,7 @@ class FileWriter:
         Raises:
             OSError: there are not enough; what was reserved of the stretch is given back.
         """
-        with self._entering:
+        with self._lock:
             while self._reserved < end:
                 stretch = min(RESERVED_BYTES, size_bytes - self._reserved)
                 try:
@@ -115,12 +115,12 @@ class FileWriter:
             written = self._write_direct(view[: len(view) - len(view) % PAGESIZE], start)
         rest = view[written:]
         if rest:
-            with self._entering:  # who waits for a filesystem's own lock spins at first
+            with self._lock:  # waiting for the inode's lock instead would spin
                 _write_all(self._descriptor, rest, start + written)
             kernel.start_writeback(self._descriptor, start + written, len(rest))
 
         if start >= self._set_aside:
-            with self._entering:
+            with self._lock:
                 self._take(len(view))
 
     def cut(self, size_bytes: int) -> None:

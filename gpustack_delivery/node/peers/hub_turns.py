@@ -21,7 +21,7 @@ from gpustack_delivery.ports import Clock
 FIRST_LOOK_SECONDS: Final = 5.0
 MEASURED_SECONDS: Final = 30.0
 TRIAL_SECONDS: Final = 6.0
-WORTH_IT: Final = 25.0
+MIN_REMAINING_TRIALS: Final = 25.0
 """How many trials the rest must take: so a vain one costs the hub 4% of the tree."""
 
 
@@ -59,7 +59,7 @@ class HubTurns:
             size_bytes: what it will have.
         """
         seconds, rate = self._measured(held_bytes)
-        worth_it = size_bytes - held_bytes > rate * TRIAL_SECONDS * WORTH_IT
+        worth_it = size_bytes - held_bytes > rate * TRIAL_SECONDS * MIN_REMAINING_TRIALS
         if self._tried or seconds < MEASURED_SECONDS or not worth_it:
             return None
         self._tried, self._to_beat = True, rate

@@ -26,7 +26,7 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.waiting import wait_until
 
 HELD_SECONDS: Final = 20.0
-"""How long an answer waits for bytes that have not come: less than a client stands silence."""
+"""How long an answer waits for bytes that have not come: less than a client's timeout."""
 
 
 class PartialTree:
@@ -57,7 +57,7 @@ class PartialTree:
             self._moved.notify_all()
 
     def end(self) -> None:
-        """Send everyone away who waits: no more will come."""
+        """End every wait: no more bytes will come."""
         with self._moved:
             self._over = True
             self._moved.notify_all()
@@ -89,10 +89,10 @@ class PartialTree:
         self._wait(lambda: self._readable.get(path, 0) >= wanted)
         return self._readable.get(path, 0)
 
-    def _wait(self, there: Callable[[], bool]) -> None:
+    def _wait(self, ready: Callable[[], bool]) -> None:
         until = self._clock.monotonic() + HELD_SECONDS
         with self._moved:
-            wait_until(self._clock, self._moved, lambda: there() or self._over, until)
+            wait_until(self._clock, self._moved, lambda: ready() or self._over, until)
 
     def open(self, path: str) -> int:
         """Open a listed file.
@@ -130,7 +130,7 @@ class PartialTrees:
             return self._of.get(digest)
 
     def end(self) -> None:
-        """Send everyone away who waits for bytes."""
+        """End every wait for bytes."""
         with self._lock:
             trees = tuple(self._of.values())
         for tree in trees:

@@ -15,7 +15,11 @@ from typing import Final
 
 from gpustack_delivery.decisions.peering import Peer
 from gpustack_delivery.errors import AttemptFault, FailureReason
-from gpustack_delivery.node.peers.hub_turns import MEASURED_SECONDS, TRIAL_SECONDS, WORTH_IT
+from gpustack_delivery.node.peers.hub_turns import (
+    MEASURED_SECONDS,
+    MIN_REMAINING_TRIALS,
+    TRIAL_SECONDS,
+)
 from gpustack_delivery.ports import Clock
 
 TRIALS: Final = 3
@@ -82,7 +86,7 @@ class ReadyPeers:
             self._kept, self._to_beat = peer.url, None
             self._measure()
             return None
-        worth_it = missing_bytes > rate * TRIAL_SECONDS * WORTH_IT
+        worth_it = missing_bytes > rate * TRIAL_SECONDS * MIN_REMAINING_TRIALS
         if seconds < MEASURED_SECONDS or not (worth_it and self._untried):
             return None
         if len(self._tried) > TRIALS:

@@ -86,7 +86,7 @@ class PeerSearch:
         self._cancellation = cancellation
         self._own = own
         self._others: list[Peer] = []
-        self._excused: set[str] = set()
+        self._retried: set[str] = set()
         self._hub_turns = HubTurns(clock)
         self._ready = ReadyPeers(clock)
         self._left_for_hub = ""
@@ -96,14 +96,14 @@ class PeerSearch:
         self._failed: set[str] = set()
         self._stuck: set[str] = set()
 
-    def begun(self, manifest: Manifest, space: Workspace, held: Mapping[str, int]) -> None:
+    def begun(self, manifest: Manifest, workspace: Workspace, held: Mapping[str, int]) -> None:
         """Note that the attempt has its listing: others may now read what it has.
 
         Args:
             held: how many bytes of each file there are already.
         """
         self._begun = True
-        self._own.begin(manifest, space, held)
+        self._own.begin(manifest, workspace, held)
 
     def next_peer(self, *, wait: bool) -> Peer | None:
         """Return a peer that can be read from and has not failed, None when there is none.
@@ -187,12 +187,12 @@ class PeerSearch:
             AttemptFault: `Canceled`.
         """
         while (peer := self.next_peer(wait=False)) is not None:
-            with self._blaming(peer):
+            with self._recording_failure(peer):
                 return self._listing(peer)
         return None
 
     def fetch(
-        self, peer: Peer, manifest: Manifest, space: Workspace, received: Callable[[int], None]
+        self, peer: Peer, manifest: Manifest, workspace: Workspace, received: Callable[[int], None]
     ) -> None:
         """Download what is missing of a tree from one peer.
 
@@ -202,7 +202,7 @@ class PeerSearch:
             AttemptFault: it did not deliver, or another does much better; what came stays.
         """
         if not peer.partial:
-            self._fetch_ready(peer, manifest, space, received)
+            self._fetch_ready(peer, manifest, workspace, received)
             return
         others = [other for other in self._others if other.url not in self._failed | {peer.url}]
         own_node = self._directory.own_node
@@ -219,17 +219,19 @@ class PeerSearch:
 
         try:
             with watched(look, self._clock, self._cancellation) as cancellation:
-                self._peers.fetch(peer, manifest, space, cancellation, received)
+                self._peers.fetch(peer, manifest, workspace, cancellation, received)
         except AttemptFault as fault:
             wrong = fault.reason is FailureReason.INTEGRITY_MISMATCH
             if wrong or isinstance(fault, StartedOver):
-                self._peers.start_over(manifest, space)  # other files may have wrong bytes as well
+                self._peers.start_over(
+                    manifest, workspace
+                )  # other files may have wrong bytes as well
             raise (monitor.wrong_bytes(self._digest) if wrong else None) or fault from None
         finally:
             self._own.source = ""
 
     def _fetch_ready(
-        self, peer: Peer, manifest: Manifest, space: Workspace, received: Callable[[int], None]
+        self, peer: Peer, manifest: Manifest, workspace: Workspace, received: Callable[[int], None]
     ) -> None:
         if peer.url not in self._proven:
             self._listing(peer)
@@ -244,10 +246,10 @@ class PeerSearch:
             return self._ready.look(peer, missing_bytes)
 
         with watched(look, self._clock, self._cancellation) as cancellation:
-            self._peers.fetch(peer, manifest, space, cancellation, count)
+            self._peers.fetch(peer, manifest, workspace, cancellation, count)
 
     @contextmanager
-    def _blaming(self, peer: Peer) -> Iterator[None]:
+    def _recording_failure(self, peer: Peer) -> Iterator[None]:
         """Take a peer's failure for what it is, and go on."""
         try:
             yield
@@ -275,8 +277,8 @@ class PeerSearch:
         if isinstance(fault, HubTrial):
             self._left_for_hub = peer.node
             return
-        if isinstance(fault, StartedOver | CircularSource) and peer.url not in self._excused:
-            self._excused.add(peer.url)
+        if isinstance(fault, StartedOver | CircularSource) and peer.url not in self._retried:
+            self._retried.add(peer.url)
             return
         self._failed.add(peer.url)
         if not isinstance(fault, SlowSource | CircularSource):
@@ -292,7 +294,7 @@ class PeerSearch:
 
     def _listing(self, peer: Peer) -> Manifest:
         try:
-            with self._cancellation.ends_requests():
+            with self._cancellation.aborts_requests():
                 manifest = self._peers.listing(peer, self._digest)
         except AttemptFault as fault:
             if self._cancellation.requested:

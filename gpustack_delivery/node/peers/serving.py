@@ -46,7 +46,7 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 _TARGET: Final = re.compile(r"/peer/v1/(trees|partial)/([^/]*)(?:/files/(.*))?", re.DOTALL)
 HEADER_SECONDS: Final = 30.0
 DRAIN_SECONDS: Final = 10.0
-STANDING_PLACES: Final = 256  # for those who ask for a listing, wait for a seat, or keep alive
+_EXTRA_CONNECTIONS: Final = 256  # for those who ask for a listing, wait for a slot, or keep alive
 _BEARER: Final = re.compile(r"Bearer +([!-~]+) *", re.IGNORECASE)
 _RANGE: Final = re.compile(r"bytes=(\d{0,19})-(\d{0,19})")
 _log = logging.getLogger(__name__)
@@ -57,12 +57,12 @@ class _ErrorResponse(Exception):
 
     Args:
         status: the HTTP status.
-        words: the `error` of the body.
+        message: the `error` of the body.
         headers: what the answer says besides.
     """
 
-    def __init__(self, status: int, words: str, *headers: tuple[str, str]) -> None:
-        super().__init__(words)
+    def __init__(self, status: int, message: str, *headers: tuple[str, str]) -> None:
+        super().__init__(message)
         self.status = status
         self.headers = headers
 
@@ -78,7 +78,7 @@ class ServingSlots:
         self._closed = False
 
     def take(self) -> bool:
-        """Wait for a seat; False when serving ends meanwhile."""
+        """Wait for a slot; False when serving ends meanwhile."""
         with self._changed:
             while self._free == 0 and not self._closed:
                 self._clock.wait(self._changed, None)
@@ -88,13 +88,13 @@ class ServingSlots:
             return True
 
     def give_back(self) -> None:
-        """Free a seat."""
+        """Free a slot."""
         with self._changed:
             self._free += 1
             self._changed.notify()
 
     def close(self) -> None:
-        """Send everyone away who waits."""
+        """End every wait for a slot."""
         with self._changed:
             self._closed = True
             self._changed.notify_all()
@@ -126,7 +126,7 @@ class PeerServer:
         limits = ServerLimits(
             header_seconds=HEADER_SECONDS,
             body_bytes=0,
-            connections=slots.count + STANDING_PLACES,
+            connections=slots.count + _EXTRA_CONNECTIONS,
         )
         self._server = Server(
             self._handle, name="peers", host=host, port=port, tls=context, limits=limits
@@ -276,18 +276,18 @@ class _Range:
 
     def headers(self) -> list[tuple[str, str]]:
         """Return what the answer says of it."""
-        told = [("Content-Type", "application/octet-stream"), ("Accept-Ranges", "bytes")]
+        headers = [("Content-Type", "application/octet-stream"), ("Accept-Ranges", "bytes")]
         if self.status == 206:
             span = f"bytes {self.start}-{self.end - 1}/{self.size_bytes}"
-            told.append(("Content-Range", span))
-        return told
+            headers.append(("Content-Range", span))
+        return headers
 
 
 def _part(request: Request, manifest: Manifest | None, encoded: str) -> _Range:
     """Look a file up in a listing.
 
     Raises:
-        _Answered: it is not listed, or ends before the range begins.
+        _ErrorResponse: it is not listed, or ends before the range begins.
     """
     path = unquote_to_bytes(encoded).decode("utf-8", "surrogateescape")
     entry = None if manifest is None else manifest.by_path.get(path)
@@ -335,7 +335,7 @@ def _open_published(tree: Path, part: _Range) -> int:
     return descriptor
 
 
-def _refusal(answered: _ErrorResponse) -> Response:
-    body = msgspec.json.encode({"error": str(answered)})
-    headers = [("Content-Type", "application/json"), *answered.headers]
-    return Response(answered.status, headers, body)
+def _refusal(error: _ErrorResponse) -> Response:
+    body = msgspec.json.encode({"error": str(error)})
+    headers = [("Content-Type", "application/json"), *error.headers]
+    return Response(error.status, headers, body)

@@ -71,7 +71,7 @@ def watched(
     download, found = Cancellation(), list[AttemptFault]()
 
     def watch() -> None:
-        with download.ends_requests():
+        with download.aborts_requests():
             while not found:
                 download.pause(clock, LOOK_SECONDS)
                 if download.requested:  # it is over
@@ -155,7 +155,7 @@ class SourceMonitor:
             return restarted
         if reads_from(self._source.node, self._own_node, states):
             return CircularSource(FailureReason.SOURCE_UNAVAILABLE, "it reads from this node")
-        if self._stands_still(source.readable_bytes, own_bytes):
+        if self._stalled(source.readable_bytes, own_bytes):
             return AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "its download stands still")
         # A slow link further up is mended there. Were everybody behind it to leave as well, they
         # would all share the link of the last fast node.
@@ -168,7 +168,7 @@ class SourceMonitor:
         answers = self._client.download_states(peers, digest)
         return {node: state for node, state in answers.items() if state is not None}
 
-    def _stands_still(self, *moving: int) -> bool:
+    def _stalled(self, *moving: int) -> bool:
         now = self._clock.monotonic()
         if moving != self._seen:
             self._seen, self._moved_at = moving, now

@@ -45,14 +45,14 @@ class SourceLimits(NodeDownloadLimits):
         return self._node.share_segments
 
     def wake(self) -> None:
-        """Let everyone who waits here, or at the node's gate, look again."""
+        """Let everyone who waits here, or for the node's limits, look again."""
         super().wake()
         self._node.wake()
 
     @contextmanager
-    def taking_part(self, wake_download: Callable[[], None]) -> Iterator[None]:
+    def registered(self, wake_download: Callable[[], None]) -> Iterator[None]:
         """Count a download in among all of the node's."""
-        with self._node.taking_part(wake_download):
+        with self._node.registered(wake_download):
             yield
 
     @contextmanager

@@ -35,7 +35,7 @@ class PeerSync:
         limits: the node's, which hold for peers as well.
     """
 
-    def __init__(  # noqa: PLR0913 - by keyword
+    def __init__(
         self,
         options: PeerOptions,
         *,

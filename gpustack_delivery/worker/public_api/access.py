@@ -81,7 +81,7 @@ class AccessReviewer:
             msgspec.json.encode(review),
         )
         try:
-            reply = self._forwarder.pass_on(forwarded, timeout_seconds=REVIEW_SECONDS)
+            reply = self._forwarder.forward(forwarded, timeout_seconds=REVIEW_SECONDS)
             raw = reply.read()
         except ApiFault as fault:
             raise _review_failed() from fault

@@ -86,7 +86,7 @@ class Models:
         forwarded = ForwardedRequest(
             request.method, f"{path}?{query}" if query else path, headers, body
         )
-        reply = self._forwarder.pass_on(forwarded, timeout_seconds=TIMEOUT_SECONDS)
+        reply = self._forwarder.forward(forwarded, timeout_seconds=TIMEOUT_SECONDS)
         return self._buffered_response(reply, target, layout)
 
     def _body(
@@ -108,7 +108,7 @@ class Models:
     def _stored(self, target: RequestTarget) -> Json:
         path = stored(target.served.resource).path(target.namespace, target.name)
         forwarded = ForwardedRequest("GET", path, {"Accept": "application/json"})
-        reply = self._forwarder.pass_on(forwarded, timeout_seconds=TIMEOUT_SECONDS)
+        reply = self._forwarder.forward(forwarded, timeout_seconds=TIMEOUT_SECONDS)
         raw = reply.read()
         if reply.status == 404:
             message = f'"{target.name}" does not exist, and applying it needs the right to create'

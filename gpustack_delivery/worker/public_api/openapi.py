@@ -98,7 +98,7 @@ class OpenApi:
             headers["If-None-Match"] = known.etag
         try:
             forwarded = ForwardedRequest("GET", STORED_PATH, headers)
-            reply = self._forwarder.pass_on(forwarded, timeout_seconds=_FETCH_SECONDS)
+            reply = self._forwarder.forward(forwarded, timeout_seconds=_FETCH_SECONDS)
             raw, status, etag = reply.read(), reply.status, reply.header("Etag")
             if status == 304 and known.etag:
                 return True

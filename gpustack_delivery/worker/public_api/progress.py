@@ -146,7 +146,7 @@ class Deliveries:
         forwarded = ForwardedRequest(
             "GET", MODEL_ARTIFACTS.path(namespace, name), {"Accept": "application/json"}
         )
-        reply = self._forwarder.pass_on(forwarded, timeout_seconds=_ARTIFACT_SECONDS)
+        reply = self._forwarder.forward(forwarded, timeout_seconds=_ARTIFACT_SECONDS)
         raw = reply.read()
         if reply.status == 404:
             raise not_found(GROUP, MODEL_ARTIFACTS.plural, name)

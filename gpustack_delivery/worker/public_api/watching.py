@@ -80,7 +80,7 @@ class UpstreamWatch:
         forwarded = self._forwarded
         path = f"{forwarded.target}?{query}&allowWatchBookmarks=true"
         sent = ForwardedRequest(forwarded.method, path, forwarded.headers)
-        return self._forwarder.pass_on(sent, timeout_seconds=_READ_TIMEOUT_SECONDS)
+        return self._forwarder.forward(sent, timeout_seconds=_READ_TIMEOUT_SECONDS)
 
 
 class PublicWatchBody:

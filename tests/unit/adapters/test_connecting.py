@@ -150,7 +150,7 @@ def test_a_connection_that_is_reset_at_once_is_closed(
     """A server that stops resets what waits in its queue; such a socket has no peer any more."""
     listener = host.closed()
     listener.listen()
-    made = []
+    made: list[socket.socket] = []
 
     def reset(race: Any) -> None:
         listener.close()

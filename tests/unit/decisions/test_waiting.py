@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from gpustack_delivery.decisions.waiting import CALL_SECONDS, Patience
+from gpustack_delivery.decisions.waiting import CALL_SECONDS, WaitingCall
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.5, 122.0
 
@@ -23,7 +23,7 @@ def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[f
         now += pause
         if now >= download_seconds:
             return now - download_seconds, lengths
-        began, patience = now, Patience(CALL_SECONDS, pause if known or lengths else inf)
+        began, patience = now, WaitingCall(CALL_SECONDS, pause if known or lengths else inf)
         while (left := patience.seconds_left(now - began, download_seconds - now)) > 0:
             now += min(left, 5)
             if now >= download_seconds:
@@ -47,19 +47,19 @@ def test_calls_take_half_a_minute_as_a_rule() -> None:
 
 def test_without_a_known_speed_a_call_takes_half_a_minute() -> None:
     """And one that was longer already ends at once."""
-    patience = Patience(CALL_SECONDS, 1)
+    patience = WaitingCall(CALL_SECONDS, 1)
     assert (patience.seconds_left(0, None), patience.seconds_left(31, None)) == (30, 0)
 
 
 def test_a_call_ends_before_its_deadline() -> None:
     """Whatever the speed promises."""
-    assert Patience(CALL_SECONDS, 1).seconds_left(115, 0.1) <= 0
-    assert Patience(CALL_SECONDS, 122).seconds_left(115, 1000) <= 0
+    assert WaitingCall(CALL_SECONDS, 1).seconds_left(115, 0.1) <= 0
+    assert WaitingCall(CALL_SECONDS, 122).seconds_left(115, 1000) <= 0
 
 
 def test_a_caller_in_a_hurry_gets_its_answer_at_once() -> None:
     """A program with a deadline of its own is no kubelet."""
-    assert [Patience(seconds, 1).waits for seconds in (0, 30, 120, inf)] == [
+    assert [WaitingCall(seconds, 1).waits for seconds in (0, 30, 120, inf)] == [
         False,
         False,
         True,

@@ -186,14 +186,14 @@ def test_memory_is_shared_between_downloads() -> None:
     limits = NodeDownloadLimits(ManualClock())
     woken: list[str] = []
     assert limits.share_segments == WINDOW_SEGMENTS
-    with limits.taking_part(lambda: woken.append("a")):
+    with limits.registered(lambda: woken.append("a")):
         assert limits.share_segments == WINDOW_SEGMENTS
-        with limits.taking_part(lambda: woken.append("b")):
+        with limits.registered(lambda: woken.append("b")):
             assert limits.share_segments == WINDOW_SEGMENTS // 2
         assert woken == ["a"]
     with ExitStack() as downloads:
         for _ in range(20):
-            downloads.enter_context(limits.taking_part(lambda: None))
+            downloads.enter_context(limits.registered(lambda: None))
         assert limits.share_segments == LEAST_SEGMENTS
 
 

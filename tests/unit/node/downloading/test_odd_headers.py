@@ -8,7 +8,7 @@ import pytest
 
 from gpustack_delivery.errors import AttemptFault
 from gpustack_delivery.node.downloading.responses import (
-    LONGEST_WISH_SECONDS,
+    LONGEST_RETRY_AFTER_SECONDS,
     ContentRange,
     RangeRequest,
     RetryableFailure,
@@ -58,7 +58,7 @@ def test_any_header_is_judged(status: int) -> None:
     for name, value, other, beside in product(NAMES, ODD, NAMES, ("10", "bytes 0-9/10")):
         verdict = judged(status, {other: beside, name: value})
         if isinstance(verdict, RetryableFailure):
-            assert 0 <= verdict.wish_seconds <= LONGEST_WISH_SECONDS
+            assert 0 <= verdict.retry_after_seconds <= LONGEST_RETRY_AFTER_SECONDS
         elif isinstance(verdict, ContentRange):
             assert verdict.start == 0
         else:

@@ -92,14 +92,14 @@ class Node:
             disk=KernelDisk(),
         )
         self.name = name
-        self.space = Workspace(root / name, 1)
-        self.space.tree.mkdir(parents=True)
+        self.workspace = Workspace(root / name, 1)
+        self.workspace.tree.mkdir(parents=True)
         self.cancellation = Cancellation()
         self.done = threading.Event()
         self.received = {"peer": 0, "hub": 0}
         self._over = threading.Event()
         self._targets = [
-            TargetFile(found, f"{hub}/{found.path}", self.space.tree / found.path)
+            TargetFile(found, f"{hub}/{found.path}", self.workspace.tree / found.path)
             for found in MANIFEST.entries
         ]
         shape = DownloadOptions(SEGMENT, 4 * SEGMENT)
@@ -137,13 +137,13 @@ class Node:
 
     def contents(self) -> dict[str, bytes]:
         """Return what is on the disk."""
-        return {path: (self.space.tree / path).read_bytes() for path in CONTENTS}
+        return {path: (self.workspace.tree / path).read_bytes() for path in CONTENTS}
 
     def _run(self) -> None:
         with self.sync.search(MANIFEST.digest, self.cancellation) as search:
             try:
                 search.next_peer(wait=True)
-                search.begun(MANIFEST, self.space, {})
+                search.begun(MANIFEST, self.workspace, {})
                 self._fetch(search)
             except AttemptFault:
                 return
@@ -159,7 +159,7 @@ class Node:
     def _fetched_from_peers(self, search: PeerSearch) -> bool:
         while (peer := search.next_peer(wait=True)) is not None:
             count = partial(self._count, "peer")
-            fetch = partial(search.fetch, peer, MANIFEST, self.space, count)
+            fetch = partial(search.fetch, peer, MANIFEST, self.workspace, count)
             try:
                 _until_proven(fetch)
             except AttemptFault as fault:
@@ -174,7 +174,7 @@ class Node:
                 partial(
                     self._hub.fetch,
                     self._targets,
-                    self.space,
+                    self.workspace,
                     credential=lambda: None,
                     cancellation=cancellation,
                     received=partial(self._count, "hub"),

@@ -27,7 +27,7 @@ class Reviewer:
         self._reply = Reply(status, body)
         self.asked: list[Any] = []
 
-    def pass_on(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
+    def forward(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
         """Note what is asked."""
         assert timeout_seconds == 2.0
         self.asked.append(json.loads(hub_call.body)["spec"])
@@ -37,7 +37,7 @@ class Reviewer:
 class UnreachableApi:
     """An API server that does not answer."""
 
-    def pass_on(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
+    def forward(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
         """Fail."""
         raise Unreachable("the Kubernetes API does not answer")
 

@@ -194,7 +194,7 @@ class FakeApiServer:
     def __init__(self) -> None:
         self.note, self.sent = "one", 0
 
-    def pass_on(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
+    def forward(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
         """Answer for the stored document, and with 304 to who has it already."""
         assert (hub_call.method, hub_call.target) == ("GET", STORED_PATH)
         assert timeout_seconds <= 5
@@ -250,7 +250,7 @@ def test_the_index_leads_to_documents_by_their_hash() -> None:
 def test_it_is_unavailable_until_the_first_fetch(fails: str) -> None:
     """A client is told to try again at once; what was read stays when the next reading fails."""
     front = FakeApiServer()
-    answer = front.pass_on
+    answer = front.forward
 
     def fail(hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
         if fails == "silent":
@@ -258,15 +258,15 @@ def test_it_is_unavailable_until_the_first_fetch(fails: str) -> None:
         answer(hub_call, timeout_seconds=timeout_seconds)
         return Reply(403, b"{}", "") if fails == "refused" else Reply(200, b"[]", "")
 
-    front.pass_on = fail  # type: ignore[method-assign]  # the API server fails for a while
+    front.forward = fail  # type: ignore[method-assign]  # the API server fails for a while
     api = following(front)
     with pytest.raises(StatusError) as refused:
         ask(api, "/openapi/v3")
     assert refused.value.code == 503
-    front.pass_on = answer  # type: ignore[method-assign]
+    front.forward = answer  # type: ignore[method-assign]
     assert api.read()
     assert ask(api, "/openapi/v3")[0] == 200
-    front.pass_on = fail  # type: ignore[method-assign]
+    front.forward = fail  # type: ignore[method-assign]
     assert not api.read()
     assert ask(api, "/openapi/v3")[0] == 200
 

@@ -33,7 +33,7 @@ class OneArtifact:
     def __init__(self, status: int, body: Any) -> None:
         self._told = Reply(status, body)
 
-    def pass_on(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
+    def forward(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
         """Answer with the artifact, whatever is asked."""
         assert timeout_seconds <= 3
         return self._told

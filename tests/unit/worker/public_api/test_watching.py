@@ -58,7 +58,7 @@ class Server:
         self.asked: list[dict[str, str]] = []
         self._answers = list(answers)
 
-    def pass_on(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
+    def forward(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
         """Note the query and give the next answer."""
         self.asked.append(dict(parse_qsl(urlsplit(hub_call.target).query)))
         answer = self._answers.pop(0)
@@ -148,12 +148,12 @@ def test_close_during_a_reconnect_closes_the_new_watch() -> None:
     late = WatchReply()
     server = Server(silent(), late)
     events = server.watch("")
-    pass_on = server.pass_on
+    forward = server.forward
 
     def hang_up(hub_call: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
         events.close()
-        return pass_on(hub_call, timeout_seconds=timeout_seconds)
+        return forward(hub_call, timeout_seconds=timeout_seconds)
 
-    server.pass_on = hang_up  # type: ignore[method-assign]  # a client hangs up just then
+    server.forward = hang_up  # type: ignore[method-assign]  # a client hangs up just then
     assert received(events) == []
     assert late.closed

@@ -8,27 +8,27 @@ import threading
 import pytest
 
 from gpustack_delivery.adapters import shutdown as adapter
-from gpustack_delivery.adapters.shutdown import ending, interruptible
+from gpustack_delivery.adapters.shutdown import interruptible, shutdown_signals
 from spec_tests.waiting import eventually
 
 
 def listener() -> int:
     """Return the thread that waits for the signals; no other of this process holds them back."""
-    return next(each.ident or 0 for each in threading.enumerate() if each.name == "ending")
+    return next(each.ident or 0 for each in threading.enumerate() if each.name == "shutdown")
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_ends_the_wait_however_often_it_comes(number: signal.Signals) -> None:
     """Before the wait, and again after it: it ends once, and nothing is left to end anything."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [])
-    told: list[signal.Signals] = []
-    with ending() as end:
-        end.told = lambda: told.append(number)
+    on_signal: list[signal.Signals] = []
+    with shutdown_signals() as shutdown:
+        shutdown.on_signal = lambda: on_signal.append(number)
         signal.pthread_kill(listener(), number)
-        end.wait()
-        eventually(lambda: told, "the word")
+        shutdown.wait()
+        eventually(lambda: on_signal, "the word")
         signal.pthread_kill(threading.get_ident(), number)
-    assert told == [number]
+    assert on_signal == [number]
     assert not signal.sigpending()
     assert signal.pthread_sigmask(signal.SIG_BLOCK, []) == before
 
@@ -37,19 +37,19 @@ def test_what_still_waits_after_a_while_is_hurried(monkeypatch: pytest.MonkeyPat
     """Only in a program that was told to stop and has not ended."""
     monkeypatch.setattr(adapter, "ORDERLY_SECONDS", 0.0)
     hurried = threading.Event()
-    with ending() as end:
-        end.hurry = hurried.set
+    with shutdown_signals() as shutdown:
+        shutdown.on_timeout = hurried.set
     assert not hurried.is_set()
-    with ending() as end:
-        end.hurry = hurried.set
+    with shutdown_signals() as shutdown:
+        shutdown.on_timeout = hurried.set
         signal.pthread_kill(listener(), signal.SIGTERM)
-        eventually(hurried.is_set, "the hurry")
+        eventually(hurried.is_set, "the timeout")
 
 
 def test_threads_that_start_meanwhile_leave_the_signal_alone() -> None:
     """They inherit what is held back."""
     held: list[set[int]] = []
-    with ending():
+    with shutdown_signals():
         thread = threading.Thread(
             target=lambda: held.append(set(signal.pthread_sigmask(signal.SIG_BLOCK, [])))
         )
