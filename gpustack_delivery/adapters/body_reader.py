@@ -13,6 +13,7 @@ import io
 import select
 import socket
 import ssl
+import threading
 from typing import Any, Final
 
 READ_BYTES: Final = 512 << 10
@@ -21,6 +22,9 @@ READ_BYTES: Final = 512 << 10
 _BATCH_BYTES: Final = 256 << 10
 _BATCH_MILLISECONDS: Final = 20
 _RECORD_BYTES: Final = 16 << 10
+# Threads that decrypt side by side hand the GIL back and forth for every record, which costs more
+# than taking turns. Nothing waits for the network under this lock.
+_decrypting: Final = threading.Lock()
 
 
 class BodyReader:
@@ -58,7 +62,8 @@ class BodyReader:
             self._wait_for(min(len(view) - _RECORD_BYTES, _BATCH_BYTES))
         count = int(self._connection.recv_into(view))
         if 0 < count < len(view) and isinstance(self._connection, ssl.SSLSocket):
-            count += self._read_arrived(view[count:])
+            with _decrypting:
+                count += self._read_arrived(view[count:])
         return count
 
     def _wait_for(self, size_bytes: int) -> None:
