@@ -26,7 +26,7 @@ from typing import Final
 from gpustack_delivery.adapters import kernel
 from gpustack_delivery.node.workspace import occupied_bytes
 
-RESERVED_BYTES: Final = 64 << 20
+RESERVED_BYTES: Final = 16 << 20
 _REFUSED: Final = frozenset({errno.EINVAL, errno.EOPNOTSUPP})
 _NO_PREALLOCATION: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 # Without waiting: a pipe in a file's place is refused, where it would hold us up for ever.
