@@ -23,7 +23,7 @@ from tests.performance.scenarios import SMALL, Scenario, served
 from tests.performance.site import MIB, OfferedModel, PluginProcess, Site, site
 
 _FLEETS: Final = (1, 4, 8)
-_LINK_BITS_PER_SECOND: Final = 200_000_000
+_LINK_BITS_PER_SECOND: Final = 100_000_000  # at twice that, eight plugins fill two cores
 _MODEL: Final = Scenario("four files of 64 MiB", 4, 64 << 20, tls=False, limits={})
 
 
