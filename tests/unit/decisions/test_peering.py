@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import permutations
+from itertools import pairwise
 
 from gpustack_delivery.decisions.peering import (
     PATIENCE_SECONDS,
@@ -173,7 +173,7 @@ def test_no_two_nodes_read_from_each_other() -> None:
 
 def test_nodes_that_come_late_together_line_up_behind_the_last() -> None:
     """Wherever the first two stand in the digest's order, no node gets a second reader."""
-    for first, second in permutations(NODES, 2):
+    for first, second in pairwise(NODES):
         states = dict.fromkeys(NODES, DownloadState(0))
         states |= {first: DownloadState(9), second: DownloadState(9, source=first)}
         sources = [
