@@ -80,7 +80,13 @@ SHARDS: Final = Scenario(
 SMALL: Final = Scenario("ten files of 4 KiB", 10, 4 << 10, tls=False, limits={})
 SCENARIOS: Final = (
     ONE_FILE,
-    Scenario("one file of 1 GiB, https", 1, 1 << 30, tls=True, limits={SNAPSHOT: 1.0, ARIA2: 0.90}),
+    Scenario(
+        "one file of 1 GiB, https",
+        1,
+        1 << 30,
+        tls=True,
+        limits={SNAPSHOT: 0.6, ARIA2: 0.65, CURL: 1.25},
+    ),
     SHARDS,
     Scenario("5000 files of 4 KiB, http", 5000, 4 << 10, tls=False, limits={SNAPSHOT: 0.5}),
 )
