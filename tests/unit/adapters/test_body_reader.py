@@ -76,5 +76,5 @@ def test_an_end_comes_after_the_bytes_before_it(ends: Ends) -> None:
     """Bytes and the end of the body in one go: first the bytes, then nothing."""
     server, reader = ends
     server.sendall(RECORD)
-    server.close()
+    socket.socket.shutdown(server, socket.SHUT_WR)
     assert [read(reader), read(reader)] == [RECORD, b""]
