@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -87,6 +87,16 @@ def holders(own_node: str, states: PeerStates) -> tuple[Peer, ...]:
         if entry.state is ModelState.READY and node in states.peers
     )
     return tuple(sorted(ready, key=lambda peer: _rank(own_node, peer.node)))
+
+
+def fast_enough(ready: Sequence[Peer], rates: Mapping[Peer, float]) -> list[Peer]:
+    """Return the peers with more than a third of the best rate, and those not measured yet.
+
+    Below a third, waiting for a peer's segments costs more than they bring. If no peer sends
+    anything, all are returned.
+    """
+    best = max((rates.get(peer, 0.0) for peer in ready), default=0.0)
+    return [peer for peer in ready if peer not in rates or rates[peer] * 3 > best] or list(ready)
 
 
 def awaited(

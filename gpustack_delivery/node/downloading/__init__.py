@@ -3,6 +3,7 @@
     NodeDownloadLimits  one a node: concurrency, bandwidth and memory that all downloads share
     Downloader          one a configuration of `spec.hub`; `fetch` does an attempt's downloading
     TargetFile          a file to fetch: manifest entry, URL, destination
+    Mirror              one of several servers that a `fetch` reads from at once
     Cancellation        ends one attempt from any thread
     resumable           what a `fetch` would not ask for again
     start_over          has it ask again for files that are not whole
@@ -24,13 +25,16 @@ from gpustack_delivery.node.downloading.checkpoints import (
 )
 from gpustack_delivery.node.downloading.engine import Downloader
 from gpustack_delivery.node.downloading.files import DownloadOptions, disk_fault
-from gpustack_delivery.node.downloading.limits import NodeDownloadLimits
+from gpustack_delivery.node.downloading.limits import NodeDownloadLimits, RequestSlots
+from gpustack_delivery.node.downloading.mirrors import Mirror
 
 __all__ = [
     "Cancellation",
     "DownloadOptions",
     "Downloader",
+    "Mirror",
     "NodeDownloadLimits",
+    "RequestSlots",
     "TargetFile",
     "disk_fault",
     "resumable",

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from gpustack_delivery.adapters.open_requests import OpenRequest, tracked_by
+from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import ClockEvent
 
@@ -56,6 +57,12 @@ class Cancellation:
         cancelled = ClockEvent(clock)
         with self.attached(cancelled.set):
             cancelled.wait(seconds)
+
+    def sleep(self, clock: Clock, seconds: float) -> None:
+        """Like `pause`, but raise `AttemptFault` if the attempt is cancelled."""
+        self.pause(clock, seconds)
+        if self._requested:
+            raise AttemptFault(FailureReason.CANCELED)
 
     @contextmanager
     def aborts_requests(self) -> Iterator[None]:

@@ -20,6 +20,7 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import cycle
 from typing import Final
 
 from gpustack_delivery.adapters.hashing import Hashing
@@ -42,6 +43,7 @@ from gpustack_delivery.node.downloading.files import (
     disk_fault,
 )
 from gpustack_delivery.node.downloading.limits import DownloadEnded, NodeDownloadLimits
+from gpustack_delivery.node.downloading.mirrors import Mirror
 from gpustack_delivery.node.downloading.responses import mismatch
 from gpustack_delivery.node.downloading.work import DownloadQueue, Task
 from gpustack_delivery.node.workspace import Workspace
@@ -85,6 +87,7 @@ class Downloader:
         credential: Callable[[], Token | None],
         cancellation: Cancellation,
         received: Callable[[int], None],
+        mirrors: Sequence[Mirror] = (),
     ) -> None:
         """Make every target whole, verified and synced, going on where an earlier call stopped.
 
@@ -94,6 +97,7 @@ class Downloader:
             cancellation: ends the call early, from any thread.
             received: is told of bytes that came over the network and were kept, from several
                 threads; with `resumable_bytes` before the call they add up to the total.
+            mirrors: servers to read from at once; the targets' URLs are then relative to theirs.
 
         Raises:
             AttemptFault: why not; what is on disk stays for a resume, except a file with wrong
@@ -116,9 +120,8 @@ class Downloader:
             received=received,
             retries=self._options.retries,
         )
-        threads = _AttemptThreads(
-            work, context, DurableFiles(checkpoints, self._disk), self._options.checkpoint_bytes
-        )
+        durable = DurableFiles(checkpoints, self._disk)
+        threads = _AttemptThreads(work, context, durable, self._options.checkpoint_bytes, mirrors)
         with self._limits.registered(work.wake), cancellation.attached(threads.cancel):
             threads.run(files)
         if work.fault is not None:
@@ -160,7 +163,10 @@ class _AttemptThreads:
         context: FetchContext,
         durable_files: DurableFiles,
         checkpoint_bytes: int,
+        mirrors: Sequence[Mirror],
     ) -> None:
+        self._mirrors = cycle(mirrors)
+        self._most_fetchers = min(work.pieces, sum(m.slots.count for m in mirrors) or work.pieces)
         self._checkpoint_bytes = checkpoint_bytes
         self._work = work
         self._context = context
@@ -279,9 +285,9 @@ class _AttemptThreads:
             self._fail(disk_fault(error))
 
     def _add_fetchers(self) -> None:
-        wanted = min(self._context.limits.concurrency, self._work.pieces)
+        wanted = min(self._context.limits.concurrency, self._most_fetchers)
         while self._growing and len(self._fetchers) < wanted and self._work.enter():
-            fetcher = Fetcher(self._context)
+            fetcher = Fetcher(self._context, next(self._mirrors, None))
             first = not self._fetchers
             self._fetchers.append(fetcher)  # at once: an attempt that ends looks for its requests
             name, fetch = f"fetch-{len(self._fetchers)}", partial(self._fetch, fetcher)
@@ -306,9 +312,7 @@ class _AttemptThreads:
     def _fail(self, fault: Exception) -> None:
         self._work.fail(fault)
         for fetcher in list(self._fetchers):
-            activity = fetcher.activity
-            if activity is not None:
-                activity.open_request.abort()
+            fetcher.abort()
         self._context.limits.wake()
 
     def _start(self, name: str, target: Task, left: Task, *, first: bool) -> bool:
@@ -337,5 +341,6 @@ class _AttemptThreads:
 
 
 def _log_detail(file: IncomingFile) -> str:
-    """Return what only the log may say: which file of which source."""
-    return f"path={file.target.entry.path!r} url={redacted_url(file.target.url)}"
+    """Return the file's path and URL, which name a tenant and so go only to the log."""
+    path, url = f"path={file.target.entry.path!r}", file.target.url
+    return path if url.startswith("/") else f"{path} url={redacted_url(url)}"

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -31,6 +31,7 @@ from gpustack_delivery.adapters.http import (
 from gpustack_delivery.adapters.redirects import same_place
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading.limits import DownloadEnded, NodeDownloadLimits
+from gpustack_delivery.node.downloading.mirrors import Mirror
 from gpustack_delivery.node.downloading.responses import (
     CONTENT,
     LONGEST_RETRY_AFTER_SECONDS,
@@ -125,7 +126,8 @@ class _OpenResponse:
 class Fetcher:
     """Fetches segments one after another on one thread; another thread may look at `activity`."""
 
-    def __init__(self, context: FetchContext) -> None:
+    def __init__(self, context: FetchContext, mirror: Mirror | None = None) -> None:
+        self._mirror = mirror
         self._context = context
         self._random = random.Random()  # noqa: S311 - spreads retries, guards nothing
         self._open: _OpenResponse | None = None
@@ -160,6 +162,17 @@ class Fetcher:
             AttemptFault: the source refuses, fails for good, or has another file.
             DownloadEnded: the attempt is over; what came until then is in the segment.
         """
+        with self._mirror.fetching() if self._mirror else nullcontext():
+            self._retry(segment, accepted)
+
+    def abort(self) -> None:
+        """End the running request, or the wait for a mirror's slot, from another thread."""
+        if (activity := self.activity) is not None:
+            activity.open_request.abort()
+        if self._mirror:
+            self._mirror.slots.wake()
+
+    def _retry(self, segment: Segment, accepted: Callable[[ContentRange], None]) -> None:
         failures = 0
         while True:
             before = segment.received
@@ -227,18 +240,22 @@ class Fetcher:
         source, clock = segment.source, self._context.clock
         last = segment.start + segment.length - 1
         byte_range = {"Range": f"bytes={wanted}-{last}"} if source.takes_ranges else {}
+        url = source.url
         with ExitStack() as held:
+            if self._mirror:  # first, so that waiting for a busy mirror holds no slot of the node
+                held.enter_context(self._mirror.slots.hold(self._context.over))
+                url = self._mirror.base_url + url
             held.enter_context(self._context.limits.slot(self._context.over))
             asked_at = clock.monotonic()
             stream = self._send_signed(source, byte_range)
             if stream is None:
-                stream = self._send(source.url, self._context.credential(), byte_range)
+                stream = self._send(url, self._context.credential(), byte_range)
             held.callback(stream.close)
-            redirected = not same_place(source.url, stream.url)
+            redirected = not same_place(url, stream.url)
             request = RangeRequest(wanted, source.size, redirected, clock.now())
             body = check_response(stream.status, stream.headers, request)
             self._answer_seconds = clock.monotonic() - asked_at
-            if redirected:
+            if redirected and not self._mirror:  # no mirror may steer the others' requests
                 source.signed_url = stream.url
             assert self.activity is not None  # noqa: S101 - `_send` has set it
             return _OpenResponse(stream, source, body, body.start, held.pop_all(), self.activity)
@@ -278,6 +295,8 @@ class Fetcher:
             if not gap:
                 segment.received += count
                 self._context.received(count)
+                if self._mirror:
+                    self._mirror.received(count)
 
     def _read(self, answer: _OpenResponse, view: memoryview) -> int:
         limits, activity = self._context.limits, answer.activity

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Final
 
 from gpustack_delivery.ports import Clock
@@ -34,6 +34,41 @@ class DownloadEnded(Exception):
     """The download that waits for its turn is over."""
 
 
+class RequestSlots:
+    """A semaphore whose size can change and whose waits end with their download."""
+
+    def __init__(self, clock: Clock, count: int) -> None:
+        self.count = count
+        self._clock = clock
+        self._changed = threading.Condition()
+        self._held = 0
+
+    @contextmanager
+    def hold(self, over: Callable[[], bool]) -> Iterator[None]:
+        """Wait for a slot and hold it.
+
+        Raises:
+            DownloadEnded: `over` came true while waiting.
+        """
+        with self._changed:
+            while self._held >= self.count:
+                if over():
+                    raise DownloadEnded
+                self._clock.wait(self._changed, None)
+            self._held += 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._held -= 1
+                self._changed.notify()
+
+    def wake(self) -> None:
+        """Make waiting threads check `count` and their `over` again."""
+        with self._changed:
+            self._changed.notify_all()
+
+
 class NodeDownloadLimits:
     """The node's limits; thread-safe.
 
@@ -46,8 +81,7 @@ class NodeDownloadLimits:
     def __init__(self, clock: Clock, *, concurrency: int = 8, bytes_per_second: int = 0) -> None:
         self._clock = clock
         self._changed = threading.Condition()
-        self._concurrency = max(1, concurrency)
-        self._running = 0
+        self._slots = RequestSlots(clock, max(1, concurrency))
         self._rate = max(0, bytes_per_second)
         self._tokens = float(self._burst())
         self._filled_at = clock.monotonic()
@@ -56,7 +90,7 @@ class NodeDownloadLimits:
     @property
     def concurrency(self) -> int:
         """Return how many requests may run at once."""
-        return self._concurrency
+        return self._slots.count
 
     @property
     def bytes_per_second(self) -> int:
@@ -72,7 +106,7 @@ class NodeDownloadLimits:
         """Apply new numbers to everything that runs."""
         with self._changed:
             self._fill()
-            self._concurrency = max(1, concurrency)
+            self._slots.count = max(1, concurrency)
             self._rate = max(0, bytes_per_second)
             self._tokens = min(self._tokens, self._burst())
             downloads = list(self._downloads)
@@ -82,6 +116,7 @@ class NodeDownloadLimits:
 
     def wake(self) -> None:
         """Let everyone who waits here look again at what they wait for."""
+        self._slots.wake()
         with self._changed:
             self._changed.notify_all()
 
@@ -99,25 +134,9 @@ class NodeDownloadLimits:
             for wake_other in others:
                 wake_other()
 
-    @contextmanager
-    def slot(self, over: Callable[[], bool]) -> Iterator[None]:
-        """Hold one of the node's requests.
-
-        Raises:
-            DownloadEnded: `over` came true while waiting.
-        """
-        with self._changed:
-            while self._running >= self._concurrency:
-                if over():
-                    raise DownloadEnded
-                self._clock.wait(self._changed, None)
-            self._running += 1
-        try:
-            yield
-        finally:
-            with self._changed:
-                self._running -= 1
-                self._changed.notify()
+    def slot(self, over: Callable[[], bool]) -> AbstractContextManager[None]:
+        """Hold one of the node's request slots; see `RequestSlots.hold`."""
+        return self._slots.hold(over)
 
     def take(self, wanted: int, over: Callable[[], bool]) -> int:
         """Wait for bandwidth and return how many bytes may be read now, at least 1.

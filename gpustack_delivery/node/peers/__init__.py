@@ -6,7 +6,6 @@
     partial_trees   what others may read of the downloads that run here
     serving         the HTTPS listener
     discovery       who holds a digest, and who downloads it
-    streams         the requests that one source may get
     pulling         a listing and files from one peer
     source_monitor  whether a node that still downloads remains a good source
     ready_peers     which of those that have the whole tree

@@ -10,7 +10,7 @@ Rules: PS-CLI-01, PS-CLI-02, NS-DL-05.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import quote
@@ -25,13 +25,14 @@ from gpustack_delivery.node.downloading import (
     Cancellation,
     Downloader,
     DownloadOptions,
+    Mirror,
     NodeDownloadLimits,
+    RequestSlots,
     TargetFile,
     disk_fault,
     start_over,
 )
 from gpustack_delivery.node.peers.options import PeerOptions
-from gpustack_delivery.node.peers.streams import PeerLimits
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.redaction import Token
@@ -66,7 +67,8 @@ class PeerClients:
         self, options: PeerOptions, limits: NodeDownloadLimits, clock: Clock, disk: Disk
     ) -> None:
         self._options = options
-        self._streams = PeerLimits(clock, limits, options.streams_per_source)
+        self._limits = limits
+        self._slots: dict[str, RequestSlots] = {}
         self._clock = clock
         self._disk = disk
         self._hashing = Hashing()
@@ -129,39 +131,46 @@ class PeerClients:
                     found[peer.node] = None
         return found
 
+    def mirrors(self, peers: Iterable[Peer], digest: str) -> dict[Peer, Mirror]:
+        """Return the peers as mirrors of a tree; all downloads share a peer's request slots."""
+        mirrors = {}
+        for peer in peers:
+            slots = RequestSlots(self._clock, self._options.streams_per_source)
+            url = _tree_url(peer, digest, partial=peer.partial)
+            mirrors[peer] = Mirror(self._clock, url, self._slots.setdefault(peer.url, slots))
+        return mirrors
+
     def fetch(
         self,
-        peer: Peer,
+        mirrors: Mapping[Peer, Mirror],
         manifest: Manifest,
         workspace: Workspace,
         cancellation: Cancellation,
         received: Callable[[int], None],
     ) -> None:
-        """Download what is missing of a tree from one peer.
+        """Download what is missing of a tree from all these peers at once.
 
         Args:
             received: see `Downloader.fetch`.
 
         Raises:
-            AttemptFault: the peer did not deliver; what it did deliver stays.
+            AttemptFault: a peer failed, or a file is wrong; the checkpoints stay.
         """
-        base = _tree_url(peer, manifest.digest, partial=peer.partial) + "/files/"
-        targets = _targets(manifest, workspace, base)
-        limits = self._streams.of(peer.url)
         downloader = Downloader(
             self._http,
-            limits,
+            self._limits,
             self._clock,
             self._disk,
             self._hashing,
-            options=_PARTIAL if peer.partial else _PUBLISHED,
+            options=_PARTIAL if any(peer.partial for peer in mirrors) else _PUBLISHED,
         )
         downloader.fetch(
-            targets,
+            _targets(manifest, workspace),
             workspace,
             credential=self.credential,
             cancellation=cancellation,
             received=received,
+            mirrors=list(mirrors.values()),
         )
 
     def start_over(self, manifest: Manifest, workspace: Workspace) -> None:
@@ -192,9 +201,9 @@ class PeerClients:
             return None
 
 
-def _targets(manifest: Manifest, workspace: Workspace, base: str = "") -> list[TargetFile]:
+def _targets(manifest: Manifest, workspace: Workspace) -> list[TargetFile]:
     return [
-        TargetFile(entry, base + quote(entry.path, safe="/"), workspace.tree / entry.path)
+        TargetFile(entry, "/files/" + quote(entry.path, safe="/"), workspace.tree / entry.path)
         for entry in manifest.entries
     ]
 

@@ -1,99 +1,70 @@
-"""Which of the nodes that have the whole tree is read from: the first, or one that is much faster.
+"""Which of the peers that have the whole tree a download reads from, several at once.
 
-How fast a node sends shows only when it is read from. So where the rest would take minutes, another
-one is tried for some seconds, and kept if it is twice as fast. That happens a few times at most,
-and what came stays either way. The hub is not tried: it is to send one copy for all nodes.
+A file is hashed in order, so one slow peer would hold up the others: it is replaced. The hub is
+never tried for speed, because it is to send one copy for all nodes.
 
-`searching` uses it. Rules: PS-CLI-02.
+Rules: PS-CLI-02.
 """
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
-from gpustack_delivery.decisions.peering import Peer
+from gpustack_delivery.decisions.peering import Peer, fast_enough
 from gpustack_delivery.errors import AttemptFault, FailureReason
-from gpustack_delivery.node.peers.hub_turns import (
-    MEASURED_SECONDS,
-    MIN_REMAINING_TRIALS,
-    TRIAL_SECONDS,
-)
+from gpustack_delivery.node.downloading import Mirror
 from gpustack_delivery.ports import Clock
 
-TRIALS: Final = 3
+PEERS_AT_ONCE: Final = 4
+CANDIDATES: Final = 8
+"""Bounds how often a download changes its peers in a large cluster."""
+BYTES_PER_PEER: Final = 16 << 20
+"""Less is not worth another listing and connection."""
+MEASURED_SECONDS: Final = 6.0
 
 
-class PeerTrial(AttemptFault):
-    """The source is all right, and another one may be much faster, or was not."""
+class ChangePeers(AttemptFault):
+    """The download goes on with another choice of peers; this fault blames none of them."""
 
 
 class ReadyPeers:
-    """Decides for one attempt, which reads from one of them at a time."""
+    """One attempt's choice. Used by one thread at a time."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._lock = threading.Lock()
-        self._untried: list[Peer] = []
-        self._tried: set[str] = set()
-        self._kept = ""
-        self._due = False
-        self._to_beat: float | None = None
-        self._began = 0.0
-        self._received = 0
+        self._candidates: Sequence[Peer] = ()
+        self._rates: dict[Peer, float] = {}
+        self._measured_at = 0.0
+        self._most = PEERS_AT_ONCE
 
-    def choose(self, ready: Sequence[Peer]) -> Peer | None:
-        """Return the one to read from now, None if there is none.
+    def first(self, ready: Sequence[Peer]) -> Peer | None:
+        """Take the peers that are ready now, in order of preference; return the first to use."""
+        self._candidates = ready[:CANDIDATES]
+        return next(iter(fast_enough(self._candidates, self._rates)), None)
 
-        Args:
-            ready: those that have not failed, the one to begin with first.
-        """
-        self._untried = [peer for peer in ready if peer.url not in self._tried]
-        self._due = self._due and bool(self._untried)
-        if self._due:
-            return self._untried[0]
-        return next((peer for peer in ready if peer.url == self._kept), next(iter(ready), None))
+    def beside(self, first: Peer, missing_bytes: int) -> list[Peer]:
+        """Return the peers to read from together with one."""
+        others = [peer for peer in fast_enough(self._candidates, self._rates) if peer != first]
+        return others[: min(self._most - 1, missing_bytes // BYTES_PER_PEER)]
 
-    def begins(self, peer: Peer) -> None:
-        """Note that a peer is read from."""
-        self._tried.add(peer.url)
-        self._untried = [other for other in self._untried if other.url != peer.url]
-        if not self._due:
-            self._kept, self._to_beat = peer.url, None
-        self._due = False
-        self._measure()
+    def use_one_at_a_time(self) -> None:
+        """Stop mixing peers, so that the next wrong file shows which one sent it."""
+        self._most = 1
 
-    def received(self, size_bytes: int) -> None:
-        """Count bytes that came from it; for any thread."""
-        with self._lock:
-            self._received += size_bytes
+    def start_measuring(self) -> None:
+        """Begin a period over which speeds are compared."""
+        self._measured_at = self._clock.monotonic()
 
-    def look(self, peer: Peer, missing_bytes: int) -> PeerTrial | None:
-        """Return a reason to read from another one, None to stay.
-
-        Args:
-            peer: the one that is read from.
-            missing_bytes: the rest of the tree.
-        """
-        seconds = self._clock.monotonic() - self._began
-        rate = self._received / max(seconds, 1e-9)
-        if self._to_beat is not None:
-            if seconds < TRIAL_SECONDS:
-                return None
-            if rate < 2 * self._to_beat:
-                return PeerTrial(FailureReason.SOURCE_UNAVAILABLE, "it is not much faster")
-            self._kept, self._to_beat = peer.url, None
-            self._measure()
+    def check(self, mirrors: Mapping[Peer, Mirror]) -> ChangePeers | None:
+        """Return a fault if a peer in use has become too slow."""
+        if self._clock.monotonic() - self._measured_at < MEASURED_SECONDS:
             return None
-        worth_it = missing_bytes > rate * TRIAL_SECONDS * MIN_REMAINING_TRIALS
-        if seconds < MEASURED_SECONDS or not (worth_it and self._untried):
-            return None
-        if len(self._tried) > TRIALS:
-            return None
-        self._due, self._to_beat = True, rate
-        return PeerTrial(FailureReason.SOURCE_UNAVAILABLE, "it is slow, and another may be faster")
-
-    def _measure(self) -> None:
-        with self._lock:
-            self._began, self._received = self._clock.monotonic(), 0
+        self.start_measuring()
+        for peer, mirror in mirrors.items():
+            if (rate := mirror.measure()) is not None:
+                self._rates[peer] = rate
+        if slow := mirrors.keys() - fast_enough(self._candidates, self._rates):
+            nodes = ", ".join(sorted(peer.node for peer in slow))
+            return ChangePeers(FailureReason.SOURCE_UNAVAILABLE, f"slower than others: {nodes}")
+        return None

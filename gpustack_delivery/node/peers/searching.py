@@ -4,10 +4,6 @@
 node, or with None when there is none. It waits a short moment at first, for the statuses of nodes
 that began together to be published.
 
-A node of an older version cannot be read from while it downloads. It is waited for as long as its
-download moves: not any more after five minutes, or what a status may take to tell of a large tree's
-next step; and after one when its plugin is gone.
-
 A peer that fails in any way is set aside for a minute by the node, and for good by the attempt.
 
 Rules: PS-CLI-01, PS-CLI-02, NS-REQ-05.
@@ -19,6 +15,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from gpustack_delivery.decisions.peering import (
@@ -29,16 +26,16 @@ from gpustack_delivery.decisions.peering import (
     downloading,
     holders,
     nearest_before,
-    patience_seconds,
     reads_from,
 )
 from gpustack_delivery.errors import AttemptFault, DiskFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation
 from gpustack_delivery.node.peers.discovery import PeerDirectory
 from gpustack_delivery.node.peers.hub_turns import BetterSource, HubTrial, HubTurns
+from gpustack_delivery.node.peers.older_nodes import await_download
 from gpustack_delivery.node.peers.partial_trees import PartialTree
 from gpustack_delivery.node.peers.pulling import PeerClients
-from gpustack_delivery.node.peers.ready_peers import PeerTrial, ReadyPeers
+from gpustack_delivery.node.peers.ready_peers import ChangePeers, ReadyPeers
 from gpustack_delivery.node.peers.source_monitor import (
     CircularSource,
     SlowSource,
@@ -49,11 +46,8 @@ from gpustack_delivery.node.peers.source_monitor import (
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.node_store import ModelState
 
 GATHER_SECONDS: Final = 2.0
-LOOK_SECONDS: Final = 5.0
-GONE_SECONDS: Final = 60.0
 ASKED_NODES: Final = 8
 """How many nodes are asked how far they are."""
 _log = logging.getLogger(__name__)
@@ -124,7 +118,7 @@ class PeerSearch:
                 return None
             if not self._gathered:
                 self._gathered = True
-                self._pause(GATHER_SECONDS)
+                self._cancellation.sleep(self._clock, GATHER_SECONDS)
                 continue
             ahead, unreadable = self._ahead(states, self._left_for_hub)
             if ahead:
@@ -133,7 +127,10 @@ class PeerSearch:
             node = awaited(self._digest, own, states, begun=self._begun, stuck=passed_over)
             if not node:
                 return None
-            self._await(node)
+            if not await_download(
+                node, self._digest, self._directory, self._clock, self._cancellation
+            ):
+                self._stuck.add(node)
         return None
 
     @contextmanager
@@ -156,13 +153,13 @@ class PeerSearch:
             with watched(look, self._clock, self._cancellation) as download:
                 yield download
         except AttemptFault as fault:
-            if not trial or fault.reason is FailureReason.CANCELED or isinstance(fault, DiskFault):
+            if not trial or _is_local(fault):
                 raise
             raise BetterSource(fault.reason, str(fault), detail=fault.detail) from None
 
     def _holder(self, states: PeerStates) -> Peer | None:
         ready = holders(self._directory.own_node, states)
-        return self._ready.choose([peer for peer in ready if peer.url not in self._failed])
+        return self._ready.first([peer for peer in ready if peer.url not in self._failed])
 
     def _ahead(self, states: PeerStates, before: str = "") -> tuple[Peer | None, set[str]]:
         """Return a peer to read from while it downloads, and those that let nobody do so.
@@ -194,9 +191,9 @@ class PeerSearch:
     def fetch(
         self, peer: Peer, manifest: Manifest, workspace: Workspace, received: Callable[[int], None]
     ) -> None:
-        """Download what is missing of a tree from one peer.
+        """Download the rest of a tree from a peer and, if it is ready, from other ready ones.
 
-        One that holds the tree must show a true listing first.
+        A ready peer must show the right listing first.
 
         Raises:
             AttemptFault: it did not deliver, or another does much better; what came stays.
@@ -217,15 +214,14 @@ class PeerSearch:
                 return fault
             return self._hub_turns.look_at_node(state.readable_bytes, manifest.size_bytes)
 
+        mirrors = self._peers.mirrors([peer], self._digest)
         try:
             with watched(look, self._clock, self._cancellation) as cancellation:
-                self._peers.fetch(peer, manifest, workspace, cancellation, received)
+                self._peers.fetch(mirrors, manifest, workspace, cancellation, received)
         except AttemptFault as fault:
             wrong = fault.reason is FailureReason.INTEGRITY_MISMATCH
             if wrong or isinstance(fault, StartedOver):
-                self._peers.start_over(
-                    manifest, workspace
-                )  # other files may have wrong bytes as well
+                self._peers.start_over(manifest, workspace)  # other files may be wrong too
             raise (monitor.wrong_bytes(self._digest) if wrong else None) or fault from None
         finally:
             self._own.source = ""
@@ -233,20 +229,29 @@ class PeerSearch:
     def _fetch_ready(
         self, peer: Peer, manifest: Manifest, workspace: Workspace, received: Callable[[int], None]
     ) -> None:
-        if peer.url not in self._proven:
-            self._listing(peer)
-        self._ready.begins(peer)
-
-        def count(size_bytes: int) -> None:
-            self._ready.received(size_bytes)
-            received(size_bytes)
-
-        def look() -> AttemptFault | None:
-            missing_bytes = manifest.size_bytes - self._own.state.readable_bytes
-            return self._ready.look(peer, missing_bytes)
-
-        with watched(look, self._clock, self._cancellation) as cancellation:
-            self._peers.fetch(peer, manifest, workspace, cancellation, count)
+        missing_bytes = manifest.size_bytes - self._own.state.readable_bytes
+        peers = [peer, *self._ready.beside(peer, missing_bytes)]
+        for each in peers:
+            if each.url not in self._proven:
+                with self._recording_failure(each):
+                    self._listing(each)
+        if any(each.url in self._failed for each in peers):
+            raise ChangePeers(FailureReason.SOURCE_UNAVAILABLE, "a peer has no usable listing")
+        mirrors = self._peers.mirrors(peers, self._digest)
+        self._ready.start_measuring()
+        check = partial(self._ready.check, mirrors)
+        try:
+            with watched(check, self._clock, self._cancellation) as cancellation:
+                self._peers.fetch(mirrors, manifest, workspace, cancellation, received)
+        except AttemptFault as fault:
+            if len(peers) == 1 or _is_local(fault) or isinstance(fault, ChangePeers):
+                raise
+            faults = {each: mirror.fault for each, mirror in mirrors.items() if mirror.fault}
+            for each, own_fault in faults.items():
+                self.failed(each, own_fault)
+            if not faults:  # a file has the wrong hash, and any of them may have caused that
+                self._ready.use_one_at_a_time()
+            raise ChangePeers(FailureReason.SOURCE_UNAVAILABLE, str(fault)) from None
 
     @contextmanager
     def _recording_failure(self, peer: Peer) -> Iterator[None]:
@@ -262,8 +267,11 @@ class PeerSearch:
         Raises:
             AttemptFault: the fault itself, if it is not the peer's.
         """
-        if fault.reason is FailureReason.CANCELED or isinstance(fault, DiskFault):
+        if _is_local(fault):
             raise fault
+        if isinstance(fault, ChangePeers):
+            _log.info("changing peers: digest=%s message=%s", self._digest, fault)
+            return
         _log.warning(
             "peer left: node=%s digest=%s reason=%s message=%s detail=%s",
             peer.node,
@@ -272,8 +280,6 @@ class PeerSearch:
             fault,
             fault.detail,
         )
-        if isinstance(fault, PeerTrial):
-            return
         if isinstance(fault, HubTrial):
             self._left_for_hub = peer.node
             return
@@ -303,33 +309,7 @@ class PeerSearch:
         self._proven.add(peer.url)
         return manifest
 
-    def _await(self, node: str) -> None:
-        """Wait while a node's download moves; return when it is over, or stuck."""
-        seen, since = None, self._clock.monotonic()
-        looked = since
-        while True:
-            self._pause(LOOK_SECONDS)
-            entry = self._directory.entry(node, self._digest)
-            if entry is None or entry.state is not ModelState.DOWNLOADING:
-                return
-            now = self._clock.monotonic()
-            if entry != seen:
-                seen, since = entry, now
-            elif now - since >= patience_seconds(entry):
-                _log.warning("not waiting for %s any more: digest=%s", node, self._digest)
-                self._stuck.add(node)
-                return
-            elif now - max(since, looked) >= GONE_SECONDS:
-                looked = now
-                if not self._directory.serves(node):
-                    return
 
-    def _pause(self, seconds: float) -> None:
-        """Let time pass.
-
-        Raises:
-            AttemptFault: `Canceled`.
-        """
-        self._cancellation.pause(self._clock, seconds)
-        if self._cancellation.requested:
-            raise AttemptFault(FailureReason.CANCELED)
+def _is_local(fault: AttemptFault) -> bool:
+    """Say whether a fault is this node's own, so that no other source would help."""
+    return fault.reason is FailureReason.CANCELED or isinstance(fault, DiskFault)

@@ -1,118 +1,168 @@
-"""A node that has the whole tree is left in mid-file for one that is much faster."""
+"""One file from several ready peers at once, while one of them dies, hangs or lies."""
 
-from __future__ import annotations
-
+import json
 import threading
-from collections.abc import Callable
-from typing import Any
+from contextlib import ExitStack, closing
 
 import pytest
 
-from gpustack_delivery.adapters.host import KernelDisk
-from gpustack_delivery.decisions.peering import Peer
-from gpustack_delivery.errors import AttemptFault, FailureReason
-from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits
-from gpustack_delivery.node.peers import searching
+from gpustack_delivery.adapters.host import KernelDisk, SystemClock
+from gpustack_delivery.decisions.peering import Peer, fast_enough
+from gpustack_delivery.errors import AttemptFault
+from gpustack_delivery.node.downloading import (
+    Cancellation,
+    DownloadOptions,
+    Mirror,
+    NodeDownloadLimits,
+    RequestSlots,
+)
+from gpustack_delivery.node.downloading.limits import WINDOW_SEGMENTS
+from gpustack_delivery.node.peers import pulling, ready_peers, searching, source_monitor
 from gpustack_delivery.node.peers.discovery import PeerDirectory
 from gpustack_delivery.node.peers.options import PeerOptions
 from gpustack_delivery.node.peers.partial_trees import PartialTree
-from gpustack_delivery.node.peers.pulling import PeerClients
-from gpustack_delivery.node.peers.ready_peers import ReadyPeers
+from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.vocabulary.manifest import Manifest
-from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import ManualClock
-from tests.unit.node.downloading.site import entry
+from tests.unit.node.downloading.site import entry, pattern
+from tests.unit.origin import HANG_UP, Origin
 
-SIZE = 10_000
-PEERS = [Peer(name, f"https://{name}") for name in "abcde"]
+SEGMENT = 16 << 10
+CONTENT = pattern(100 * SEGMENT, 1)
+FILE = entry("a.bin", CONTENT)
+MANIFEST = Manifest.of([FILE])
+LISTING = {"entries": [{"path": FILE.path, "size": FILE.size_bytes, "digest": FILE.digest}]}
+
+
+def serve(seen, wire):
+    """Send the range."""
+    wire.respond_range(seen, CONTENT)
+
+
+def peer_handler(second_half, barrier):
+    """Return a peer's handler that waits for all other peers in the middle of the file."""
+    waited = threading.Event()
+
+    def handle(seen, wire):
+        if "/files/" not in seen.target:
+            return wire.respond(200, json.dumps(LISTING if second_half else {}).encode())
+        if seen.byte_range[0] < len(CONTENT) // 2:
+            return serve(seen, wire)
+        if not waited.is_set():
+            waited.set()
+            barrier.wait(30)
+        return second_half(seen, wire)
+
+    return handle
+
+
+@pytest.fixture
+def download(tmp_path, monkeypatch):
+    """Give a function that downloads, and returns the blamed peers and the bytes received."""
+    monkeypatch.setattr(pulling, "_PUBLISHED", DownloadOptions(SEGMENT, 4 * SEGMENT, retries=0))
+    monkeypatch.setattr(ready_peers, "BYTES_PER_PEER", SEGMENT)
+    monkeypatch.setattr(ready_peers, "MEASURED_SECONDS", 600)
+    clock, workspace, blamed, received = SystemClock(), Workspace(tmp_path, 1), [], list[int]()
+    workspace.tree.mkdir(parents=True)
+    directory = PeerDirectory(EmulatedKube(), clock, "own", "ns")
+    monkeypatch.setattr(directory, "set_aside", lambda peer: blamed.append(peer.node))
+    options = PeerOptions(port=1, authentication="none", streams_per_source=1)
+    clients = pulling.PeerClients(options, NodeDownloadLimits(clock), clock, KernelDisk())
+    search = searching.PeerSearch(
+        directory, clients, clock, MANIFEST.digest, Cancellation(), PartialTree(clock)
+    )
+
+    def run(at_once, **handlers):
+        barrier = threading.Barrier(at_once)
+        peers = [
+            Peer(node, servers.enter_context(Origin(peer_handler(handler, barrier))).url)
+            for node, handler in handlers.items()
+        ]
+        monkeypatch.setattr(searching, "holders", lambda *_: peers)
+        while peer := search.next_peer(wait=False):
+            try:
+                search.fetch(peer, MANIFEST, workspace, received.append)
+                break
+            except AttemptFault as fault:
+                search.failed(peer, fault)
+        assert (workspace.tree / FILE.path).read_bytes() == CONTENT
+        return blamed, sum(received)
+
+    with ExitStack() as servers, closing(clients):
+        yield run
+
+
+def test_three_peers_send_one_file_at_once(download):
+    """Each has a request open at the same moment, and no byte comes twice."""
+    assert download(3, a=serve, b=serve, c=serve) == ([], len(CONTENT))
+
+
+@pytest.mark.parametrize("dead", "ab")
+def test_a_peer_that_dies_costs_the_last_ranges(download, dead):
+    """It alone is blamed, whether it was the first choice or not."""
+    blamed, received = download(3, **dict.fromkeys("abc", serve) | {dead: lambda *_: HANG_UP})
+    assert blamed == [dead]
+    assert received <= len(CONTENT) + WINDOW_SEGMENTS * SEGMENT
+
+
+def test_a_peer_with_a_wrong_listing_is_not_read_from(download):
+    """The second peer is checked like the first."""
+    assert download(2, a=serve, b=None, c=serve) == (["b"], len(CONTENT))
+
+
+@pytest.mark.parametrize(("liar", "blamed"), [("a", ["a"]), ("b", [])])
+def test_wrong_bytes_blame_no_honest_peer(download, liar, blamed):
+    """The file is read again from one peer at a time."""
+    wrong = {liar: lambda seen, wire: wire.respond_range(seen, CONTENT[::-1])}
+    assert download(3, **dict.fromkeys("abc", serve) | wrong)[0] == blamed
+
+
+def test_a_peer_that_hangs_is_left_in_mid_file(download, monkeypatch):
+    """That happens before its request times out, which would blame it."""
+    monkeypatch.setattr(source_monitor, "LOOK_SECONDS", 0.3)
+    monkeypatch.setattr(ready_peers, "MEASURED_SECONDS", 0.3)
+    blamed, _ = download(1, a=lambda _, wire: wire.wait_for_hangup(), b=serve)
+    assert blamed == []
+
+
+def test_downloads_share_the_request_slots_of_a_peer():
+    """`--peer-sync-streams-per-source` holds for the node, not for each download."""
+    clock, a, b = ManualClock(), Peer("a", "https://a"), Peer("b", "https://b")
+    limits = NodeDownloadLimits(clock)
+    with closing(pulling.PeerClients(PeerOptions(), limits, clock, KernelDisk())) as clients:
+        one, two = (clients.mirrors([a, b], digest) for digest in ("sha256:1", "sha256:2"))
+    assert one[a].slots is two[a].slots is not two[b].slots
+
+
+def test_a_rate_leaves_out_idle_time():
+    """Overlapping requests count once, and an open request that brings nothing has rate 0."""
+    clock = ManualClock()
+    mirror = Mirror(clock, "", RequestSlots(clock, 2))
+    with mirror.fetching(), mirror.fetching():
+        clock.advance(2)
+        mirror.received(100)
+    clock.advance(8)
+    assert (mirror.measure(), mirror.measure()) == (50, None)
+    with mirror.fetching():
+        clock.advance(1)
+        assert mirror.measure() == 0
 
 
 @pytest.mark.parametrize(
-    ("rates", "read"),
+    ("rates", "kept"),
     [
-        ([10, 15], "aba"),
-        ([10, 80, 400], "ab"),  # the rest takes too little for another trial
-        ([10, 15, 30], "abac"),
-        ([10, 10, 10, 10, 10], "abacada"),
-        ([100, 900], "a"),
-        ([10], "a"),
+        ({}, "abc"),
+        ({"a": 10, "b": 29}, "abc"),
+        ({"a": 10, "b": 30}, "bc"),
+        ({"a": 0}, "bc"),
+        ({"a": 0, "b": 0, "c": 0}, "abc"),
+        ({"a": 10, "gone": 99}, "abc"),
     ],
     ids=str,
 )
-def test_others_are_tried_a_few_times_where_it_is_worth_it(rates: list[int], read: str) -> None:
-    """The one that is twice as fast is kept; the letters are the nodes that were read from."""
-    clock, missing, seen = ManualClock(), SIZE, ""
-    ready = ReadyPeers(clock)
-    sent = {peer.node: rate for peer, rate in zip(PEERS, rates, strict=False)}
-    while missing > 0:
-        peer = ready.choose(PEERS[: len(rates)])
-        assert peer is not None
-        seen += peer.node
-        ready.begins(peer)
-        while missing > 0 and ready.look(peer, missing) is None:
-            clock.advance(1)
-            ready.received(sent[peer.node])
-            missing -= sent[peer.node]
-    assert seen == read
-
-
-class TwoPeers(PeerClients):
-    """One peer that sends nothing, and one that sends all."""
-
-    def __init__(self, clock: ManualClock) -> None:
-        limits = NodeDownloadLimits(clock)
-        super().__init__(PeerOptions(port=1, authentication="none"), limits, clock, KernelDisk())
-
-    def listing(self, peer: Peer, digest: str) -> Manifest:
-        """Return nothing that counts."""
-        return Manifest.of([])
-
-    def fetch(
-        self,
-        peer: Peer,
-        manifest: Manifest,
-        workspace: Any,
-        cancellation: Cancellation,
-        received: Callable[[int], None],
-    ) -> None:
-        """Return when all has come."""
-        if peer is PEERS[0]:
-            ended = threading.Event()
-            with cancellation.attached(ended.set):
-                ended.wait()
-            raise AttemptFault(FailureReason.CANCELED)
-
-
-def test_a_slow_node_is_left_while_it_is_read_from(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is not set aside for that: other downloads may read from it."""
-    clock = ManualClock()
-    peers, directory = TwoPeers(clock), PeerDirectory(EmulatedKube(), clock, "own", "ns")
-    monkeypatch.setattr(searching, "holders", lambda *_: PEERS[:2])
-    manifest = Manifest.of([entry("a.bin", b"a" * SIZE)])
-    search = searching.PeerSearch(
-        directory, peers, clock, manifest.digest, Cancellation(), PartialTree(clock)
-    )
-    read = []
-
-    def attempt() -> None:
-        while (peer := search.next_peer(wait=False)) is not None:
-            read.append(peer.node)
-            try:
-                search.fetch(peer, manifest, None, lambda _: None)  # type: ignore[arg-type]
-            except AttemptFault as fault:
-                search.failed(peer, fault)
-            else:
-                return
-
-    thread = threading.Thread(target=attempt)
-    thread.start()
-
-    def over() -> bool:
-        clock.advance(1)
-        return not thread.is_alive()
-
-    eventually(over, "the attempt")
-    peers.close()
-    assert read == ["a", "b"]
-    assert search.next_peer(wait=False) is not None
+def test_peers_below_a_third_of_the_best_rate_are_left_out(rates, kept):
+    """One that was never measured gets its chance."""
+    measured = {Peer(node, ""): rate for node, rate in rates.items()}
+    chosen = fast_enough([Peer(node, "") for node in "abc"], measured)
+    assert "".join(peer.node for peer in chosen) == kept

@@ -14,10 +14,11 @@ from gpustack_delivery.decisions.peering import PATIENCE_SECONDS, DownloadState,
 from gpustack_delivery.errors import AttemptFault, FailureReason, Forbidden, HostFault
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, disk_fault
 from gpustack_delivery.node.peers.discovery import SET_ASIDE_SECONDS, PeerDirectory
+from gpustack_delivery.node.peers.older_nodes import POLL_SECONDS
 from gpustack_delivery.node.peers.options import PeerOptions
 from gpustack_delivery.node.peers.partial_trees import PartialTree
 from gpustack_delivery.node.peers.pulling import PeerClients
-from gpustack_delivery.node.peers.searching import LOOK_SECONDS, PeerSearch
+from gpustack_delivery.node.peers.searching import PeerSearch
 from gpustack_delivery.ports import ListPage, ListSelection
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
 from spec_tests.waiting import eventually
@@ -193,7 +194,7 @@ def test_a_download_that_moves_is_waited_for_beyond_the_patience(scene: Scene) -
         return body
 
     scene.kube.get = get  # type: ignore[method-assign]
-    assert scene.next_peer(wait=True, step_seconds=LOOK_SECONDS) is None
+    assert scene.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
     assert scene.clock.monotonic() - began > 3 * (PATIENCE_SECONDS - 60) + PATIENCE_SECONDS
 
 
@@ -202,7 +203,7 @@ def test_a_large_download_is_waited_for_from_one_step_of_its_status_to_the_next(
 ) -> None:
     """5% of the size may take long, and the hub is not to send a copy to everybody who waits."""
     scene.node("a", "127.0.0.9", state="Downloading", sizeBytes=40 << 30)
-    assert scene.next_peer(wait=True, step_seconds=LOOK_SECONDS) is None
+    assert scene.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
     assert PATIENCE_SECONDS < 512 <= scene.clock.monotonic()
 
 
@@ -231,7 +232,7 @@ def test_while_nobody_can_tell_a_download_is_waited_for(scene: Scene) -> None:
         return listing(selection, continue_token)
 
     scene.kube.list_page = refuse  # type: ignore[method-assign]
-    assert scene.next_peer(wait=True, step_seconds=LOOK_SECONDS) is None
+    assert scene.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
     assert scene.clock.monotonic() >= PATIENCE_SECONDS
 
 
