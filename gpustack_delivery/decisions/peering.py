@@ -1,19 +1,13 @@
-"""Whom a cold node takes a tree from: a peer that has it, the hub, or later a peer that will.
+"""Chooses the peers that a cold node reads from.
 
-Peers that have the tree come first. They are ordered by a hash of both nodes' names, so that many
-cold nodes spread over many peers and each of them always begins with the same one.
+Ready peers come first, ordered by a hash of both node names, which spreads the load.
 
-When no peer has it yet, but others are downloading it, one node asks the hub and each of the others
-reads from one that is ahead of it, while that one still downloads. Nothing is elected and nothing
-is written for it. Nodes that begin together line up by a hash of digest and node, so that each of
-them sends one copy at most and no link carries more than another. Who comes later, or loses its
-source, reads from one that has more than itself, and never from one that reads from it.
+If peers are still downloading, the nodes form a chain ordered by a hash of digest and node name:
+the first reads from the hub, each other from the one before it, so every link carries one copy. A
+node that joins later or loses its source reads from one that is ahead of it, never from one of its
+own readers. There is no election: stale statuses only cost extra requests to the hub.
 
-Nodes of a version that cannot be read from while they download are waited for. Nodes that drew
-their conclusion from facts a moment too old ask the hub once too often, and that is all that can go
-wrong.
-
-`node/peers` gathers the facts and acts. Rules: PS-CLI-01, NS-REQ-05.
+Rules: PS-CLI-01, NS-REQ-05.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ from gpustack_delivery.node.linking import Linker
 from gpustack_delivery.node.links import linked_bytes
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
-from gpustack_delivery.node.peers.hub_turns import BetterSource
+from gpustack_delivery.node.peers.hub_switch import BetterSource
 from gpustack_delivery.node.peers.searching import PeerSearch
 from gpustack_delivery.node.peers.syncing import PeerSync
 from gpustack_delivery.node.workspace import Workspace

@@ -1,17 +1,16 @@
-"""Downloads: all files of one attempt, in parallel, verified and made durable while they arrive.
+"""Downloads the files of one attempt in parallel, verifying and syncing them as they arrive.
 
-    NodeDownloadLimits  one a node: concurrency, bandwidth and memory that all downloads share
-    Downloader          one a configuration of `spec.hub`; `fetch` does an attempt's downloading
-    TargetFile          a file to fetch: manifest entry, URL, destination
-    Mirror              one of several servers that a `fetch` reads from at once
-    Cancellation        ends one attempt from any thread
-    resumable           what a `fetch` would not ask for again
-    start_over          has it ask again for files that are not whole
-    disk_fault          what a refusal of the filesystem means for an attempt
-
-Modules, lowest first: `responses` judges responses, `limits` and `cancellation` stand alone,
-`checkpoints` keeps checkpoints, `writing` puts bytes on their place, `fetching` gets one segment,
-`files` and `work` know what is left, `durability` makes it durable, `engine` runs the threads.
+engine        `Downloader.fetch` and its threads
+work          the queue that those threads share
+files         the state of one incoming file
+fetching      one segment: range requests, retries, signed URLs
+responses     what a response to a range request means
+mirrors       several servers for one download
+writing       preallocation and writes, buffered or direct
+durability    fsync before a checkpoint
+checkpoints   where a later attempt resumes
+limits        concurrency, bandwidth and memory, shared by a node's downloads
+cancellation  stopping an attempt from another thread
 """
 
 from __future__ import annotations

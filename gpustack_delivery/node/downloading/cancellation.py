@@ -1,8 +1,6 @@
-"""How an attempt is told to stop: one flag that wakes whoever works for it.
+"""A stop flag with callbacks, so that a blocked read ends at once and not at its timeout.
 
-The attempt's owner holds one and calls `cancel`; the engine attaches what must be woken, so that a
-blocked read ends at once and not at its timeout; `aborts_requests` does it for a listing. Rules:
-NS-DL-29.
+Rules: NS-DL-29.
 """
 
 from __future__ import annotations
@@ -53,7 +51,7 @@ class Cancellation:
                 self._attached.remove(stop)
 
     def pause(self, clock: Clock, seconds: float) -> None:
-        """Wait for so long, or until the attempt is to stop."""
+        """Wait some seconds, or until the attempt is cancelled."""
         cancelled = ClockEvent(clock)
         with self.attached(cancelled.set):
             cancelled.wait(seconds)
@@ -66,7 +64,7 @@ class Cancellation:
 
     @contextmanager
     def aborts_requests(self) -> Iterator[None]:
-        """Have every request that this thread makes meanwhile end when the attempt does."""
+        """Abort this thread's requests inside the block when the attempt is cancelled."""
         open_request = OpenRequest()
         with self.attached(open_request.abort), tracked_by(open_request):
             yield

@@ -1,14 +1,13 @@
-"""What an attempt has on disk for certain: checkpoints of begun files, a list of finished ones.
+"""Where a download resumes: checkpoints of incomplete files, and a list of finished ones.
 
-Both are written only after the content they speak of has been synced, so they never run ahead of
-it, and both may be missing, torn or wrong without harm: what cannot be believed is downloaded
-again. What is not believed is withdrawn before its file starts over: a file that is written again
-soon has its full size, and a note about the bytes that stood there before would then look true.
+    <state>/<sha256 of the path>.json   a file's checkpoint, replaced atomically
+    <state>/finished                    one line for each complete, verified file
 
-`<state>/<sha256 of the path>.json` is a begun file's checkpoint, replaced in one step;
-`<state>/finished` has a line for each file that is whole and verified.
+Both are written after the content is synced. A missing or damaged record only costs a new download.
+A record is removed before its file starts over: preallocation soon gives the file its full size,
+which would make the old record look valid. Publication deletes the directory.
 
-The engine owns the directory; publication deletes it. Rules: NS-DL-18.
+Rules: NS-DL-18.
 """
 
 from __future__ import annotations
@@ -35,11 +34,11 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class TargetFile:
-    """One file of an attempt: what it must be, where it comes from and where it goes.
+    """One file to download.
 
     Args:
         entry: the manifest's entry.
-        url: a hub's or a peer's URL of the file.
+        url: absolute, or relative to the download's mirrors.
         destination: the file in the attempt's tree; missing parents are made.
     """
 
@@ -50,7 +49,7 @@ class TargetFile:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """How far a file is safe: `offset` bytes on disk, and the hash's state at that byte."""
+    """The first `offset` bytes of a file are synced; `state` is the hash state after them."""
 
     offset: int
     state: HashState
@@ -91,30 +90,30 @@ class Checkpoints:
         self._record(entry).unlink(missing_ok=True)
 
     def withdraw(self, entries: Collection[ManifestEntry], disk: Disk) -> None:
-        """Remove all that is noted about files whose content is not there, for good.
+        """Durably remove every record of these files.
 
         Raises:
             OSError, HostFault: the disk refused; none of the files may be begun.
         """
         gone = {tuple(_identity(entry)) for entry in entries}
-        queued_offset = [line for line in _read(self._finished()).splitlines() if line]
-        kept = [line for line in queued_offset if _noted(line) not in gone]
+        lines = [line for line in _read(self._finished()).splitlines() if line]
+        kept = [line for line in lines if _parse_line(line) not in gone]
         records = [entry for entry in entries if self._record(entry).exists()]
-        if len(kept) < len(queued_offset):
+        if len(kept) < len(lines):
             scratch = self._finished().with_suffix(".tmp")
             write_new_file(scratch, "".join(f"{line}\n" for line in kept).encode(), _MODE)
             disk.sync_file(scratch)
             scratch.replace(self._finished())
         for entry in records:
             self.forget(entry)
-        if records or len(kept) < len(queued_offset):
+        if records or len(kept) < len(lines):
             disk.sync_directory(self._directory)
 
     def finish(self, entries: Iterable[ManifestEntry], disk: Disk) -> None:
-        """Note files as whole and verified. The caller has synced their content.
+        """Record files as complete and verified. The caller has synced their content.
 
         Raises:
-            OSError, HostFault: the disk refused; what is not noted is downloaded again.
+            OSError, HostFault: the disk refused; unrecorded files are downloaded again.
         """
         lines = "".join(json.dumps(_identity(entry)) + "\n" for entry in entries)
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -123,20 +122,20 @@ class Checkpoints:
         disk.sync_file(self._finished())
 
     def finished(self, targets: Sequence[TargetFile]) -> set[str]:
-        """Return the paths that need no request: noted as finished, and there with their size.
+        """Return the paths that need no request: recorded as finished, and of the right size.
 
         So do files that are linked to those of another tree.
         """
-        queued_offset = {_noted(line) for line in _read(self._finished()).splitlines()}
+        recorded = {_parse_line(line) for line in _read(self._finished()).splitlines()}
         return linked(self._directory, (target.entry for target in targets)) | {
             target.entry.path
             for target in targets
-            if tuple(_identity(target.entry)) in queued_offset
+            if tuple(_identity(target.entry)) in recorded
             and _size(target.destination) == target.entry.size_bytes
         }
 
     def checkpoint(self, target: TargetFile) -> Checkpoint | None:
-        """Return where a file can go on; None to begin it again."""
+        """Return where a file resumes, None if it must start over."""
         entry = target.entry
         text = _read(self._record(entry))
         if not text:
@@ -162,7 +161,7 @@ class Checkpoints:
 
 
 def resumable(targets: Sequence[TargetFile], state: Path) -> dict[str, int]:
-    """Return how many bytes of each target a download would not ask for."""
+    """Return how many bytes of each target need no download."""
     checkpoints = Checkpoints(state)
     finished = checkpoints.finished(targets)
     held = {}
@@ -175,12 +174,12 @@ def resumable(targets: Sequence[TargetFile], state: Path) -> dict[str, int]:
 
 
 def resumable_bytes(targets: Sequence[TargetFile], state: Path) -> int:
-    """Return how many of the targets' bytes a download would not ask for."""
+    """Return how many of the targets' bytes need no download."""
     return sum(resumable(targets, state).values())
 
 
 def start_over(targets: Sequence[TargetFile], state: Path, disk: Disk) -> list[ManifestEntry]:
-    """Have a download ask for all of each file that is not whole; return those files.
+    """Drop the checkpoints of all incomplete files, and return those files.
 
     Raises:
         OSError, HostFault: the disk refused.
@@ -196,18 +195,18 @@ def _identity(entry: ManifestEntry) -> list[object]:
     return [entry.path, entry.size_bytes, entry.digest]
 
 
-def _noted(line: str) -> tuple[object, ...]:
-    """Return the identity that a line of the list notes, () for one that is torn or not ours."""
+def _parse_line(line: str) -> tuple[object, ...]:
+    """Return path, size and digest from a line of `finished`, () if it is damaged."""
     try:
-        queued_offset = tuple(json.loads(line))
-        hash(queued_offset)
+        identity = tuple(json.loads(line))
+        hash(identity)
     except (ValueError, TypeError, RecursionError):
         return ()
-    return queued_offset
+    return identity
 
 
 def _append(path: Path, text: str) -> None:
-    # No link is followed, and nobody waits for the other end of a pipe.
+    # O_NONBLOCK: opening a FIFO would block.
     flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     with os.fdopen(os.open(path, flags, _MODE), "w", encoding="utf-8") as file:
         file.write(text)

@@ -1,4 +1,4 @@
-"""The attempt's side of the disk: content is synced before anything is noted about it.
+"""Syncs content before a checkpoint records it.
 
 Small files are synced together, many at a time: the first sync of a batch carries most of the
 journal's work for all of them. Everything here runs on one thread. Rules: NS-DL-16, NS-DL-18.
@@ -21,7 +21,7 @@ BATCH_BYTES: Final = 64 << 20
 
 
 class DurableFiles:
-    """Makes content durable and keeps the checkpoints true; HostFault and OSError pass through."""
+    """Syncs files and writes their checkpoints; HostFault and OSError pass through."""
 
     def __init__(self, checkpoints: Checkpoints, disk: Disk) -> None:
         self._checkpoints = checkpoints
@@ -30,14 +30,14 @@ class DurableFiles:
         self._batch_bytes = 0
 
     def save(self, file: IncomingFile, checkpoint: Checkpoint) -> None:
-        """Sync a file and note how far it is safe."""
+        """Sync a file and write its checkpoint."""
         if not self._sync(file):
             return
         self._checkpoints.save(file.target.entry, checkpoint, self._disk)
         file.saved = checkpoint.offset
 
     def finish(self, file: IncomingFile) -> None:
-        """Sync a whole, verified file and note it."""
+        """Sync a verified file and record it as finished."""
         file.close()
         if not self._sync(file):
             return
@@ -52,7 +52,7 @@ class DurableFiles:
             self.sync_batch()
 
     def sync_batch(self) -> None:
-        """Sync the small files collected so far and note them."""
+        """Sync the small files collected so far and record them as finished."""
         batch, self._batch, self._batch_bytes = self._batch, [], 0
         for file in batch:
             self._sync(file)
@@ -60,9 +60,9 @@ class DurableFiles:
             self._checkpoints.finish((file.target.entry for file in batch), self._disk)
 
     def stop(self, file: IncomingFile) -> None:
-        """Close a file that is not whole: remove a wrong one, give the others a last checkpoint.
+        """Close an incomplete file: remove a corrupt one, give the others a last checkpoint.
 
-        The room behind the checkpoint goes back first: on a full disk the checkpoint needs it.
+        Preallocated space is freed first: on a full disk the checkpoint needs it.
 
         Failures are only logged: the attempt has failed already, and an earlier checkpoint stands.
         """
@@ -85,7 +85,7 @@ class DurableFiles:
         """Make a file's content durable; False when that has failed once before.
 
         After a failed sync the kernel forgets which pages were lost, and the next sync succeeds
-        over the hole. Nothing more is noted about such a file; its last checkpoint was safe before.
+        over the hole. Such a file gets no further checkpoint; its last one is still valid.
         """
         if file.unsafe:
             return False

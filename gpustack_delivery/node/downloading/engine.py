@@ -60,7 +60,7 @@ class Downloader:
     Args:
         http: how requests are made; a new configuration takes a new `Downloader`.
         limits: the node's, shared by every download.
-        options: how finely files are cut.
+        options: segment size, checkpoint interval and retries.
     """
 
     def __init__(
@@ -89,19 +89,18 @@ class Downloader:
         received: Callable[[int], None],
         mirrors: Sequence[Mirror] = (),
     ) -> None:
-        """Make every target whole, verified and synced, going on where an earlier call stopped.
+        """Download, verify and sync every target, resuming from the checkpoints.
 
         Args:
             workspace: the attempt's; its state directory is the engine's own.
-            credential: returns the token of the moment, asked before every request.
+            credential: returns the current token; called before every request.
             cancellation: ends the call early, from any thread.
-            received: is told of bytes that came over the network and were kept, from several
+            received: is called with the number of bytes received and kept, from several
                 threads; with `resumable_bytes` before the call they add up to the total.
             mirrors: servers to read from at once; the targets' URLs are then relative to theirs.
 
         Raises:
-            AttemptFault: why not; what is on disk stays for a resume, except a file with wrong
-                content.
+            AttemptFault: the download failed; all files but a corrupt one stay for a resume.
         """
         checkpoints = Checkpoints(workspace.state)
         try:
@@ -176,11 +175,11 @@ class _AttemptThreads:
         self._growing = True
 
     def cancel(self) -> None:
-        """End the attempt because nobody wants it any more."""
+        """End the attempt as `Canceled`."""
         self._fail(AttemptFault(FailureReason.CANCELED))
 
     def run(self, files: Sequence[IncomingFile]) -> None:
-        """Do the attempt's work on this and other threads, and leave every file in good order."""
+        """Start the threads, run the disk tasks on this one, and close every file at the end."""
         for file in files:
             if file.offset == file.size:  # an empty one, or whole at its last checkpoint
                 self._work.later(partial(self._verify, file))
@@ -250,7 +249,7 @@ class _AttemptThreads:
                 self._verify(file)
 
     def _verify(self, file: IncomingFile, segment: Segment | None = None) -> None:
-        """Judge a file whose last byte is hashed; one in one piece is written only when right."""
+        """Compare a fully hashed file with its digest; a small file is written only after that."""
         entry = file.target.entry
         if file.hasher.hexdigest() != entry.hex:
             file.wrong = True
@@ -294,7 +293,7 @@ class _AttemptThreads:
             self._growing = self._start(name, fetch, self._work.leave, first=first)
 
     def _abort_stalled(self) -> float:
-        """Abort requests that got no further for too long; return when to look again."""
+        """Abort stalled requests; return the seconds until the next check."""
         now = self._context.clock.monotonic()
         timeout = STALL_SECONDS
         for fetcher in self._fetchers:
@@ -315,29 +314,29 @@ class _AttemptThreads:
             fetcher.abort()
         self._context.limits.wake()
 
-    def _start(self, name: str, target: Task, left: Task, *, first: bool) -> bool:
+    def _start(self, name: str, target: Task, on_exit: Task, *, first: bool) -> bool:
         """Start a thread; the attempt fails only if the first of a kind cannot start."""
         owner = threading.current_thread().name
         thread = threading.Thread(
-            target=self._guard, args=(target, left), name=f"{owner}/{name}", daemon=True
+            target=self._guard, args=(target, on_exit), name=f"{owner}/{name}", daemon=True
         )
         try:
             start(thread)
         except HostFault as fault:
-            left()
+            on_exit()
             if first:
                 self._fail(disk_fault(fault))
             return False
         self._threads.append(thread)
         return True
 
-    def _guard(self, target: Task, left: Task) -> None:
+    def _guard(self, target: Task, on_exit: Task) -> None:
         try:
             target()
         except Exception as error:  # noqa: BLE001 - raised again on the attempt's own thread
             self._fail(error)
         finally:
-            left()
+            on_exit()
 
 
 def _log_detail(file: IncomingFile) -> str:

@@ -1,15 +1,13 @@
-"""One segment of one file, from the first request to its last byte, whatever happens between.
+"""Fetches one segment of a file with range requests and retries.
 
-A segment is asked for as a byte range. When its source fails, the next request begins after the
-last byte that came; a source that never gets further is given up after five retries. A source that
-ignores ranges and sends the whole file is used all the same: what lies before the segment is
-skipped, and the same answer then serves the segments after it, so that nothing is asked for twice.
+After a failure the next request starts at the first missing byte; five retries in a row without
+progress end the attempt. If a server ignores `Range` and sends the whole file, the bytes before the
+segment are skipped, and the same response serves the following segments.
 
-A hub redirects to signed URLs on other hosts. The one that worked is kept for the file's next
-segments, and when it no longer works, or has failed twice, the hub is asked again.
+A hub redirects to signed URLs on other hosts. One that worked is reused for the file's next
+segments; the hub is asked again when it is rejected or has failed twice.
 
-`engine` runs one `Fetcher` on each of its threads. Rules: NS-DL-10, NS-DL-12, NS-DL-13, NS-DL-15,
-NS-DL-22, NS-FR-03.
+Rules: NS-DL-10, NS-DL-12, NS-DL-13, NS-DL-15, NS-DL-22, NS-FR-03.
 """
 
 from __future__ import annotations
@@ -49,14 +47,14 @@ RETRIES: Final = 5
 _LONGEST_PAUSE_SECONDS: Final = 10.0
 LEAST_SEGMENT_BYTES: Final = 1 << 20
 _SEGMENT_SECONDS: Final = 0.5
-"""What a request's content may take before the next one is smaller."""
-_ANSWER_TIMES: Final = 8
-"""How much longer than the wait for its answer it may take in any case: far hubs answer late."""
+"""How long a segment should take; after a slower one the next is smaller."""
+_SEGMENT_LATENCIES: Final = 8
+"""It may always take this many times the latency, so that a distant hub gets large requests."""
 
 
 @dataclass(slots=True)
 class FileSource:
-    """Where a file comes from; `signed_url` is where its hub last sent us, and a secret."""
+    """A file's URL and size; `signed_url`, the hub's last redirect, is a secret."""
 
     url: str
     size: int
@@ -86,8 +84,8 @@ class FetchContext:
     Args:
         over: says that the attempt ends; asked often.
         pause: waits some seconds, or until the attempt is over.
-        credential: the token of the moment.
-        received: is told of bytes that came and were kept.
+        credential: returns the current token.
+        received: is called with the number of bytes received and kept.
         retries: requests in a row that may bring nothing before a source is given up.
     """
 
@@ -103,7 +101,7 @@ class FetchContext:
 
 @dataclass(slots=True)
 class RequestActivity:
-    """What the watchdog sees of a request: when it last got further, and whether it tries to."""
+    """When a request last made progress, for stall detection."""
 
     open_request: OpenRequest
     moved_at: float
@@ -113,7 +111,7 @@ class RequestActivity:
 
 @dataclass(slots=True)
 class _OpenResponse:
-    """An answer being read, with the request's slot; `position` is its next byte in the file."""
+    """A response being read, with its slot; `position` is its next byte in the file."""
 
     stream: ResponseStream
     source: FileSource
@@ -131,14 +129,14 @@ class Fetcher:
         self._context = context
         self._random = random.Random()  # noqa: S311 - spreads retries, guards nothing
         self._open: _OpenResponse | None = None
-        self._bytes_per_second = self._answer_seconds = 0.0
+        self._bytes_per_second = self._latency_seconds = 0.0
         self.activity: RequestActivity | None = None
 
     @property
     def streaming(self) -> FileSource | None:
-        """Return the source whose whole-file answer is open for its next segment."""
-        answer = self._open  # once: other threads ask too
-        return answer.source if answer else None
+        """Return the file whose 200 response is still open for the next segment."""
+        response = self._open  # read once: other threads call this too
+        return response.source if response else None
 
     def segment_bytes(self, most: int) -> int:
         """Return how much to ask for next, as the last segment's speed suggests.
@@ -147,7 +145,7 @@ class Fetcher:
         many large segments would all end late.
         """
         size_bytes = most
-        seconds = max(_SEGMENT_SECONDS, self._answer_seconds * _ANSWER_TIMES)
+        seconds = max(_SEGMENT_SECONDS, self._latency_seconds * _SEGMENT_LATENCIES)
         while size_bytes > max(LEAST_SEGMENT_BYTES, self._bytes_per_second * seconds):
             size_bytes //= 2
         return size_bytes
@@ -177,7 +175,7 @@ class Fetcher:
         while True:
             before = segment.received
             try:
-                self._try(segment, accepted)
+                self._fetch_once(segment, accepted)
                 return
             except CredentialFault as fault:
                 raise AttemptFault(FailureReason.ACCESS_DENIED, str(fault)) from None
@@ -191,7 +189,7 @@ class Fetcher:
                 segment.source.signed_url = ""
             except RetryableFailure as failure:
                 again = failure
-                if failures:  # once is an accident; then the hub may know a better place
+                if failures:  # the second failure in a row: get a new signed URL
                     segment.source.signed_url = ""
                     segment.source.takes_ranges &= not failure.refuses_ranges
             if self._context.over():
@@ -204,30 +202,30 @@ class Fetcher:
             self._context.pause(max(self._jittered(failures), again.retry_after_seconds))
 
     def close(self) -> None:
-        """Let go of an open answer and its slot."""
+        """Close the open response and release its slot."""
         closing, self._open = self._open, None
         if closing is not None:
             closing.activity.paused = True
             closing.held.close()
 
-    def _try(self, segment: Segment, accepted: Callable[[ContentRange], None]) -> None:
-        """Get as far as one answer goes."""
+    def _fetch_once(self, segment: Segment, accepted: Callable[[ContentRange], None]) -> None:
+        """Read as much of the segment as one response has."""
         wanted = segment.start + segment.received
-        answer = self._open
-        if answer is None or answer.source is not segment.source or answer.position > wanted:
+        response = self._open
+        if response is None or response.source is not segment.source or response.position > wanted:
             self.close()
-            answer = self._open = self._ask(segment, wanted)
-            accepted(answer.body)
-        activity = self.activity = answer.activity
+            response = self._open = self._ask(segment, wanted)
+            accepted(response.body)
+        activity = self.activity = response.activity
         clock, before = self._context.clock, segment.received
         activity.paused, activity.moved_at = False, (began := clock.monotonic())
         try:
-            self._read_segment(answer, segment)
+            self._read_segment(response, segment)
             seconds = max(clock.monotonic() - began, 1e-9)
             self._bytes_per_second = (segment.received - before) / seconds
-            ended = not answer.body.whole or answer.position >= segment.source.size
-            if ended and answer.body.whole:
-                self._expect_end(answer)
+            ended = not response.body.whole or response.position >= segment.source.size
+            if ended and response.body.whole:
+                self._expect_end(response)
         except BaseException:
             self.close()
             raise
@@ -236,7 +234,7 @@ class Fetcher:
         activity.paused = True
 
     def _ask(self, segment: Segment, wanted: int) -> _OpenResponse:
-        """Send a request and check its answer; the slot it takes is held until it is closed."""
+        """Send a request and check the response, which holds a slot until it is closed."""
         source, clock = segment.source, self._context.clock
         last = segment.start + segment.length - 1
         byte_range = {"Range": f"bytes={wanted}-{last}"} if source.takes_ranges else {}
@@ -254,7 +252,7 @@ class Fetcher:
             redirected = not same_place(url, stream.url)
             request = RangeRequest(wanted, source.size, redirected, clock.now())
             body = check_response(stream.status, stream.headers, request)
-            self._answer_seconds = clock.monotonic() - asked_at
+            self._latency_seconds = clock.monotonic() - asked_at
             if redirected and not self._mirror:  # no mirror may steer the others' requests
                 source.signed_url = stream.url
             assert self.activity is not None  # noqa: S101 - `_send` has set it
@@ -263,7 +261,7 @@ class Fetcher:
     def _send_signed(
         self, source: FileSource, byte_range: Mapping[str, str]
     ) -> ResponseStream | None:
-        """Ask where the hub last sent us; None when that place has to be asked for again."""
+        """Request the last signed URL; None if there is none, or it is rejected."""
         url = source.signed_url  # once: the file's other fetchers forget it when it fails
         if not url:
             return None
@@ -277,56 +275,55 @@ class Fetcher:
     def _send(self, url: str, token: Token | None, byte_range: Mapping[str, str]) -> ResponseStream:
         open_request = OpenRequest()
         self.activity = RequestActivity(open_request, self._context.clock.monotonic())
-        # Asked only now that the request can be aborted, so that no end is missed.
+        # Checked after `activity` is set, so that a concurrent `abort` is not missed.
         if self._context.over():
             raise DownloadEnded
         return self._context.http.stream(
             url, token=token, headers=byte_range, open_request=open_request
         )
 
-    def _read_segment(self, answer: _OpenResponse, segment: Segment) -> None:
+    def _read_segment(self, response: _OpenResponse, segment: Segment) -> None:
         view = segment.view
         while segment.received < segment.length:
-            gap = segment.start + segment.received - answer.position
+            gap = segment.start + segment.received - response.position
             free = view[segment.received :]
-            count = self._read(answer, free[:gap] if gap else free)
+            count = self._read(response, free[:gap] if gap else free)
             if count == 0:
-                raise self._ended(answer)
+                raise self._early_end(response)
             if not gap:
                 segment.received += count
                 self._context.received(count)
                 if self._mirror:
                     self._mirror.received(count)
 
-    def _read(self, answer: _OpenResponse, view: memoryview) -> int:
-        limits, activity = self._context.limits, answer.activity
+    def _read(self, response: _OpenResponse, view: memoryview) -> int:
+        limits, activity = self._context.limits, response.activity
         wanted = len(view)
         if limits.bytes_per_second:
             activity.paused = True
             wanted = limits.take(wanted, self._context.over)
             activity.moved_at, activity.paused = self._context.clock.monotonic(), False
-        count = answer.stream.read_into(view[:wanted])
+        count = response.stream.read_into(view[:wanted])
         limits.give_back(wanted - count)
-        answer.position += count
+        response.position += count
         activity.moved_at = self._context.clock.monotonic()
         return count
 
-    def _ended(self, answer: _OpenResponse) -> Exception:
-        if answer.body.whole and answer.stream.delimited:
-            return mismatch(
-                f"the source's file has {answer.position} bytes in place of {answer.source.size}"
-            )
+    def _early_end(self, response: _OpenResponse) -> Exception:
+        if response.body.whole and response.stream.delimited:
+            found, size = response.position, response.source.size
+            return mismatch(f"the source's file has {found} bytes in place of {size}")
         return RetryableFailure("a body shorter than its range")
 
-    def _expect_end(self, answer: _OpenResponse) -> None:
+    def _expect_end(self, response: _OpenResponse) -> None:
         """Make sure that a body of unknown length ends where the file ends."""
-        if answer.stream.declared_bytes is not None:
+        if response.stream.declared_bytes is not None:
             return
         count = 0
         with suppress(TransportFault):  # every byte is here; a failure now loses nothing
-            count = answer.stream.read_into(memoryview(bytearray(1)))
+            count = response.stream.read_into(memoryview(bytearray(1)))
         if count:
-            raise mismatch(f"the source's file has more than {answer.source.size} bytes")
+            raise mismatch(f"the source's file has more than {response.source.size} bytes")
 
     def _jittered(self, failures: int) -> float:
         longest = min(float(failures), _LONGEST_PAUSE_SECONDS)

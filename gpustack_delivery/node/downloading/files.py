@@ -1,4 +1,4 @@
-"""A file while it arrives: which bytes are asked for, which are hashed, and its place on disk.
+"""The state of an incoming file: which bytes are requested, written and hashed.
 
 A file is cut into segments that are taken in order. The first one is alone until a source has
 answered with content, so that a source that refuses or ignores ranges is noticed by one request.
@@ -31,7 +31,7 @@ _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 @dataclass(frozen=True, slots=True)
 class DownloadOptions:
-    """How finely files are cut, and how often a source is retried.
+    """Segment size, checkpoint interval and retries of a download.
 
     Args:
         segment_bytes: bytes that are asked for and hashed at once, at most.
@@ -84,14 +84,14 @@ class Piece:
 
 
 class IncomingFile:
-    """One file that is not whole yet.
+    """One incomplete file.
 
     Args:
-        target: what it must become.
+        target: its manifest entry, URL and path.
         hasher: has seen the first `offset` bytes.
         offset: how many bytes are on disk and hashed.
         options: how the rest is cut and written.
-        workspace: what it lies in, and is told of the room that it takes.
+        workspace: the attempt's directory, which accounts for disk usage.
     """
 
     def __init__(
@@ -116,14 +116,14 @@ class IncomingFile:
         self._taken = offset
         self._in_flight = 0
         self._last_taker: Fetcher | None = None
-        self._proven = False
+        self._responded = False
         self._ignores_ranges = False
         self._ready: dict[int, Piece] = {}
         self._writer: FileWriter | None = None
         self.report_readable()
 
     def report_readable(self) -> None:
-        """Say how far others may read the file: its end only when the whole has proven right."""
+        """Report how far peers may read the file; its end only once it is verified."""
         if self.finished:
             self._workspace.hashed(self.target.entry.path, self.size)
         elif self.offset < self.size:
@@ -166,12 +166,12 @@ class IncomingFile:
         if self.continues(fetcher):
             return True
         if self._in_flight:
-            return self._proven and not self._ignores_ranges
-        # An answer that is still open brings the next segment by itself; its fetcher comes for it.
+            return self._responded and not self._ignores_ranges
+        # The next segment is left to the fetcher whose open response has it.
         return self._last_taker is None or not self.continues(self._last_taker)
 
     def continues(self, fetcher: Fetcher) -> bool:
-        """Say whether a fetcher's open answer goes on with this file's next segment."""
+        """Say whether a fetcher's open response continues with this file's next segment."""
         return fetcher.streaming is self._source
 
     def take(self, fetcher: Fetcher, buffer: memoryview) -> Piece:
@@ -188,11 +188,11 @@ class IncomingFile:
         return Piece(self, segment, buffer)
 
     def accepted(self, body: ContentRange) -> bool:
-        """Note that a source has answered with content; True when that is news."""
-        before = (self._proven, self._ignores_ranges)
-        self._proven = True
+        """Record a response with content; True if that changes who may take a segment."""
+        before = (self._responded, self._ignores_ranges)
+        self._responded = True
         self._ignores_ranges = self._ignores_ranges or body.whole
-        return before != (self._proven, self._ignores_ranges)
+        return before != (self._responded, self._ignores_ranges)
 
     def arrived(self, piece: Piece) -> bool:
         """Note that a segment is on disk; True when it is the next one to hash."""
@@ -248,7 +248,7 @@ class IncomingFile:
         return self._writer is not None
 
     def write(self, segment: Segment) -> None:
-        """Put what a segment of the open file received on its place.
+        """Write the received part of a segment at its offset.
 
         Raises:
             OSError: the disk is full or broken.
@@ -263,7 +263,7 @@ class IncomingFile:
             writer.close()
 
     def give_back(self) -> None:
-        """Close a file that is not gone on with; if it is open, only what is hashed stays of it.
+        """Truncate an open file to its hashed length, and close it.
 
         Raises:
             OSError: the filesystem refused; the file is closed.
@@ -289,7 +289,7 @@ class IncomingFile:
 
 
 def disk_fault(error: OSError | HostFault) -> DiskFault:
-    """Return what a refusal of the filesystem, or what was found on it, means for an attempt."""
+    """Translate a filesystem error into the fault of an attempt."""
     cause = error if isinstance(error, OSError) else error.__cause__
     detail = getattr(error, "detail", "") or str(error)
     if not isinstance(cause, OSError):

@@ -1,11 +1,10 @@
-"""What all downloads of a node share: request slots, a bandwidth, and memory.
+"""Request slots, bandwidth and memory, shared by all downloads of a node.
 
 One `NodeDownloadLimits` lives as long as the plugin. Its numbers follow the node's spec while
 downloads run: a lower concurrency lets running requests end and starts fewer, a new bandwidth holds
 from the next read on.
 
-`fetching` takes slots and bandwidth, `engine` asks for its share of the memory, and `reporter`'s
-side calls `change`. Rules: NS-DL-12, NS-DL-13.
+Rules: NS-DL-12, NS-DL-13.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ UNIT_BYTES: Final = 32 << 10
 """The least that is read at once while the bandwidth is limited, and the least that may burst."""
 
 _UNITS_PER_SECOND: Final = 200
-"""Reads that are enough to be steady: each costs the interpreter, which mounts wait for."""
+"""Enough reads for a steady rate; more would keep the GIL from mount calls."""
 
 
 class DownloadEnded(Exception):
-    """The download that waits for its turn is over."""
+    """The download ended while a thread waited for a slot, bandwidth or a retry."""
 
 
 class RequestSlots:
@@ -103,7 +102,7 @@ class NodeDownloadLimits:
         return max(LEAST_SEGMENTS, WINDOW_SEGMENTS // max(1, len(self._downloads)))
 
     def change(self, *, concurrency: int, bytes_per_second: int) -> None:
-        """Apply new numbers to everything that runs."""
+        """Apply new limits, to running downloads too."""
         with self._changed:
             self._fill()
             self._slots.count = max(1, concurrency)
@@ -115,14 +114,14 @@ class NodeDownloadLimits:
             wake_download()
 
     def wake(self) -> None:
-        """Let everyone who waits here look again at what they wait for."""
+        """Make waiting threads check the limits and their `over` again."""
         self._slots.wake()
         with self._changed:
             self._changed.notify_all()
 
     @contextmanager
     def registered(self, wake_download: Callable[[], None]) -> Iterator[None]:
-        """Count a download in while it runs; it is called when its share or the numbers change."""
+        """Register a running download; the callback runs when its share or the limits change."""
         with self._changed:
             self._downloads.append(wake_download)
         try:

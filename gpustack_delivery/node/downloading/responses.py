@@ -1,4 +1,4 @@
-"""What a source's answer to a range request means.
+"""Classifies the response to a range request.
 
 Every request names its range, small files' too: large files are not served whole everywhere, and
 the total in the answer exposes a wrong file before its bytes come. ETag and Last-Modified are not
@@ -12,9 +12,9 @@ looked at: only size and hash prove content.
     a compressed body, asked for or not      try again
     401, 403, 404 of the hub                 AccessDenied
     the same of a host it redirected to      a signed URL that does not work: try again by the hub
-    everything else                          try again, in the time the source wishes
+    everything else                          try again, honouring Retry-After
 
-`fetching` asks; nothing here does I/O. Rules: NS-DL-14, NS-FR-02, NS-FR-03, NS-FR-04.
+Rules: NS-DL-14, NS-FR-02, NS-FR-03, NS-FR-04.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ _NO_RANGES: Final = frozenset({400, 416, 501})
 
 
 class RetryableFailure(Exception):
-    """This answer is of no use; the next may be.
+    """An unusable response; a retry may succeed.
 
     Args:
-        words: why, for a person, without host, URL or tenant.
-        retry_after_seconds: how long the source asks to be left alone.
-        reason: what the attempt ends with when nothing better comes.
-        refuses_ranges: whether the source may serve the file to who asks for all of it.
+        message: why, for a person, without host, URL or tenant.
+        retry_after_seconds: the pause that the server asks for.
+        reason: what the attempt ends with when the retries are used up.
+        refuses_ranges: whether a request without `Range` may succeed.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class RetryableFailure(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ContentRange:
-    """Where an answer's body begins and ends in the file.
+    """Which part of the file a response body is.
 
     Args:
         start: the file's byte that the body's first byte is.
@@ -76,7 +76,7 @@ class ContentRange:
 
 @dataclass(frozen=True, slots=True)
 class RangeRequest:
-    """What was asked.
+    """The request that a response is checked against.
 
     Args:
         start: the file's first byte that is wanted.
@@ -92,7 +92,7 @@ class RangeRequest:
 
 
 def check_response(status: int, headers: Mapping[str, str], request: RangeRequest) -> ContentRange:
-    """Say what an answer holds.
+    """Return which part of the file a response has.
 
     Raises:
         RetryableFailure: nothing usable, for now.
@@ -110,7 +110,7 @@ def check_response(status: int, headers: Mapping[str, str], request: RangeReques
     if headers.get("Content-Encoding", "identity").strip().lower() not in {"", "identity"}:
         raise RetryableFailure("a compressed body that was not asked for")
     if status == 200:
-        return _judge_whole(headers, size)
+        return _check_whole(headers, size)
     found = _CONTENT_RANGE.fullmatch(headers.get("Content-Range", "").strip())
     if found is None or int(found[1]) != start:
         raise RetryableFailure("another range than asked for")
@@ -124,7 +124,7 @@ def mismatch(message: str) -> AttemptFault:
     return AttemptFault(FailureReason.INTEGRITY_MISMATCH, message)
 
 
-def _judge_whole(headers: Mapping[str, str], size: int) -> ContentRange:
+def _check_whole(headers: Mapping[str, str], size: int) -> ContentRange:
     declared = headers.get("Content-Length", "")
     # Compared as text: it may have more digits than Python makes a number of.
     other = declared.isdecimal() and declared.lstrip("0") != str(size)

@@ -1,4 +1,4 @@
-"""What is left to do in an attempt, shared by its threads under one lock.
+"""The work queue that an attempt's threads share under one lock.
 
 Files are worked on in the order of the attempt; a later file is begun only while an earlier one has
 no segment to give. Three kinds of threads wait here, each on its condition: fetchers for a segment
@@ -40,7 +40,7 @@ class DownloadQueue:
         self._limits = limits
         self._clock = clock
         lock = threading.Lock()
-        # Fetchers without an open answer are all alike: one is woken for one piece, and wakes the
+        # Fetchers without an open response are all alike: one is woken for one piece, and wakes the
         # next while there is more. Every other kind of wait has its own condition.
         self._for_fetchers = threading.Condition(lock)
         self._for_streams = threading.Condition(lock)
@@ -70,20 +70,20 @@ class DownloadQueue:
         return self._fault is not None
 
     def fail(self, fault: Exception) -> None:
-        """End the attempt; the first fault is the one that is told."""
+        """End the attempt; only the first fault is reported."""
         with self._for_main_thread:
             self._fault = self._fault or fault
             self._wake_all()
 
     def wake(self) -> None:
-        """Have everyone look again: a limit has changed."""
+        """Wake every waiting thread because a limit has changed."""
         with self._for_main_thread:
             self._wake_all()
 
-    # What fetchers call.
+    # For fetchers.
 
     def enter(self) -> bool:
-        """Count a fetcher in; False when there is nothing left for it to fetch."""
+        """Register a fetcher; False when nothing is left to fetch."""
         with self._for_main_thread:
             if self.over() or not (self._waiting or self._begun):
                 return False
@@ -91,7 +91,7 @@ class DownloadQueue:
             return True
 
     def leave(self) -> None:
-        """Count a fetcher out."""
+        """Unregister a fetcher."""
         with self._for_main_thread:
             self._fetchers -= 1
             self._wake_all()
@@ -99,7 +99,7 @@ class DownloadQueue:
     def take(self, fetcher: Fetcher) -> Piece | None:
         """Return the next segment with a buffer under it; None when there is no more to fetch.
 
-        A fetcher whose open answer cannot go on by itself lets go of it.
+        An open response is closed rather than kept waiting for another request.
         """
         condition = self._for_streams if fetcher.streaming else self._for_fetchers
         with condition:
@@ -119,10 +119,9 @@ class DownloadQueue:
         return self.take(fetcher)
 
     def _waits_only_for_hash(self, fetcher: Fetcher) -> bool:
-        """Say whether an open answer waits for nothing but the hash.
+        """Say whether an open response waits for nothing but the hash.
 
-        It counts as a request of the node. The segment that it would wait for may be one whose own
-        request waits for that.
+        It holds a request slot, so waiting for a segment that needs a slot could deadlock.
         """
         return any(file.continues(fetcher) and not file.in_flight for file in self._begun)
 
@@ -157,7 +156,7 @@ class DownloadQueue:
             piece.file.dropped()
             self._take_back(piece)
 
-    # What hashers call.
+    # For hashers.
 
     def next_to_hash(self) -> Piece | None:
         """Wait for the next segment in byte order of any file; None when no more will come."""
@@ -173,12 +172,12 @@ class DownloadQueue:
                     self._clock.wait(self._for_hasher, None)
 
     def hasher_enters(self) -> None:
-        """Count a hasher in, before it starts."""
+        """Register a hasher, before its thread starts."""
         with self._for_main_thread:
             self._hashers += 1
 
     def hasher_leaves(self) -> None:
-        """Count a hasher out."""
+        """Unregister a hasher."""
         with self._for_main_thread:
             self._hashers -= 1
             self._wake_all()
@@ -195,16 +194,16 @@ class DownloadQueue:
                 self._open -= 1
             self._take_back(piece)
 
-    # What the main thread calls, and what it is told.
+    # For the main thread.
 
     def later(self, task: Task) -> None:
-        """Have the main thread do something on disk."""
+        """Queue a disk task for the main thread."""
         with self._for_main_thread:
             self._tasks.append(task)
             self._for_main_thread.notify()
 
     def tasks(self, timeout_seconds: float) -> list[Task] | None:
-        """Wait for something to do, or for news; None when all is done."""
+        """Wait for tasks, a wake-up or the timeout; None when the attempt has ended."""
         with self._for_main_thread:
             if not (self._tasks or self._notified or self._ended()):
                 self._clock.wait(self._for_main_thread, timeout_seconds)

@@ -1,15 +1,10 @@
-"""An open file that segments are put into, through the page cache or past it.
+"""Writes segments into a preallocated file, buffered or with `O_DIRECT`.
 
-Through the page cache the kernel is told to begin writing at once, so that dirty pages never pile
-up; a Pod that reads soon after finds the weights in memory. Past it (`O_DIRECT`) the speed is the
-disk's own and nothing else is pushed out of memory, but the first Pod reads from the disk.
+Buffered writes start writeback at once, so dirty pages never pile up, and the first Pod finds the
+weights in the page cache. Direct writes evict nothing from it, but the first Pod reads from disk.
 
-Direct writing takes whole pages from page-aligned memory. What is no whole page, the tail of a file
-and the first segment of one that was interrupted in the middle of a page, goes through the page
-cache, and so does everything where the filesystem refuses: slower is better than not at all.
-
-No link is followed, neither the file's own name nor one on the way to it, and a file that is given
-up early gives back what was set aside for it. `files` owns one for each file it has begun.
+`O_DIRECT` needs whole, aligned pages. The tail of a file, an unaligned segment after a resume, and
+everything on a filesystem that refuses it is written buffered. No symlink is followed.
 """
 
 from __future__ import annotations
@@ -29,7 +24,7 @@ from gpustack_delivery.node.workspace import occupied_bytes
 RESERVED_BYTES: Final = 16 << 20
 _REFUSED: Final = frozenset({errno.EINVAL, errno.EOPNOTSUPP})
 _NO_PREALLOCATION: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
-# Without waiting: a pipe in a file's place is refused, where it would hold us up for ever.
+# O_NONBLOCK: opening a FIFO would block.
 _FLAGS: Final = os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 _FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC | os.O_NOFOLLOW
 
@@ -38,11 +33,11 @@ class FileWriter:
     """A file open for writing; several threads may write different places of it.
 
     Args:
-        tree: where it lies.
-        path: its name there; what is missing of it is made.
-        keep_bytes: what it holds already; the rest is cut off.
+        tree: the root directory.
+        path: relative to `tree`; missing directories are created.
+        keep_bytes: the length that it is truncated to.
         direct: whether whole pages go past the page cache.
-        grew: is told of the bytes that it takes on the disk, and gives back.
+        grew: is called with every change of its disk usage.
 
     Raises:
         OSError: the filesystem refused.
@@ -55,7 +50,7 @@ class FileWriter:
         with _folder(tree, path) as (folder, name):
             self._descriptor = os.open(name, _FLAGS | os.O_CREAT, 0o644, dir_fd=folder)
             try:
-                self._taken = occupied_bytes(os.fstat(self._descriptor))
+                self._occupied = occupied_bytes(os.fstat(self._descriptor))
                 if direct:
                     self._direct = _open_direct(name, folder)
             except BaseException:
@@ -64,7 +59,7 @@ class FileWriter:
         self._grew = grew
         self._lock = threading.Lock()  # filesystems serialize writes to a file anyway
         self._reserved = keep_bytes
-        self._set_aside = keep_bytes  # how far of that the filesystem has really done so
+        self._allocated = keep_bytes  # stays behind where fallocate is not supported
         self._refused = self._direct < 0
         try:
             self.cut(keep_bytes)
@@ -73,9 +68,9 @@ class FileWriter:
             raise
 
     def reserve(self, end: int, size_bytes: int) -> None:
-        """Have the filesystem set blocks aside up to a place, before bytes are asked for.
+        """Preallocate the file up to an offset, before those bytes are requested.
 
-        A stretch of several segments at a time: one call for a whole large file holds everything up
+        An extent of several segments at a time: one call for a whole large file holds everything up
         on filesystems that take long for it, one for each segment scatters its blocks.
 
         Args:
@@ -83,26 +78,26 @@ class FileWriter:
             size_bytes: the file's size in the end.
 
         Raises:
-            OSError: there are not enough; what was reserved of the stretch is given back.
+            OSError: there are not enough; what was reserved of the extent is given back.
         """
         with self._lock:
             while self._reserved < end:
-                stretch = min(RESERVED_BYTES, size_bytes - self._reserved)
+                extent = min(RESERVED_BYTES, size_bytes - self._reserved)
                 try:
-                    kernel.allocate(self._descriptor, self._reserved, stretch)
+                    kernel.allocate(self._descriptor, self._reserved, extent)
                 except OSError as error:
-                    # What other threads write lies before the stretch.
+                    # What other threads write lies before the extent.
                     os.ftruncate(self._descriptor, self._reserved)
                     if error.errno not in _NO_PREALLOCATION:
                         raise
-                    stretch = size_bytes - self._reserved
+                    extent = size_bytes - self._reserved
                 else:
-                    self._set_aside += stretch
-                    self._take(stretch)
-                self._reserved += stretch
+                    self._allocated += extent
+                    self._account(extent)
+                self._reserved += extent
 
     def write(self, view: memoryview, start: int) -> None:
-        """Put bytes at their place.
+        """Write bytes at an offset.
 
         Args:
             view: begins on a page of memory.
@@ -119,18 +114,18 @@ class FileWriter:
                 _write_all(self._descriptor, rest, start + written)
             kernel.start_writeback(self._descriptor, start + written, len(rest))
 
-        if start >= self._set_aside:
+        if start >= self._allocated:
             with self._lock:
-                self._take(len(view))
+                self._account(len(view))
 
     def cut(self, size_bytes: int) -> None:
-        """Keep so many bytes and give the rest back, what was only set aside included.
+        """Truncate the file, which also frees preallocated blocks.
 
         Raises:
             OSError: the filesystem refused.
         """
         os.ftruncate(self._descriptor, size_bytes)
-        self._take(size_bytes - self._taken)
+        self._account(size_bytes - self._occupied)
 
     def close(self) -> None:
         """Close the file."""
@@ -141,8 +136,8 @@ class FileWriter:
                 with suppress(OSError):
                     os.close(descriptor)
 
-    def _take(self, size_bytes: int) -> None:
-        self._taken += size_bytes
+    def _account(self, size_bytes: int) -> None:
+        self._occupied += size_bytes
         self._grew(size_bytes)
 
     def _write_direct(self, pages: memoryview, start: int) -> int:
@@ -154,7 +149,7 @@ class FileWriter:
         except OSError as error:
             if error.errno not in _REFUSED:
                 raise
-            self._refused = True  # its pages are larger than ours, or it only seemed to agree
+            self._refused = True  # it needs a larger alignment, or accepted only the flag
         return written
 
 

@@ -1,18 +1,21 @@
-"""Node-to-node sync: a node serves the trees it has published, and takes missing ones from others.
+"""Node-to-node sync: a node serves its trees to other nodes, and downloads from them.
 
-    options         how it is switched on and what it may cost
-    tokens          whose requests are answered
-    tree_files      a tree's file, opened for others to read
-    partial_trees   what others may read of the downloads that run here
-    serving         the HTTPS listener
-    discovery       who holds a digest, and who downloads it
-    pulling         a listing and files from one peer
-    source_monitor  whether a node that still downloads remains a good source
-    ready_peers     which of those that have the whole tree
-    hub_turns       whether the hub is better than a node, and the other way round
-    searching       which peer next, and when it is the hub's turn
-    syncing         all of it for one node, as the plugin holds it
+    syncing         `PeerSync`, which the plugin starts
+    options         its flags
 
-Nothing a peer says is believed: a listing must make the digest that was asked for, and every file
-must have the digest that the listing names.
+    serving         the HTTPS server
+    tokens          authentication by TokenReview
+    tree_files      opening a file without following symlinks
+    partial_trees   the readable part of running downloads
+
+    searching       choosing an attempt's next source
+    discovery       finding the nodes that have or download a digest
+    pulling         the HTTP client for listings and files
+    ready_peers     choosing among peers that have the whole tree
+    source_monitor  deciding when to leave a peer that still downloads
+    hub_switch      deciding when to switch between a peer and the hub
+    older_nodes     waiting for a peer that serves no running download
+
+Peers are not trusted: a listing must hash to the requested digest, and every file to the digest in
+that listing.
 """

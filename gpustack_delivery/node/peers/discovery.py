@@ -1,9 +1,7 @@
-"""Who can be asked for a digest: read from what the cluster publishes, when there is a question.
+"""Finds the nodes that have or download a digest, by listing NodeModelStores and plugin Pods.
 
-A node that wants nothing asks nothing: there is no watch on the other nodes' statuses, because in a
-large cluster the statuses of all, sent to all, would be most of the API server's work. A question
-is one list of NodeModelStores and one of plugin Pods; while a node waits for another's copy it
-reads that one node's status only.
+It lists on demand and does not watch: sending every node's status to every other node would be most
+of the API server's work in a large cluster.
 
 Rules: PS-CLI-01.
 """
@@ -23,7 +21,7 @@ from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PluginP
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json, Resource
 
 SET_ASIDE_SECONDS: Final = 60.0
-NOBODY: Final = PeerStates({}, {})
+NO_PEERS: Final = PeerStates({}, {})
 _UNREADABLE: Final = (KeyError, TypeError, ValueError, AttributeError)
 _log = logging.getLogger(__name__)
 Record = TypeVar("Record")
@@ -48,22 +46,22 @@ class PeerDirectory:
     def states(self, digest: str) -> PeerStates:
         """Return the peers that may be asked now, and what every other node has of a digest.
 
-        An API server that does not answer means that there is nobody.
+        Without an answer from the API server there are no peers.
         """
         try:
             found = self._peers()
             if not found:
-                return NOBODY
+                return NO_PEERS
             entries = dict(self._list(NODE_MODEL_STORES, lambda body: _entry(body, digest)))
         except ApiFault as fault:
             _log.warning("peers cannot be looked up: %s (%s)", fault, fault.detail)
-            return NOBODY
+            return NO_PEERS
         entries.pop(self.own_node, None)
         usable = {node: peer for node, peer in found.items() if not self._is_aside(peer)}
         return PeerStates(usable, {node: entry for node, entry in entries.items() if entry})
 
     def serves(self, node: str) -> bool:
-        """Say whether a node's plugin is there; while nobody can tell, it is."""
+        """Say whether a node's plugin is ready; True if the API server cannot be asked."""
         try:
             return node in self._peers()
         except ApiFault as fault:
@@ -81,7 +79,7 @@ class PeerDirectory:
             return None
 
     def set_aside(self, peer: Peer) -> None:
-        """Ask a peer nothing for a minute: it did not deliver what it says it holds."""
+        """Skip a failed peer for a minute, in all attempts."""
         with self._lock:
             now = self._clock.monotonic()
             self._aside = {url: until for url, until in self._aside.items() if until > now}
@@ -102,7 +100,7 @@ class PeerDirectory:
         namespace: str = "",
         label_selector: str = "",
     ) -> Iterator[Record]:
-        """Yield every object that can be read; an odd one hides no other."""
+        """Yield every object that can be parsed, and log the others."""
         selection, token = ListSelection(resource, namespace, label_selector), ""
         while True:
             page = self._kube.list_page(selection, token)

@@ -1,4 +1,4 @@
-"""How node-to-node sync is switched on, and what it may cost.
+"""The flags of node-to-node sync.
 
 Rules: PS-OFF-01, PS-SRV-01.
 """

@@ -1,13 +1,10 @@
-"""Trees that this node still downloads, as far as other nodes may read them already.
+"""The part of each running download that peers may read.
 
-A file can be read up to the last byte that its hash has passed, and its last segment only when the
-whole file has proven right. So a wrong byte is found by the node that received it first, before any
-other has a whole file with it, and that node knows whom to blame. It begins the file anew and
-counts that, and so do those that have read from it. Nobody relies on any of this: whoever reads
-hashes the file again, and only the listing's digest counts.
+A file is readable up to its hashed offset, and to its end only once it is verified. So the node
+that first received a wrong byte detects it first and blames the right source. It downloads the file
+again and counts a restart, which tells its readers to do the same. They verify every file too.
 
-Attempts write here through their workspace, `serving` reads, and `searching` compares this node
-with others. Rules: PS-CLI-01.
+Rules: PS-CLI-01.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a node asks of one peer: the listing of a tree, and its files.
+"""The HTTP client for peers: the listing of a tree, and its files.
 
 The listing must make the digest that was asked for, or nothing it says counts. Files come through
 the download engine like a hub's: verified while they arrive, with checkpoints that any later source
@@ -77,7 +77,7 @@ class PeerClients:
         self._quick = Http(verify=False, environment={}, timeout_seconds=PROGRESS_SECONDS)
 
     def listing(self, peer: Peer, digest: str) -> Manifest:
-        """Return a peer's listing of a digest, which makes exactly that digest.
+        """Return a peer's manifest, verified against the digest.
 
         Raises:
             AttemptFault: it has none, or it is forged or damaged.
@@ -174,7 +174,7 @@ class PeerClients:
         )
 
     def start_over(self, manifest: Manifest, workspace: Workspace) -> None:
-        """Forget what there is of files that are not whole.
+        """Drop the checkpoints of all incomplete files.
 
         Raises:
             AttemptFault: the disk refused.
@@ -186,12 +186,12 @@ class PeerClients:
             raise disk_fault(error) from error
 
     def close(self) -> None:
-        """Start nothing new on these connections."""
+        """Close the connection pools."""
         self._http.close()
         self._quick.close()
 
     def credential(self) -> Token | None:
-        """Return our token as it stands in its file now: kubelet rotates it."""
+        """Read our token from its file, every time because kubelet rotates it."""
         if self._options.authentication == "none":
             return None
         try:

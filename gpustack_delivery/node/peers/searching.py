@@ -1,4 +1,4 @@
-"""One attempt's search for sources: which peer next, and when it is the hub's turn.
+"""Chooses the next source of one attempt: peers, or the hub.
 
 `next_peer` answers with a peer that holds the tree, with one that downloads it and is ahead of this
 node, or with None when there is none. It waits a short moment at first, for the statuses of nodes
@@ -31,7 +31,7 @@ from gpustack_delivery.decisions.peering import (
 from gpustack_delivery.errors import AttemptFault, DiskFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation
 from gpustack_delivery.node.peers.discovery import PeerDirectory
-from gpustack_delivery.node.peers.hub_turns import BetterSource, HubTrial, HubTurns
+from gpustack_delivery.node.peers.hub_switch import BetterSource, HubSwitch, HubTrial
 from gpustack_delivery.node.peers.older_nodes import await_download
 from gpustack_delivery.node.peers.partial_trees import PartialTree
 from gpustack_delivery.node.peers.pulling import PeerClients
@@ -41,7 +41,7 @@ from gpustack_delivery.node.peers.source_monitor import (
     SlowSource,
     SourceMonitor,
     StartedOver,
-    watched,
+    monitored,
 )
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Clock
@@ -57,10 +57,6 @@ class PeerSearch:
     """Used by one attempt, on its own thread.
 
     Args:
-        directory: who there is.
-        peers: the way to them.
-        digest: what is wanted.
-        cancellation: ends every wait.
         own: what this node has of the tree, for others to read.
     """
 
@@ -81,17 +77,17 @@ class PeerSearch:
         self._own = own
         self._others: list[Peer] = []
         self._retried: set[str] = set()
-        self._hub_turns = HubTurns(clock)
+        self._hub_switch = HubSwitch(clock)
         self._ready = ReadyPeers(clock)
         self._left_for_hub = ""
         self._begun = False
         self._gathered = False
-        self._proven: set[str] = set()
+        self._listed: set[str] = set()
         self._failed: set[str] = set()
         self._stuck: set[str] = set()
 
     def begun(self, manifest: Manifest, workspace: Workspace, held: Mapping[str, int]) -> None:
-        """Note that the attempt has its listing: others may now read what it has.
+        """Let peers read the attempt's files, now that it has its manifest.
 
         Args:
             held: how many bytes of each file there are already.
@@ -110,7 +106,7 @@ class PeerSearch:
             AttemptFault: `Canceled`.
         """
         own = self._directory.own_node
-        while not self._hub_turns.due:
+        while not self._hub_switch.due:
             states = self._directory.states(self._digest)
             if ready := self._holder(states):
                 return ready
@@ -135,7 +131,7 @@ class PeerSearch:
 
     @contextmanager
     def beside_hub(self, held_bytes: Callable[[], int]) -> Iterator[Cancellation]:
-        """Look meanwhile whether this node still has to ask the hub itself.
+        """Monitor a download from the hub, and cancel it when a peer is the better source.
 
         Args:
             held_bytes: returns what this node has received.
@@ -148,9 +144,9 @@ class PeerSearch:
             states = self._directory.states(self._digest)
             return bool(self._holder(states) or self._ahead(states)[0])
 
-        trial, look = self._hub_turns.due, self._hub_turns.looks_at_hub(held_bytes, has_better)
+        trial, check = self._hub_switch.due, self._hub_switch.hub_check(held_bytes, has_better)
         try:
-            with watched(look, self._clock, self._cancellation) as download:
+            with monitored(check, self._clock, self._cancellation) as download:
                 yield download
         except AttemptFault as fault:
             if not trial or _is_local(fault):
@@ -162,10 +158,10 @@ class PeerSearch:
         return self._ready.first([peer for peer in ready if peer.url not in self._failed])
 
     def _ahead(self, states: PeerStates, before: str = "") -> tuple[Peer | None, set[str]]:
-        """Return a peer to read from while it downloads, and those that let nobody do so.
+        """Return a downloading peer to read from, and the nodes that serve no partial trees.
 
         Args:
-            before: the one that is taken if it can be, even if it has a little less by now.
+            before: the previous source, preferred even if it is a little behind by now.
         """
         running = self._running(states)
         answers = self._peers.download_states(running.values(), self._digest)
@@ -178,7 +174,7 @@ class PeerSearch:
         return peer, answers.keys() - downloads.keys()
 
     def listing(self) -> Manifest | None:
-        """Return the tree's listing from the first peer that has a true one, None from nobody.
+        """Return the manifest from the first peer that has a valid one, None if none has.
 
         Raises:
             AttemptFault: `Canceled`.
@@ -206,17 +202,17 @@ class PeerSearch:
         monitor = SourceMonitor(self._peers, self._clock, own_node, self._own, peer, others)
         self._own.source = peer.node
         monitor.started(self._digest)
-        self._hub_turns.begins(monitor.state.readable_bytes)
+        self._hub_switch.start_measuring(monitor.state.readable_bytes)
 
-        def look() -> AttemptFault | None:
-            fault, state = monitor.look(self._digest), monitor.state
+        def check() -> AttemptFault | None:
+            fault, state = monitor.check(self._digest), monitor.state
             if fault or state.source:
                 return fault
-            return self._hub_turns.look_at_node(state.readable_bytes, manifest.size_bytes)
+            return self._hub_switch.check_peer(state.readable_bytes, manifest.size_bytes)
 
         mirrors = self._peers.mirrors([peer], self._digest)
         try:
-            with watched(look, self._clock, self._cancellation) as cancellation:
+            with monitored(check, self._clock, self._cancellation) as cancellation:
                 self._peers.fetch(mirrors, manifest, workspace, cancellation, received)
         except AttemptFault as fault:
             wrong = fault.reason is FailureReason.INTEGRITY_MISMATCH
@@ -232,7 +228,7 @@ class PeerSearch:
         missing_bytes = manifest.size_bytes - self._own.state.readable_bytes
         peers = [peer, *self._ready.beside(peer, missing_bytes)]
         for each in peers:
-            if each.url not in self._proven:
+            if each.url not in self._listed:
                 with self._recording_failure(each):
                     self._listing(each)
         if any(each.url in self._failed for each in peers):
@@ -241,7 +237,7 @@ class PeerSearch:
         self._ready.start_measuring()
         check = partial(self._ready.check, mirrors)
         try:
-            with watched(check, self._clock, self._cancellation) as cancellation:
+            with monitored(check, self._clock, self._cancellation) as cancellation:
                 self._peers.fetch(mirrors, manifest, workspace, cancellation, received)
         except AttemptFault as fault:
             if len(peers) == 1 or _is_local(fault) or isinstance(fault, ChangePeers):
@@ -255,14 +251,14 @@ class PeerSearch:
 
     @contextmanager
     def _recording_failure(self, peer: Peer) -> Iterator[None]:
-        """Take a peer's failure for what it is, and go on."""
+        """Record a fault in the block as the peer's failure, and suppress it."""
         try:
             yield
         except AttemptFault as fault:
             self.failed(peer, fault)
 
     def failed(self, peer: Peer, fault: AttemptFault) -> None:
-        """Note that a peer did not deliver; it may have had wrong bytes from another one, once.
+        """Record why a peer was left, which decides whether it is asked again.
 
         Raises:
             AttemptFault: the fault itself, if it is not the peer's.
@@ -306,7 +302,7 @@ class PeerSearch:
             if self._cancellation.requested:
                 raise AttemptFault(FailureReason.CANCELED) from fault
             raise
-        self._proven.add(peer.url)
+        self._listed.add(peer.url)
         return manifest
 
 

@@ -1,4 +1,4 @@
-"""What a node lets other plugins read: the listings and the files of its published trees.
+"""The HTTPS server from which peers read listings and files.
 
     GET /peer/v1/trees/{hex}                  the listing, as it was stored at publication
     GET /peer/v1/trees/{hex}/files/{path}     one file, or one range of it
@@ -53,7 +53,7 @@ _log = logging.getLogger(__name__)
 
 
 class _ErrorResponse(Exception):
-    """The request is answered without content.
+    """Ends a request with an error status.
 
     Args:
         status: the HTTP status.
@@ -68,7 +68,7 @@ class _ErrorResponse(Exception):
 
 
 class ServingSlots:
-    """The file answers that may run at once. Thread-safe."""
+    """Limits concurrent file responses. Thread-safe."""
 
     def __init__(self, clock: Clock, count: int) -> None:
         self._clock = clock
@@ -105,7 +105,6 @@ class PeerServer:
 
     Args:
         address: host and port to listen on; port 0 takes a free one.
-        served: what is published, and what is still downloaded.
         slots: how many file answers run at once.
         admits: judges a bearer token, may raise ApiFault; None admits everybody.
     """
@@ -113,12 +112,14 @@ class PeerServer:
     def __init__(
         self,
         address: tuple[str, int],
-        served: tuple[Trees, PartialTrees],
+        trees: Trees,
+        partial_trees: PartialTrees,
         slots: ServingSlots,
         admits: Callable[[Token], bool] | None,
     ) -> None:
         host, port = address
-        self._trees, self._partial_trees = served
+        self._trees = trees
+        self._partial_trees = partial_trees
         self._slots = slots
         self._admits = admits
         # Peers do not verify it: what they receive is proven by its digest.
@@ -158,7 +159,7 @@ class PeerServer:
                 raise _ErrorResponse(405, "only GET is answered", ("Allow", "GET, HEAD"))
             return self._answer(request)
         except _ErrorResponse as refusal:
-            return _refusal(refusal)
+            return _error_response(refusal)
 
     def _check_caller(self, request: Request) -> None:
         if self._admits is None:
@@ -254,7 +255,7 @@ class PeerServer:
             return self._send(replace(part, end=min(part.end, readable)), opened, held)
 
     def _send(self, part: _Range, opened: Callable[[], int], held: ExitStack) -> Response:
-        """Wait for a slot, and answer with a part of a file; `held` is let go of after it."""
+        """Wait for a slot and respond with a range; `held` is closed after the response."""
         if not self._slots.take():
             raise _ErrorResponse(503, "the plugin is stopping")
         held.callback(self._slots.give_back)
@@ -266,7 +267,7 @@ class PeerServer:
 
 @dataclass(frozen=True, slots=True)
 class _Range:
-    """What is asked for of a file."""
+    """The requested part of a file."""
 
     path: str
     size_bytes: int
@@ -275,7 +276,7 @@ class _Range:
     status: int
 
     def headers(self) -> list[tuple[str, str]]:
-        """Return what the answer says of it."""
+        """Return the response headers."""
         headers = [("Content-Type", "application/octet-stream"), ("Accept-Ranges", "bytes")]
         if self.status == 206:
             span = f"bytes {self.start}-{self.end - 1}/{self.size_bytes}"
@@ -299,7 +300,7 @@ def _part(request: Request, manifest: Manifest | None, encoded: str) -> _Range:
 
 
 def _wanted(request: Request, size: int) -> tuple[int, int] | None:
-    """Return where the one range that is asked for begins and has ended; None for the whole file.
+    """Return start and exclusive end of the requested range; None for the whole file.
 
     What is no single byte range is answered with the whole file, as RFC 9110 allows: several at
     once, other units, and what is no range at all. So is `If-Range`: nothing here has a validator.
@@ -335,7 +336,7 @@ def _open_published(tree: Path, part: _Range) -> int:
     return descriptor
 
 
-def _refusal(error: _ErrorResponse) -> Response:
+def _error_response(error: _ErrorResponse) -> Response:
     body = msgspec.json.encode({"error": str(error)})
     headers = [("Content-Type", "application/json"), *error.headers]
     return Response(error.status, headers, body)

@@ -1,4 +1,4 @@
-"""Whether a node that still downloads remains a good source for one that reads from it.
+"""Decides when to leave a peer that is still downloading.
 
 While files come from it, a thread compares every few seconds what this node has with what others
 have. The source is left, in mid-file, when it answers no more, when it stands still for minutes, or
@@ -27,12 +27,12 @@ from gpustack_delivery.node.downloading import Cancellation
 from gpustack_delivery.node.peers.partial_trees import PartialTree
 from gpustack_delivery.ports import Clock
 
-LOOK_SECONDS: Final = 3.0
+CHECK_SECONDS: Final = 3.0
 COMPARED_BYTES: Final = 256 << 20
 """What the source's source receives before speeds are compared: less is chance."""
-_SILENT_LOOKS: Final = 2
+_MISSED_CHECKS: Final = 2
 _OTHERS_EVERY: Final = 5
-"""Looks from one comparison with other nodes to the next."""
+"""Checks from one comparison with other nodes to the next."""
 
 
 class StateReader(Protocol):
@@ -45,7 +45,7 @@ class StateReader(Protocol):
 
 
 class SlowSource(AttemptFault):
-    """The source is all right, and another one is much faster."""
+    """The peer works, but its own source is much faster."""
 
 
 class CircularSource(AttemptFault):
@@ -53,16 +53,16 @@ class CircularSource(AttemptFault):
 
 
 class StartedOver(AttemptFault):
-    """The source has found out that what it passed on was wrong, and begins anew."""
+    """The peer found that a file it passed on was corrupt, and downloads it again."""
 
 
 @contextmanager
-def watched(
-    look: Callable[[], AttemptFault | None], clock: Clock, attempt: Cancellation
+def monitored(
+    check: Callable[[], AttemptFault | None], clock: Clock, attempt: Cancellation
 ) -> Iterator[Cancellation]:
-    """Look every few seconds whether a download's source is to be left.
+    """Run a check every few seconds, and cancel the download when it returns a fault.
 
-    What is yielded ends the download, with the attempt or when a look finds a reason.
+    Yields the download's cancellation, which also follows the attempt's.
 
     Raises:
         AttemptFault: the reason that was found.
@@ -73,10 +73,10 @@ def watched(
     def watch() -> None:
         with download.aborts_requests():
             while not found:
-                download.pause(clock, LOOK_SECONDS)
+                download.pause(clock, CHECK_SECONDS)
                 if download.requested:  # it is over
                     return
-                if (fault := look()) is not None:
+                if (fault := check()) is not None:
                     found.append(fault)
         download.cancel()
 
@@ -124,7 +124,7 @@ class SourceMonitor:
         self.state = DownloadState(0)
         """The source's, when it was last seen."""
         self._silent = 0
-        self._looks = 0
+        self._checks = 0
         self._seen: tuple[int, ...] = ()
         self._moved_at = clock.monotonic()
         self._compared = ("", 0, 0)  # with which node, and what this one and that one had
@@ -135,18 +135,18 @@ class SourceMonitor:
             self.state, self._restarts = state, state.restarts
 
     def wrong_bytes(self, digest: str) -> StartedOver | None:
-        """Return the source's excuse for wrong bytes that came from it, None if it has none."""
+        """Return `StartedOver` if the peer itself received the wrong bytes that it sent."""
         return self._started_over(self._states(digest, self._source))
 
-    def look(self, digest: str) -> AttemptFault | None:
+    def check(self, digest: str) -> AttemptFault | None:
         """Return why the source is to be left, None to stay."""
-        others = () if self._looks % _OTHERS_EVERY else self._others
-        self._looks += 1
+        others = () if self._checks % _OTHERS_EVERY else self._others
+        self._checks += 1
         states = self._states(digest, self._source, *others)
         source, own_bytes = states.get(self._source.node), self._own.state.readable_bytes
         if source is None:
             self._silent += 1
-            if self._silent < _SILENT_LOOKS:
+            if self._silent < _MISSED_CHECKS:
                 return None
             return AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "it does not answer any more")
         self._silent = 0
@@ -157,8 +157,8 @@ class SourceMonitor:
             return CircularSource(FailureReason.SOURCE_UNAVAILABLE, "it reads from this node")
         if self._stalled(source.readable_bytes, own_bytes):
             return AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "its download stands still")
-        # A slow link further up is mended there. Were everybody behind it to leave as well, they
-        # would all share the link of the last fast node.
+        # Only the node right behind a slow link leaves. If all nodes further down did, they would
+        # share the link of the last fast node.
         upstream = states.get(source.source)
         slow = upstream and self._much_slower(own_bytes, source.source, upstream.readable_bytes)
         message = "another node is much faster"

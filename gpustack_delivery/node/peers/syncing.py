@@ -52,17 +52,18 @@ class PeerSync:
         self._directory = PeerDirectory(kube, self._clock, node_name, namespace)
         self._peers = PeerClients(options, limits, self._clock, disk)
         account = f"system:serviceaccount:{namespace}:{options.service_account}"
-        gate = TokenAuthenticator(kube, self._clock, account)
+        authenticator = TokenAuthenticator(kube, self._clock, account)
         self._partial_trees = PartialTrees(self._clock)
         self._server = PeerServer(
             (options.host, options.port),
-            (trees, self._partial_trees),
+            trees,
+            self._partial_trees,
             ServingSlots(self._clock, options.max_serving_streams),
-            gate.admits if options.authentication == "token" else None,
+            authenticator.admits if options.authentication == "token" else None,
         )
 
     def start(self) -> None:
-        """Listen, and say it now if our own token is missing: an attempt may be days away.
+        """Listen, and log a missing token now: the first download may be days away.
 
         Raises:
             ConfigurationFault: the address is taken or not ours.

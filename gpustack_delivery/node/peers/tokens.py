@@ -1,8 +1,7 @@
-"""Whose requests a peer answers: those that bring a plugin's own token, made for this purpose.
+"""Authenticates peers by their ServiceAccount token, with a TokenReview.
 
-The API server judges every token (TokenReview). A yes is remembered for two minutes at most, and
-never past the token's own expiry, so that a pull of ten thousand ranges asks once in a while; a no
-is never remembered. What is remembered is a hash: the tokens of others are not kept.
+A success is cached under the token's hash for two minutes, and never past the token's expiry. A
+failure is not cached.
 
 Rules: PS-SRV-02.
 """
@@ -27,7 +26,7 @@ _LONGEST_TOKEN: Final = 16 << 10
 
 
 class TokenAuthenticator:
-    """Judges bearer tokens. Thread-safe.
+    """Authenticates bearer tokens. Thread-safe.
 
     Args:
         username: the only one whose tokens count, `system:serviceaccount:NAMESPACE:NAME`.

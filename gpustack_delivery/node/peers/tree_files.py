@@ -1,4 +1,4 @@
-"""A tree's file for others to read, opened one directory after the other, following no symlink.
+"""Opens a tree's file for serving, without following any symlink.
 
 `serving` opens published files so, `partial_trees` others. Rules: PS-SRV-03.
 """

@@ -24,8 +24,8 @@ from gpustack_delivery.node.downloading import (
     NodeDownloadLimits,
     TargetFile,
 )
-from gpustack_delivery.node.peers import hub_turns, pulling, searching, source_monitor
-from gpustack_delivery.node.peers.hub_turns import BetterSource
+from gpustack_delivery.node.peers import hub_switch, pulling, searching, source_monitor
+from gpustack_delivery.node.peers.hub_switch import BetterSource
 from gpustack_delivery.node.peers.options import PeerOptions
 from gpustack_delivery.node.peers.partial_trees import PartialTree
 from gpustack_delivery.node.peers.searching import PeerSearch
@@ -102,9 +102,9 @@ class Node:
             TargetFile(found, f"{hub}/{found.path}", self.workspace.tree / found.path)
             for found in MANIFEST.entries
         ]
-        shape = DownloadOptions(SEGMENT, 4 * SEGMENT)
+        segments = DownloadOptions(SEGMENT, 4 * SEGMENT)
         self._http = Http(environment={})
-        self._hub = Downloader(self._http, limits, clock, KernelDisk(), Hashing(), shape)
+        self._hub = Downloader(self._http, limits, clock, KernelDisk(), Hashing(), segments)
         self._thread = threading.Thread(target=self._run, name=name)
         container = {"ports": [{"name": "peer-sync", "containerPort": port}]}
         ready = {"podIP": "127.0.0.1", "conditions": [{"type": "Ready", "status": "True"}]}
@@ -219,8 +219,8 @@ class Fleet:
 def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
     """Give three nodes, which look around more often than real ones."""
     monkeypatch.setattr(searching, "GATHER_SECONDS", 0.1)
-    monkeypatch.setattr(source_monitor, "LOOK_SECONDS", 0.2)
-    monkeypatch.setattr(hub_turns, "FIRST_LOOK_SECONDS", 0.5)
+    monkeypatch.setattr(source_monitor, "CHECK_SECONDS", 0.2)
+    monkeypatch.setattr(hub_switch, "FIRST_CHECK_SECONDS", 0.5)
     small = DownloadOptions(SEGMENT, 4 * SEGMENT, retries=1000)
     monkeypatch.setattr(pulling, "_PARTIAL", small)
     kube, hub = EmulatedKube(), Hub()

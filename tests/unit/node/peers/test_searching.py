@@ -30,7 +30,7 @@ DIGEST = "sha256:" + "ab" * 32
 NAMESPACE = "gpustack-system"
 
 
-class Scene:
+class SearchSetup:
     """An API with other nodes on it, and one attempt that searches.
 
     The nodes are of a version that lets nobody read from a download, so they are waited for.
@@ -88,47 +88,47 @@ class Scene:
 
 
 @pytest.fixture
-def scene() -> Iterator[Scene]:
-    """Give a scene."""
-    made = Scene()
+def setup() -> Iterator[SearchSetup]:
+    """Give a search on an empty API."""
+    made = SearchSetup()
     yield made
     made.peers.close()
 
 
-def test_an_odd_object_hides_no_other(scene: Scene) -> None:
+def test_an_odd_object_hides_no_other(setup: SearchSetup) -> None:
     """Statuses that cannot be read, and Pods, are passed over."""
-    scene.node("a", "127.0.0.9", state="Ready")
-    scene.store("b", [{"digest": DIGEST, "state": "Dancing"}])
-    scene.store("c", [{"state": "Ready"}])
-    scene.kube.put(
+    setup.node("a", "127.0.0.9", state="Ready")
+    setup.store("b", [{"digest": DIGEST, "state": "Dancing"}])
+    setup.store("c", [{"state": "Ready"}])
+    setup.kube.put(
         PODS, {"metadata": {"name": "odd", "namespace": NAMESPACE}, "status": {"conditions": [{}]}}
     )
-    assert scene.search.next_peer(wait=False) == Peer("a", "https://127.0.0.9:9")
+    assert setup.search.next_peer(wait=False) == Peer("a", "https://127.0.0.9:9")
 
 
-def test_an_api_that_refuses_means_nobody(scene: Scene) -> None:
+def test_an_api_that_refuses_means_nobody(setup: SearchSetup) -> None:
     """The hub is asked at once: nothing is waited for."""
-    scene.node("a", "127.0.0.9", state="Ready")
-    scene.kube.trouble = [Forbidden("no", code=403)]
-    assert scene.search.next_peer(wait=True) is None
+    setup.node("a", "127.0.0.9", state="Ready")
+    setup.kube.trouble = [Forbidden("no", code=403)]
+    assert setup.search.next_peer(wait=True) is None
 
 
-def test_alone_nothing_is_waited_for(scene: Scene) -> None:
+def test_alone_nothing_is_waited_for(setup: SearchSetup) -> None:
     """No other plugin, no pause: time stands still here."""
-    assert scene.search.next_peer(wait=True) is None
+    assert setup.search.next_peer(wait=True) is None
 
 
-def test_a_failed_peer_is_not_asked_again(scene: Scene) -> None:
+def test_a_failed_peer_is_not_asked_again(setup: SearchSetup) -> None:
     """By this attempt never, by others a minute later."""
-    scene.node("a", "127.0.0.9", state="Ready")
-    (peer,) = [scene.search.next_peer(wait=False)]
+    setup.node("a", "127.0.0.9", state="Ready")
+    (peer,) = [setup.search.next_peer(wait=False)]
     assert peer is not None
-    scene.search.failed(peer, AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503"))
-    assert scene.search.next_peer(wait=False) is None
-    assert scene.another().next_peer(wait=False) is None
-    scene.clock.advance(SET_ASIDE_SECONDS)
-    assert scene.search.next_peer(wait=False) is None
-    assert scene.another().next_peer(wait=False) == peer
+    setup.search.failed(peer, AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503"))
+    assert setup.search.next_peer(wait=False) is None
+    assert setup.another().next_peer(wait=False) is None
+    setup.clock.advance(SET_ASIDE_SECONDS)
+    assert setup.search.next_peer(wait=False) is None
+    assert setup.another().next_peer(wait=False) == peer
 
 
 @pytest.mark.parametrize(
@@ -140,16 +140,16 @@ def test_a_failed_peer_is_not_asked_again(scene: Scene) -> None:
     ],
     ids=str,
 )
-def test_our_own_trouble_is_not_a_peers(scene: Scene, fault: AttemptFault) -> None:
+def test_our_own_trouble_is_not_a_peers(setup: SearchSetup, fault: AttemptFault) -> None:
     """It ends the attempt, and the peer keeps its good name."""
-    scene.node("a", "127.0.0.9", state="Ready")
-    peer = scene.search.next_peer(wait=False)
+    setup.node("a", "127.0.0.9", state="Ready")
+    peer = setup.search.next_peer(wait=False)
     assert peer is not None
     with pytest.raises(AttemptFault) as caught:
-        scene.search.failed(peer, fault)
+        setup.search.failed(peer, fault)
     assert caught.value is fault
-    assert scene.search.next_peer(wait=False) == peer
-    assert scene.another().next_peer(wait=False) == peer
+    assert setup.search.next_peer(wait=False) == peer
+    assert setup.another().next_peer(wait=False) == peer
 
 
 @pytest.mark.parametrize(
@@ -161,102 +161,102 @@ def test_our_own_trouble_is_not_a_peers(scene: Scene, fault: AttemptFault) -> No
     ],
 )
 def test_another_download_is_waited_for_to_its_end(
-    scene: Scene, end: Json, expected: Peer | None
+    setup: SearchSetup, end: Json, expected: Peer | None
 ) -> None:
     """Its copy is taken, or the hub is asked."""
-    scene.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
-    looked = _looks(scene, 3)
+    setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
+    looked = _checks(setup, 3)
 
     def finish() -> None:
         looked.wait(20)
-        scene.store("a", [{"digest": DIGEST, **end}] if end else [])
+        setup.store("a", [{"digest": DIGEST, **end}] if end else [])
 
     thread = threading.Thread(target=finish)
     thread.start()
-    assert scene.next_peer(wait=True) == expected
+    assert setup.next_peer(wait=True) == expected
     thread.join()
 
 
-def test_a_download_that_moves_is_waited_for_beyond_the_patience(scene: Scene) -> None:
+def test_a_download_that_moves_is_waited_for_beyond_the_patience(setup: SearchSetup) -> None:
     """And one that stands still is not, once the patience is over."""
-    scene.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
-    began = scene.clock.monotonic()
+    setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
+    began = setup.clock.monotonic()
     moves = 3
-    given = scene.kube.get
+    given = setup.kube.get
 
     def get(*args: object, **kwargs: object) -> Json:
         nonlocal moves
         body = given(*args, **kwargs)  # type: ignore[arg-type]
-        if moves and scene.clock.monotonic() - began > (4 - moves) * (PATIENCE_SECONDS - 60):
+        if moves and setup.clock.monotonic() - began > (4 - moves) * (PATIENCE_SECONDS - 60):
             moves -= 1
             entry = {"state": "Downloading", "sizeBytes": 100, "downloadedBytes": 4 - moves}
-            scene.store("a", [{"digest": DIGEST, **entry}])
+            setup.store("a", [{"digest": DIGEST, **entry}])
         return body
 
-    scene.kube.get = get  # type: ignore[method-assign]
-    assert scene.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
-    assert scene.clock.monotonic() - began > 3 * (PATIENCE_SECONDS - 60) + PATIENCE_SECONDS
+    setup.kube.get = get  # type: ignore[method-assign]
+    assert setup.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
+    assert setup.clock.monotonic() - began > 3 * (PATIENCE_SECONDS - 60) + PATIENCE_SECONDS
 
 
 def test_a_large_download_is_waited_for_from_one_step_of_its_status_to_the_next(
-    scene: Scene,
+    setup: SearchSetup,
 ) -> None:
     """5% of the size may take long, and the hub is not to send a copy to everybody who waits."""
-    scene.node("a", "127.0.0.9", state="Downloading", sizeBytes=40 << 30)
-    assert scene.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
-    assert PATIENCE_SECONDS < 512 <= scene.clock.monotonic()
+    setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=40 << 30)
+    assert setup.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
+    assert PATIENCE_SECONDS < 512 <= setup.clock.monotonic()
 
 
-def test_a_download_whose_plugin_is_gone_is_not_waited_for(scene: Scene) -> None:
+def test_a_download_whose_plugin_is_gone_is_not_waited_for(setup: SearchSetup) -> None:
     """A node that lost its power says nothing any more, and its status stands as it stood."""
-    scene.node("a", "127.0.0.9", state="Downloading", sizeBytes=1 << 40)
-    given = scene.kube.get
+    setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=1 << 40)
+    given = setup.kube.get
 
     def die(*args: object, **kwargs: object) -> Json:
-        scene.node("a", "127.0.0.9", ready=False, state="Downloading", sizeBytes=1 << 40)
+        setup.node("a", "127.0.0.9", ready=False, state="Downloading", sizeBytes=1 << 40)
         return given(*args, **kwargs)  # type: ignore[arg-type]
 
-    scene.kube.get = die  # type: ignore[method-assign]
-    assert scene.next_peer(wait=True) is None
-    assert scene.clock.monotonic() < PATIENCE_SECONDS
+    setup.kube.get = die  # type: ignore[method-assign]
+    assert setup.next_peer(wait=True) is None
+    assert setup.clock.monotonic() < PATIENCE_SECONDS
 
 
-def test_while_nobody_can_tell_a_download_is_waited_for(scene: Scene) -> None:
+def test_while_nobody_can_tell_a_download_is_waited_for(setup: SearchSetup) -> None:
     """An API server that refuses to list Pods makes no plugin disappear."""
-    scene.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
-    looked, listing = _looks(scene, 3), scene.kube.list_page
+    setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
+    looked, listing = _checks(setup, 3), setup.kube.list_page
 
     def refuse(selection: ListSelection, continue_token: str = "") -> ListPage:
         if looked.is_set() and selection.resource == PODS:
             raise Forbidden("no")
         return listing(selection, continue_token)
 
-    scene.kube.list_page = refuse  # type: ignore[method-assign]
-    assert scene.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
-    assert scene.clock.monotonic() >= PATIENCE_SECONDS
+    setup.kube.list_page = refuse  # type: ignore[method-assign]
+    assert setup.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
+    assert setup.clock.monotonic() >= PATIENCE_SECONDS
 
 
-def test_a_cancelled_attempt_waits_no_longer(scene: Scene) -> None:
+def test_a_cancelled_attempt_waits_no_longer(setup: SearchSetup) -> None:
     """While another node downloads for ever."""
-    scene.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
+    setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
     faults: list[FailureReason] = []
 
     def search() -> None:
         try:
-            scene.search.next_peer(wait=True)
+            setup.search.next_peer(wait=True)
         except AttemptFault as fault:
             faults.append(fault.reason)
 
     thread = threading.Thread(target=search)
     thread.start()
-    scene.cancellation.cancel()
+    setup.cancellation.cancel()
     thread.join(20)
     assert faults == [FailureReason.CANCELED]
 
 
-def _looks(scene: Scene, count: int) -> threading.Event:
+def _checks(setup: SearchSetup, count: int) -> threading.Event:
     """Return an event that is set when one node's status has been looked at so often."""
-    seen, given, enough = [0], scene.kube.get, threading.Event()
+    seen, given, enough = [0], setup.kube.get, threading.Event()
 
     def get(*args: object, **kwargs: object) -> Json:
         seen[0] += 1
@@ -264,25 +264,25 @@ def _looks(scene: Scene, count: int) -> threading.Event:
             enough.set()
         return given(*args, **kwargs)  # type: ignore[arg-type]
 
-    scene.kube.get = get  # type: ignore[method-assign]
+    setup.kube.get = get  # type: ignore[method-assign]
     return enough
 
 
-def test_a_silent_peer_holds_up_no_end(scene: Scene) -> None:
+def test_a_silent_peer_holds_up_no_end(setup: SearchSetup) -> None:
     """A cancelled attempt does not wait for a listing that never comes, and blames nobody."""
     with Silent() as peer:
-        scene.node("a", "127.0.0.1", peer.port, state="Ready")
+        setup.node("a", "127.0.0.1", peer.port, state="Ready")
         ended: list[AttemptFault] = []
 
         def search() -> None:
             with pytest.raises(AttemptFault) as fault:
-                scene.search.listing()
+                setup.search.listing()
             ended.append(fault.value)
 
         thread = threading.Thread(target=search)
         thread.start()
         eventually(peer.waited_for, "a listing that waits")
-        scene.cancellation.cancel()
+        setup.cancellation.cancel()
         eventually(lambda: not thread.is_alive(), "the search's end")
     assert [fault.reason for fault in ended] == [FailureReason.CANCELED]
-    assert scene.another().next_peer(wait=False) is not None
+    assert setup.another().next_peer(wait=False) is not None

@@ -30,7 +30,7 @@ def leaves(node: str, slow: str) -> bool:
             held = step * COMPARED_BYTES // (10 if name in slow else 1)
             states[name] = DownloadState(held, source=SOURCES.get(name, ""))
         own.state = states[node]
-        if isinstance(monitor.look("digest"), SlowSource):
+        if isinstance(monitor.check("digest"), SlowSource):
             return True
     return False
 

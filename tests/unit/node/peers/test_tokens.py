@@ -59,35 +59,35 @@ def kube() -> Reviewer:
 
 
 @pytest.fixture
-def gate(kube: Reviewer, clock: ManualClock) -> TokenAuthenticator:
+def authenticator(kube: Reviewer, clock: ManualClock) -> TokenAuthenticator:
     """Give a gate for one account."""
     return TokenAuthenticator(kube, clock, USER)
 
 
 def test_a_yes_is_asked_for_once_in_two_minutes(
-    gate: TokenAuthenticator, kube: Reviewer, clock: ManualClock
+    authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
     """The review names the audience."""
     token = jwt({"exp": clock.now() + 3600})
     for _ in range(5):
-        assert gate.admits(token)
+        assert authenticator.admits(token)
     assert kube.asked == [{"token": token.reveal(), "audiences": [AUDIENCE]}]
     clock.advance(REMEMBERED_SECONDS)
-    assert gate.admits(token)
+    assert authenticator.admits(token)
     assert len(kube.asked) == 2
 
 
 def test_a_yes_ends_with_the_token(
-    gate: TokenAuthenticator, kube: Reviewer, clock: ManualClock
+    authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
     """Even within the two minutes."""
     token = jwt({"exp": clock.now() + 10})
-    assert gate.admits(token)
+    assert authenticator.admits(token)
     clock.advance(9)
-    assert gate.admits(token)
+    assert authenticator.admits(token)
     clock.advance(1)
     kube.status = {"authenticated": False}
-    assert not gate.admits(token)
+    assert not authenticator.admits(token)
 
 
 def test_a_yes_does_not_last_longer_when_the_clock_is_set_back(kube: Reviewer) -> None:
@@ -100,23 +100,23 @@ def test_a_yes_does_not_last_longer_when_the_clock_is_set_back(kube: Reviewer) -
             return super().now() + self.ahead
 
     clock = Slipping()
-    gate = TokenAuthenticator(kube, clock, USER)
+    authenticator = TokenAuthenticator(kube, clock, USER)
     clock.ahead = 3600.0
     token = jwt({"exp": clock.now() + 7200})
-    assert gate.admits(token)
+    assert authenticator.admits(token)
     clock.ahead = 0.0
     clock.advance(REMEMBERED_SECONDS)
-    assert gate.admits(token)
+    assert authenticator.admits(token)
     assert len(kube.asked) == 2
 
 
 @pytest.mark.parametrize("claims", [{}, [], {"exp": "soon"}, {"exp": None}, "text"])
 def test_a_yes_whose_end_cannot_be_read_is_not_remembered(
-    gate: TokenAuthenticator, kube: Reviewer, claims: object
+    authenticator: TokenAuthenticator, kube: Reviewer, claims: object
 ) -> None:
     """It is reviewed every time."""
     for _ in range(3):
-        assert gate.admits(jwt(claims))
+        assert authenticator.admits(jwt(claims))
     assert len(kube.asked) == 3
 
 
@@ -133,34 +133,34 @@ def test_a_yes_whose_end_cannot_be_read_is_not_remembered(
     ],
 )
 def test_a_no_is_never_remembered(
-    gate: TokenAuthenticator, kube: Reviewer, clock: ManualClock, change: Json
+    authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock, change: Json
 ) -> None:
     """Every field must be right; as soon as it is, the token is good."""
     good, token = dict(kube.status), jwt({"exp": clock.now() + 3600})
     kube.status = good | change
-    assert not gate.admits(token)
-    assert not gate.admits(token)
+    assert not authenticator.admits(token)
+    assert not authenticator.admits(token)
     kube.status = good
-    assert gate.admits(token)
+    assert authenticator.admits(token)
     assert len(kube.asked) == 3
 
 
 def test_without_an_answer_there_is_no_verdict(
-    gate: TokenAuthenticator, kube: Reviewer, clock: ManualClock
+    authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
     """The fault passes through, and what was remembered still counts."""
     known, new = jwt({"exp": clock.now() + 3600}), jwt({"exp": clock.now() + 3601})
-    assert gate.admits(known)
+    assert authenticator.admits(known)
     kube.away = True
-    assert gate.admits(known)
+    assert authenticator.admits(known)
     with pytest.raises(Unreachable):
-        gate.admits(new)
+        authenticator.admits(new)
 
 
 def test_no_token_is_asked_about_that_cannot_be_one(
-    gate: TokenAuthenticator, kube: Reviewer
+    authenticator: TokenAuthenticator, kube: Reviewer
 ) -> None:
     """Neither an empty one nor a flood."""
-    assert not gate.admits(Token(""))
-    assert not gate.admits(Token("x" * (17 << 10)))
+    assert not authenticator.admits(Token(""))
+    assert not authenticator.admits(Token("x" * (17 << 10)))
     assert kube.asked == []

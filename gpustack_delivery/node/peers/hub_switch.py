@@ -1,13 +1,13 @@
-"""Whether the hub is a better source than a node, and the other way round.
+"""Decides when a download switches from a peer to the hub, and back.
 
-Nodes read in a line, so one whose own way to the hub is slow would slow all of them down. The node
-behind it finds out: where the rest would take that one minutes, it asks the hub itself for a few
-seconds, once, and stays there if that is twice as fast. The first one then soon reads from it.
+Cold nodes read in a chain, so a first node with a slow link to the hub would slow all of them. If
+the rest would take minutes, the second node tries the hub once for a few seconds, and stays there
+if that is twice as fast.
 
-Whoever asks the hub looks, ever more rarely, whether it still has to: nodes that saw each other too
-late have all begun there, and one of them is enough.
+Nodes that saw each other's status too late have all started at the hub. So a node that reads from
+the hub checks at doubling intervals whether a peer is ahead of it.
 
-`searching` uses it. Rules: PS-CLI-01.
+Rules: PS-CLI-01.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from typing import Final
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.ports import Clock
 
-FIRST_LOOK_SECONDS: Final = 5.0
+FIRST_CHECK_SECONDS: Final = 5.0
 MEASURED_SECONDS: Final = 30.0
 TRIAL_SECONDS: Final = 6.0
 MIN_REMAINING_TRIALS: Final = 25.0
-"""How many trials the rest must take: so a vain one costs the hub 4% of the tree."""
+"""The rest must last this many trials, so that one costs the hub at most 4% of the tree."""
 
 
 class BetterSource(AttemptFault):
-    """The hub is all right, and a node is the better source."""
+    """Leave the hub for a peer; the hub has not failed."""
 
 
 class HubTrial(AttemptFault):
-    """The source is all right, and the hub may be much faster."""
+    """Leave the peer to measure the hub; the peer has not failed."""
 
 
-class HubTurns:
+class HubSwitch:
     """Decides for one attempt. Used by one thread at a time."""
 
     def __init__(self, clock: Clock) -> None:
@@ -47,12 +47,12 @@ class HubTurns:
         """Say whether the hub is to be tried now."""
         return self._to_beat is not None
 
-    def begins(self, held_bytes: int) -> None:
-        """Note how much there is when measuring begins."""
+    def start_measuring(self, held_bytes: int) -> None:
+        """Start measuring a rate from this byte count."""
         self._since = (self._clock.monotonic(), held_bytes)
 
-    def look_at_node(self, held_bytes: int, size_bytes: int) -> HubTrial | None:
-        """Return a reason to try the hub in place of a node that asks it.
+    def check_peer(self, held_bytes: int, size_bytes: int) -> HubTrial | None:
+        """Return a fault if the hub is to be tried instead of the peer that reads from it.
 
         Args:
             held_bytes: what that node has.
@@ -65,21 +65,21 @@ class HubTurns:
         self._tried, self._to_beat = True, rate
         return HubTrial(FailureReason.SOURCE_UNAVAILABLE, "it is slow, and the hub may be faster")
 
-    def looks_at_hub(
+    def hub_check(
         self, held_bytes: Callable[[], int], has_better: Callable[[], bool]
     ) -> Callable[[], BetterSource | None]:
-        """Return what finds reasons to leave the hub.
+        """Return the periodic check of a download from the hub.
 
         Args:
             held_bytes: returns what this node has received.
             has_better: says whether there is another source.
         """
-        self.begins(held_bytes())
+        self.start_measuring(held_bytes())
         to_beat, self._to_beat = self._to_beat, None
-        pause, next_look = FIRST_LOOK_SECONDS, FIRST_LOOK_SECONDS
+        pause, next_check = FIRST_CHECK_SECONDS, FIRST_CHECK_SECONDS
 
-        def look() -> BetterSource | None:
-            nonlocal to_beat, pause, next_look
+        def check() -> BetterSource | None:
+            nonlocal to_beat, pause, next_check
             seconds, rate = self._measured(held_bytes())
             if to_beat is not None:
                 if seconds < TRIAL_SECONDS:
@@ -87,15 +87,15 @@ class HubTurns:
                 if rate < 2 * to_beat:
                     return BetterSource(FailureReason.SOURCE_UNAVAILABLE, "it is not much faster")
                 to_beat = None
-            if seconds < next_look:
+            if seconds < next_check:
                 return None
             pause *= 2
-            next_look = seconds + pause
+            next_check = seconds + pause
             if not has_better():
                 return None
             return BetterSource(FailureReason.SOURCE_UNAVAILABLE, "another node has more")
 
-        return look
+        return check
 
     def _measured(self, held_bytes: int) -> tuple[float, float]:
         """Return how long the source has been read, and the bytes a second that it brought."""

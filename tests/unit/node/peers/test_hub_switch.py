@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.node.peers.hub_turns import MEASURED_SECONDS, TRIAL_SECONDS, HubTurns
+from gpustack_delivery.node.peers.hub_switch import MEASURED_SECONDS, TRIAL_SECONDS, HubSwitch
 from tests.unit.fakes import ManualClock
 
 RATE = 1000
@@ -16,8 +16,8 @@ class Reader:
     def __init__(self) -> None:
         self.clock = ManualClock()
         self.held = 0
-        self.turns = HubTurns(self.clock)
-        self.turns.begins(0)
+        self.switch = HubSwitch(self.clock)
+        self.switch.start_measuring(0)
         self.receive(MEASURED_SECONDS, RATE)
 
     def receive(self, seconds: float, bytes_per_second: int) -> None:
@@ -33,22 +33,22 @@ def test_the_hub_is_tried_once_and_kept_if_it_is_twice_as_fast(
 ) -> None:
     """A few seconds tell; what came is kept either way."""
     reader = Reader()
-    assert reader.turns.look_at_node(reader.held, 300 * RATE) is not None
-    assert reader.turns.due
-    look = reader.turns.looks_at_hub(lambda: reader.held, lambda: False)
-    assert not reader.turns.due
-    assert look() is None
+    assert reader.switch.check_peer(reader.held, 300 * RATE) is not None
+    assert reader.switch.due
+    check = reader.switch.hub_check(lambda: reader.held, lambda: False)
+    assert not reader.switch.due
+    assert check() is None
     reader.receive(TRIAL_SECONDS, rate)
-    assert (look() is None) is stays
-    reader.turns.begins(reader.held)
+    assert (check() is None) is stays
+    reader.switch.start_measuring(reader.held)
     reader.receive(MEASURED_SECONDS, 1)
-    assert reader.turns.look_at_node(reader.held, 300 * RATE) is None
+    assert reader.switch.check_peer(reader.held, 300 * RATE) is None
 
 
 def test_the_hub_is_not_tried_for_a_short_rest() -> None:
     """It would cost more than it could save."""
     reader = Reader()
-    assert reader.turns.look_at_node(reader.held, 150 * RATE) is None
+    assert reader.switch.check_peer(reader.held, 150 * RATE) is None
 
 
 def test_a_node_at_the_hub_looks_for_others_ever_more_rarely() -> None:
@@ -60,7 +60,7 @@ def test_a_node_at_the_hub_looks_for_others_ever_more_rarely() -> None:
         asked.append(reader.clock.monotonic() - began)
         return len(asked) == 4
 
-    look = reader.turns.looks_at_hub(lambda: reader.held, has_better)
-    while look() is None:
+    check = reader.switch.hub_check(lambda: reader.held, has_better)
+    while check() is None:
         reader.clock.advance(1)
     assert asked == [5, 15, 35, 75]
