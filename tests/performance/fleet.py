@@ -25,6 +25,7 @@ from tests.performance.site import MIB, OfferedModel, PluginProcess, Site, site
 _FLEETS: Final = (1, 4, 8)
 _LINK_BITS_PER_SECOND: Final = 100_000_000  # at twice that, eight plugins fill two cores
 _MODEL: Final = Scenario("four files of 64 MiB", 4, 64 << 20, tls=False, limits={})
+_FROM_PEERS: Final = Row("from 4 peers at a quarter of the rate", "s", "one node", at_most=1.3)
 
 
 def at_once(bench: Bench) -> list[MeasuredRow]:
@@ -41,8 +42,13 @@ def at_once(bench: Bench) -> list[MeasuredRow]:
                 ours[count] = measured(here, partial(deliver, here.plugins[:count], model))
                 beside = partial(_snapshots, names[:count], model, network, folder)
                 theirs[count] = measured(here, beside)
+            bench.say("fleet: one more node, from four ready peers")
+            for name in names[:4]:
+                network.limit(name, _LINK_BITS_PER_SECOND // 4)
+            late, _ = measured(here, partial(deliver, here.plugins[-1:], models[_FLEETS.index(4)]))
     size_mib = sum(size for size, _ in model.offer.files.values()) / MIB
-    return [row for count in _FLEETS for row in _rows(count, size_mib, ours, theirs)]
+    rows = [row for count in _FLEETS for row in _rows(count, size_mib, ours, theirs)]
+    return [*rows, _FROM_PEERS.beside([late], [ours[1][0]])]
 
 
 def _rows(

@@ -38,7 +38,7 @@ class Links:
 
     def __init__(self, folder: Path, bits_per_second: int) -> None:
         self._folder = folder
-        self._rate = f"{bits_per_second}bit"
+        self._bits_per_second = bits_per_second
         self._ports = 0
 
     def inside(self, node: str) -> Sequence[str]:
@@ -53,7 +53,7 @@ class Links:
         """
         self._ports += 1
         port, address = f"port{self._ports}", own.partition("/")[0]
-        ip, tc = (*self.inside(network), "ip"), (*self.inside(network), "tc")
+        ip = (*self.inside(network), "ip")
         switch = self.inside("switch")
         peer = ("type", "veth", "peer", "name", port, "netns", str(self._folder / "switch"))
         _run(*ip, "link", "add", "eth0", *peer)
@@ -64,9 +64,13 @@ class Links:
         _run(*ip, "address", "delete", "127.0.0.1/8", "dev", "lo")
         _run(*self.inside(network), "sysctl", "-qw", "net.ipv4.conf.all.route_localnet=1")
         _run(*ip, "route", "add", _EVERYBODY, "dev", "eth0", "src", address, *_CONGESTION)
-        shape = ("root", "tbf", "rate", self._rate, "burst", _BURST, "latency", _LONGEST_QUEUE)
-        _run(*tc, "qdisc", "add", "dev", "eth0", *shape)
-        _run(*switch, "tc", "qdisc", "add", "dev", port, *shape)
+        self.limit(network, self._bits_per_second)
+        self.limit("switch", self._bits_per_second, port)
+
+    def limit(self, network: str, bits_per_second: int, device: str = "eth0") -> None:
+        """Set how fast a network may send."""
+        tbf = ("tbf", "rate", f"{bits_per_second}bit", "burst", _BURST, "latency", _LONGEST_QUEUE)
+        _run(*self.inside(network), "tc", "qdisc", "replace", "dev", device, "root", *tbf)
 
 
 @contextmanager
