@@ -74,7 +74,7 @@ cluster: $(READY) ## a real Kubernetes of two nodes on this machine, with the ch
 cluster-down: $(READY) ## end that cluster and delete what it stored
 	$(BIN)/python -m tests.cluster down
 
-kind: $(READY) ## a kind cluster whose nodes look like GPU nodes, with the chart; needs Docker and kind
+kind: $(READY) ## a kind cluster whose nodes look like GPU nodes, and the specification on it (PYTEST_ARGS=); needs Docker and kind
 	$(BIN)/python -m tests.cluster kind
 
 mutants: $(READY) ## prove the specification: each broken version of ours is caught by the rule it breaks

@@ -9,6 +9,8 @@ What is missing for it is said in one line, with exit status 2.
 from __future__ import annotations
 
 import argparse
+import os
+import shlex
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -31,7 +33,7 @@ def main() -> int:
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
     commands.add_parser("up", help="build it and deliver a model").set_defaults(run=_up)
     commands.add_parser("down", help="end it and delete what it stored").set_defaults(run=_down)
-    commands.add_parser("kind", help="a kind cluster with GPU nodes").set_defaults(run=_kind)
+    commands.add_parser("kind", help="the specification on kind").set_defaults(run=_kind)
     commands.add_parser("setup", help="install what Debian has for it").set_defaults(run=_setup)
     arguments: argparse.Namespace = parser.parse_args()
     try:
@@ -62,8 +64,15 @@ def _setup(config: Config) -> int:
 
 
 def _kind(config: Config) -> int:
-    sys.stdout.write(f"{kind.build(config, ROOT)}\n")
-    return 0
+    cluster = kind.KindCluster(config, ROOT)
+    cluster.create()
+    cluster.install()
+    sys.stdout.write(
+        f"The cluster stays: export KUBECONFIG={shlex.quote(str(cluster.kubeconfig))}\n"
+        f"To remove it: kind delete cluster --name {kind.NAME}\n"
+    )
+    sys.stdout.flush()
+    return 0 if cluster.run_specification(shlex.split(os.environ.get("PYTEST_ARGS", ""))) else 1
 
 
 if __name__ == "__main__":

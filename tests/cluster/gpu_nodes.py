@@ -28,7 +28,7 @@ KINDS: Final = ((GPU_LABELS, GPU_RESOURCES), (_AMD_LABELS, {"amd.com/gpu": "8"})
 """Labels and resources of an NVIDIA node, and of an AMD node."""
 
 
-def dress(kubectl: Callable[..., str], nodes: list[str]) -> None:
+def label_gpu_nodes(kubectl: Callable[..., str], nodes: list[str]) -> None:
     """Make an NVIDIA node of the first, an AMD node of the second, and so on in turn."""
     for place, node in enumerate(nodes):
         labels, resources = KINDS[place % len(KINDS)]

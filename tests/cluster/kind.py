@@ -1,53 +1,90 @@
-"""A kind cluster whose workers look like GPU nodes, with the chart; for people with Docker."""
+"""A kind cluster whose workers look like GPU nodes, with the chart and the specification on it."""
 
 from __future__ import annotations
 
 import json
 import os
 import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from tests.cluster.cluster import NAMESPACE, RELEASE
 from tests.cluster.config import CannotBuild, Config
-from tests.cluster.gpu_nodes import dress
+from tests.cluster.gpu_nodes import label_gpu_nodes
 
-_NAME: Final = "gpustack-delivery"
-_IMAGE: Final = "docker.io/gpustack/gpustack-delivery:kind"
+NAME: Final = "gpustack-delivery"
+_REPOSITORY: Final = "docker.io/gpustack/gpustack-delivery"
 _WORKERS: Final = 3
 """An NVIDIA node, an AMD node, and one without accelerators for everything else."""
 
 
-def build(config: Config, checkout: Path) -> str:
-    """Make the cluster, or bring a running one up to date; return how it is used.
+class KindCluster:
+    """The cluster. Every method raises `CannotBuild` when a program is missing or fails."""
 
-    Raises:
-        CannotBuild: Docker, kind, kubectl or Helm is missing, or failed.
-    """
-    config = replace(config, path=os.environ.get("PATH", os.defpath))
-    if not shutil.which("docker") or not config.succeeds("docker", "info"):
-        raise CannotBuild("a kind cluster needs a running Docker: `docker info` fails")
-    for program in ("kind", "kubectl", "helm"):
-        if not shutil.which(program):
-            raise CannotBuild(f"a kind cluster needs {program} on PATH")
-    if _NAME not in config.run("kind", "get", "clusters").split():
-        roles = ["control-plane", *["worker"] * _WORKERS]
-        kind = {"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4"}
-        text = json.dumps({**kind, "nodes": [{"role": role} for role in roles]})
-        config.run("kind", "create", "cluster", "--name", _NAME, "--config", "-", stdin=text)
-    context = f"kind-{_NAME}"
+    def __init__(self, config: Config, checkout: Path) -> None:
+        config = replace(config, path=os.environ.get("PATH", os.defpath))
+        if not shutil.which("docker") or not config.succeeds("docker", "info"):
+            raise CannotBuild("a kind cluster needs a running Docker: `docker info` fails")
+        for program in ("kind", "kubectl", "helm"):
+            if not shutil.which(program):
+                raise CannotBuild(f"a kind cluster needs {program} on PATH")
+        self.kubeconfig = config.downloads / "kind.kubeconfig"
+        self._run = config.run
+        self._checkout = checkout
+        self._kubeconfig_flag = f"--kubeconfig={self.kubeconfig}"
 
-    def kubectl(*words: str) -> str:
-        return config.run("kubectl", "--context", context, *words)
+    def create(self) -> None:
+        """Create it unless it runs, write its kubeconfig, and make GPU nodes of two workers."""
+        self.kubeconfig.parent.mkdir(parents=True, exist_ok=True)
+        flags = (f"--name={NAME}", self._kubeconfig_flag)
+        if NAME in self._run("kind", "get", "clusters").split():
+            self._run("kind", "export", "kubeconfig", *flags)
+        else:
+            nodes = [{"role": role} for role in ("control-plane", *["worker"] * _WORKERS)]
+            cluster = {"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4", "nodes": nodes}
+            self._run("kind", "create", "cluster", *flags, "--config=-", stdin=json.dumps(cluster))
+        kubectl = partial(self._run, "kubectl", self._kubeconfig_flag)
+        workers = "--selector=!node-role.kubernetes.io/control-plane"
+        names = kubectl("get", "nodes", workers, "--output=jsonpath={.items[*].metadata.name}")
+        gpu_nodes = names.split()[:2]
+        label_gpu_nodes(kubectl, gpu_nodes)
+        for node, resource in zip(gpu_nodes, ("nvidia.com/gpu", "amd.com/gpu"), strict=True):
+            kubectl("taint", "node", node, "--overwrite", f"{resource}=present:NoSchedule")
 
-    gpu_nodes = [f"{_NAME}-worker", f"{_NAME}-worker2"]
-    dress(kubectl, gpu_nodes)
-    for node, resource in zip(gpu_nodes, ("nvidia.com/gpu", "amd.com/gpu"), strict=True):
-        kubectl("taint", "node", node, "--overwrite", f"{resource}=present:NoSchedule")
-    config.run("docker", "build", "-t", _IMAGE, checkout)
-    config.run("kind", "load", "docker-image", _IMAGE, "--name", _NAME)
-    chart = ("upgrade", "--install", RELEASE, checkout / "chart", "--set=image.tag=kind")
-    where = ("-n", NAMESPACE, "--create-namespace", "--wait", "--timeout=10m")
-    config.run("helm", "--kube-context", context, *chart, *where)
-    return f"kubectl --context {context} get nodes,nms; kind delete cluster --name {_NAME}"
+    def install(self) -> None:
+        """Build the image and install the chart; a changed image has a new tag, and rolls out."""
+        image_id = self._run("docker", "build", "--quiet", self._checkout).strip()
+        tag = f"kind-{image_id.removeprefix('sha256:')[:12]}"
+        self._run("docker", "tag", image_id, f"{_REPOSITORY}:{tag}")
+        self._run("kind", "load", "docker-image", f"{_REPOSITORY}:{tag}", f"--name={NAME}")
+        chart = (RELEASE, self._checkout / "chart", f"--set=image.tag={tag}")
+        flags = ("-n", NAMESPACE, "--create-namespace", "--wait", "--timeout=10m")
+        self._run("helm", self._kubeconfig_flag, "upgrade", "--install", *chart, *flags)
+
+    def run_specification(self, pytest_args: Sequence[str]) -> bool:
+        """Run the target `cluster` on it; say whether it passed."""
+        command = [sys.executable, "-m", "pytest", "spec_tests", "--tb=no", "-rN"]
+        command += ["--target=cluster", "--manifest", "conformance/gpustack-delivery.toml"]
+        if not any(word.startswith("--hub-address") for word in pytest_args):
+            command.append(f"--hub-address={self._gateway()}")
+        environment = {**os.environ, "KUBECONFIG": str(self.kubeconfig)}
+        return not subprocess.call([*command, *pytest_args], cwd=self._checkout, env=environment)  # noqa: S603 - our own suite
+
+    def _gateway(self) -> str:
+        """Return this machine's IPv4 address in the nodes' Docker network."""
+        gateways = "--format={{range .IPAM.Config}}{{.Gateway}} {{end}}"
+        for address in self._run("docker", "network", "inspect", "kind", gateways).split():
+            with suppress(OSError), socket.socket() as probe:
+                probe.bind((address, 0))
+                return address
+        raise CannotBuild(
+            "this machine has no address in Docker's network `kind`, as with Docker Desktop or "
+            "rootless Docker; name one that containers reach: PYTEST_ARGS='--hub-address ADDRESS'"
+        )

@@ -11,7 +11,7 @@ from conformance.demo.model import packaged_model
 from conformance.demo.screen import Screen
 from tests.cluster import nodes
 from tests.cluster.cluster import NAMESPACE, Cluster, install, resolved
-from tests.cluster.gpu_nodes import dress
+from tests.cluster.gpu_nodes import label_gpu_nodes
 from tests.cluster.images import build
 from tests.cluster.pods import hashes, pod, warnings
 
@@ -34,7 +34,7 @@ class Story:
         began = time.monotonic()
         cluster.start(2, images)
         screen.say(f"ready after {_since(began)}")
-        dress(cluster.kubectl, [nodes.name(node) for node in cluster.nodes()])
+        label_gpu_nodes(cluster.kubectl, [nodes.name(node) for node in cluster.nodes()])
         self._show("get", "nodes", "-L", "nvidia.com/gpu.product,beta.amd.com/gpu.family.AI")
 
         screen.chapter("The chart, by Helm")

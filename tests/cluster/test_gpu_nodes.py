@@ -10,7 +10,7 @@ import pytest
 from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
 from tests.cluster import nodes
 from tests.cluster.cluster import Cluster, resolved
-from tests.cluster.gpu_nodes import dress
+from tests.cluster.gpu_nodes import label_gpu_nodes
 from tests.cluster.waiting import eventually
 
 _TAINT = "nvidia.com/gpu"
@@ -19,7 +19,7 @@ _TAINT = "nvidia.com/gpu"
 @pytest.fixture
 def gpu_cluster(cluster: Cluster) -> Iterator[Cluster]:
     """A cluster whose first node is NVIDIA's, tainted, and whose second is AMD's."""
-    dress(cluster.kubectl, [nodes.name(node) for node in cluster.nodes()])
+    label_gpu_nodes(cluster.kubectl, [nodes.name(node) for node in cluster.nodes()])
     cluster.kubectl("taint", "node", "node-1", f"{_TAINT}=present:NoSchedule", "--overwrite")
     yield cluster
     cluster.kubectl("taint", "node", "node-1", f"{_TAINT}-")
