@@ -1,9 +1,9 @@
-"""A real Kubernetes on this machine, with this checkout installed on it.
+"""Manages a local Kubernetes cluster with this checkout installed.
 
-`up` builds it, installs the chart and delivers a model to Pods on two nodes. `down` ends it and
-deletes what it stored.
+`up` creates it, installs the chart and delivers a model to Pods on two nodes. `down` stops it and
+deletes its data.
 
-What is missing for it is said in one line, with exit status 2.
+The exit status is 2 if a prerequisite is missing.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ from conformance.demo.screen import Screen
 from gpustack_delivery.terminal import Parser
 from tests.cluster import kind, programs
 from tests.cluster.cluster import Cluster
-from tests.cluster.config import CannotBuild, Config, ProgramFailed
-from tests.cluster.story import Story
+from tests.cluster.config import ClusterUnavailable, Config, ProgramFailed
+from tests.cluster.demo import ClusterDemo
 
 ROOT = Path(__file__).parents[2]
 
 
 def main() -> int:
-    """Run one command; return 0, 1 for a broken promise, or 2 for what cannot be done here."""
+    """Run a command; return 0, 1 for a failed check, or 2 for a missing prerequisite."""
     parser = Parser(prog="python -m tests.cluster", description=__doc__)
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
     commands.add_parser("up", help="build it and deliver a model").set_defaults(run=_up)
-    commands.add_parser("down", help="end it and delete what it stored").set_defaults(run=_down)
+    commands.add_parser("down", help="stop it and delete its data").set_defaults(run=_down)
     commands.add_parser("kind", help="the specification on kind").set_defaults(run=_kind)
-    commands.add_parser("setup", help="install what Debian has for it").set_defaults(run=_setup)
+    commands.add_parser("setup", help="install its Debian packages").set_defaults(run=_setup)
     arguments: argparse.Namespace = parser.parse_args()
     try:
         status: int = arguments.run(Config.from_environment())
-    except CannotBuild as error:
+    except ClusterUnavailable as error:
         sys.stderr.write(f"cluster: {error}\n")
         return 2
     return status
@@ -46,17 +46,17 @@ def main() -> int:
 
 def _up(config: Config) -> int:
     cluster = Cluster(programs.find(config))
-    return 0 if Story(cluster, Screen(Console(highlight=False))).tell(ROOT) else 1
+    return 0 if ClusterDemo(cluster, Screen(Console(highlight=False))).run(ROOT) else 1
 
 
 def _down(config: Config) -> int:
     Cluster(programs.find(config)).stop()
-    sys.stdout.write(f"gone; programs and images for the next one stay in {config.downloads}\n")
+    sys.stdout.write(f"deleted; binaries and images stay cached in {config.downloads}\n")
     return 0
 
 
 def _setup(config: Config) -> int:
-    """Say what was installed; where nothing can be, the tests say what they miss."""
+    """Install missing packages; ignore failures, since the tests report what is missing."""
     with suppress(ProgramFailed):
         if packages := programs.install(config):
             sys.stdout.write(f"installed for the cluster: {' '.join(packages)}\n")

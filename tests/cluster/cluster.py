@@ -1,4 +1,4 @@
-"""A running cluster: brought up from nothing, used through real clients, taken down whole."""
+"""Starts and stops a local cluster, and accesses it with kubectl and Helm."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Cluster:
         self.config = config
 
     def start(self, count: int, images: Sequence[Image]) -> None:
-        """Start the control plane and some nodes; what runs already is left as it is."""
+        """Start the control plane and `count` nodes, unless they are already running."""
         control_plane.start(self.config)
         numbers = range(1, count + 1)
         for node in numbers:
@@ -41,8 +41,8 @@ class Cluster:
             list(pool.map(partial(nodes.start, self.config, images=images), numbers))
 
     def stop(self) -> None:
-        """End every process, take the networks away, and delete what the cluster stored."""
-        self.config.end("hub", CONTROL_PLANE)
+        """Kill all processes, and delete the network namespaces and the cluster's data."""
+        self.config.kill("hub", CONTROL_PLANE)
         for node in self.nodes():
             nodes.stop(self.config, node)
         control_plane.stop(self.config)
@@ -54,7 +54,7 @@ class Cluster:
         return sorted(int(disk.name) for disk in folder.iterdir()) if folder.exists() else []
 
     def serve(self, *repositories: str) -> str:
-        """Start a model hub for Pods and nodes, and return its URL; `hub.py` says of what."""
+        """Start an emulated hub and return its URL; see `hub.py` for the repository syntax."""
         file = self.config.folder / "hub.url"
         if not self.config.pid("hub", CONTROL_PLANE):
             file.unlink(missing_ok=True)
@@ -66,28 +66,28 @@ class Cluster:
         return file.read_text()
 
     def serve_models(self) -> str:
-        """Serve the demo's model and a large one, let the cluster ask there, and return the URL."""
+        """Serve the demo model and a large one, set the endpoint Setting, and return the URL."""
         url = self.serve(f"demo/model={packaged_model()}", "demo/large=600M")
-        self.set("model-artifact-huggingface-endpoint", url)
+        self.set_setting("model-artifact-huggingface-endpoint", url)
         return url
 
     def load(self, images: Sequence[Image]) -> None:
-        """Give every node some images."""
+        """Load images on every node."""
         for node in self.nodes():
             nodes.load(self.config, node, images)
 
-    def kubectl(self, *words: str, stdin: str = "") -> str:
+    def kubectl(self, *args: str, stdin: str = "") -> str:
         """Run kubectl as the administrator and return what it printed.
 
         Raises:
             ProgramFailed: it failed.
         """
         config = self.config
-        return config.run("kubectl", f"--kubeconfig={config.kubeconfig}", *words, stdin=stdin)
+        return config.run("kubectl", f"--kubeconfig={config.kubeconfig}", *args, stdin=stdin)
 
-    def helm(self, *words: str | Path) -> str:
+    def helm(self, *args: str | Path) -> str:
         """Run Helm as the administrator and return what it printed."""
-        return self.config.run("helm", f"--kubeconfig={self.config.kubeconfig}", *words)
+        return self.config.run("helm", f"--kubeconfig={self.config.kubeconfig}", *args)
 
     def apply(self, *objects: dict[str, Any]) -> None:
         """Apply objects."""
@@ -97,25 +97,25 @@ class Cluster:
     def get(self, kind: str, name: str = "", namespace: str = "") -> dict[str, Any]:
         """Return an object, or the List of a kind; {} when there is none of that name."""
         where = ["-n", namespace] if namespace else []
-        words = [kind, *([name] if name else []), *where]
-        text = self.kubectl("get", *words, "-o", "json", "--ignore-not-found")
+        args = [kind, *([name] if name else []), *where]
+        text = self.kubectl("get", *args, "-o", "json", "--ignore-not-found")
         found: dict[str, Any] = json.loads(text) if text else {} if name else {"items": []}
         return found
 
     def namespace(self, prefix: str) -> str:
-        """Make a namespace whose name nobody had before, and return the name."""
+        """Create a namespace with a generated name, and return the name."""
         kind = {"apiVersion": "v1", "kind": "Namespace"}
         item = json.dumps({**kind, "metadata": {"generateName": f"{prefix}-"}})
         return self.kubectl("create", "-f", "-", "-o", "name", stdin=item).strip().split("/")[1]
 
-    def set(self, setting: str, value: str) -> None:
-        """Give a Setting another value."""
+    def set_setting(self, setting: str, value: str) -> None:
+        """Patch a Setting."""
         patch = json.dumps({"spec": {"value": value}})
         where = ("-n", NAMESPACE, "--type=merge")
         self.kubectl("patch", "settings.gpustack.ai", setting, *where, "-p", patch)
 
     def metrics(self, node: str) -> str:
-        """Return what a node's plugin tells a scraper."""
+        """Scrape a node's plugin."""
         found = self.get("pods", namespace=NAMESPACE)["items"]
         (plugin,) = (
             one["metadata"]["name"]
@@ -127,7 +127,7 @@ class Cluster:
         return self.kubectl("get", "--raw", path)
 
     def received(self, node: str) -> Counter[str]:
-        """Return the bytes that a node's plugin received since its start, by where from."""
+        """Return the bytes that a node's plugin has downloaded since it started, by source."""
         found = re.findall(r'download_bytes_total\{source="(\w+)"\} (\S+)', self.metrics(node))
         return Counter({source: int(float(count)) for source, count in found})
 
@@ -146,37 +146,39 @@ def install(
         "daemonset/gpustack-delivery-model-manager",
     ):
         cluster.kubectl("rollout", "status", "-n", NAMESPACE, part, "--timeout=10m")
-    eventually(lambda: _serves(cluster), "every node reports its store")
+    eventually(lambda: _is_ready(cluster), "every node reports its store")
 
 
 def resolved(
     cluster: Cluster, namespace: str, name: str, repository: str, **more: Any
 ) -> dict[str, Any]:
-    """Make an artifact of a repository, `more` in its spec, and return it when it is resolved."""
+    """Create an artifact with extra spec fields `more`, and return it once resolved."""
     metadata = {"name": name, "namespace": namespace}
     spec = {"source": {"huggingFace": {"repository": repository}}, **more}
     kind = {"apiVersion": f"{GROUP}/{STORED_VERSION}", "kind": "ModelArtifact"}
     cluster.apply({**kind, "metadata": metadata, "spec": spec})
 
     def ask() -> dict[str, Any]:
-        with suppress(ProgramFailed):  # the worker that was asked may be gone with its node
+        with suppress(ProgramFailed):  # the worker's node may have been stopped
             found = cluster.get(f"modelartifacts.{GROUP}", name, namespace)
-            return found if _is(found, "Resolved") else {}
+            return found if _has_condition(found, "Resolved") else {}
         return {}
 
     return eventually(ask, f"{name} is resolved")
 
 
-def _is(item: dict[str, Any], condition: str) -> bool:
-    """Say whether a condition of an object holds."""
+def _has_condition(item: dict[str, Any], condition: str) -> bool:
+    """Return whether an object's condition is True."""
     conditions = (item.get("status") or {}).get("conditions") or ()
     return any(one["type"] == condition and one["status"] == "True" for one in conditions)
 
 
-def _serves(cluster: Cluster) -> bool:
-    """Say whether the public API answers, and every node's store is ready."""
+def _is_ready(cluster: Cluster) -> bool:
+    """Return whether the public API is available and every NodeModelStore is ready."""
     try:
         stores = cluster.get(f"nodemodelstores.{GROUP}")["items"]
     except ProgramFailed:
         return False
-    return len(stores) == len(cluster.nodes()) and all(_is(store, "Ready") for store in stores)
+    return len(stores) == len(cluster.nodes()) and all(
+        _has_condition(store, "Ready") for store in stores
+    )

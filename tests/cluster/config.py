@@ -1,7 +1,7 @@
-"""What a cluster is called and where its files lie, and how its processes are started and ended.
+"""A cluster's names, paths and process management.
 
-Every machine of a cluster, the control plane's and each node's, has a network namespace of its own.
-No address of a cluster exists outside of them.
+The control plane and each node are "machines", each with its own network namespace. Cluster
+addresses exist only inside those namespaces.
 """
 
 from __future__ import annotations
@@ -22,41 +22,41 @@ NEWEST: Final = "1.34"
 OLDEST: Final = "1.29"
 
 
-class CannotBuild(Exception):
-    """This machine cannot run a cluster, or not now; the text says what is missing."""
+class ClusterUnavailable(Exception):
+    """This host cannot run a cluster; the message says what is missing."""
 
 
-class ProgramFailed(CannotBuild):
-    """A program ended with an error; the text has the last lines of what it said."""
+class ProgramFailed(ClusterUnavailable):
+    """A program failed; the message has the last lines of its output."""
 
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """One cluster. `downloads` is shared by all: programs, and layers of images."""
+    """One cluster's configuration. `downloads` caches binaries and images for all clusters."""
 
     name: str
     kubernetes: str
     downloads: Path
     path: str = ""
-    """Where its programs are looked for, as PATH has it."""
+    """PATH for the cluster's programs."""
     cni_plugins: str = ""
-    """The folder of the programs that give Pods their network."""
+    """The directory of the CNI plugins."""
 
     @classmethod
     def from_environment(cls, **given: str) -> Config:
-        """Return what the CLUSTER_ variables say; words that are given go before them."""
-        words = {
+        """Read the CLUSTER_ variables; keyword arguments override them."""
+        args = {
             "name": os.environ.get("CLUSTER_NAME") or "delivery",
             "kubernetes": os.environ.get("CLUSTER_KUBERNETES") or NEWEST,
             **given,
         }
         cache = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
         folder = os.environ.get("CLUSTER_FOLDER") or Path(cache, "gpustack-delivery-cluster")
-        return cls(downloads=Path(folder).absolute(), **words)
+        return cls(downloads=Path(folder).absolute(), **args)
 
     @property
     def folder(self) -> Path:
-        """Everything that belongs to this cluster alone."""
+        """This cluster's data directory."""
         return self.downloads / "clusters" / self.name
 
     @property
@@ -66,7 +66,7 @@ class Config:
 
     @property
     def kubeconfig(self) -> Path:
-        """The administrator's, for clients on this machine."""
+        """The administrator's kubeconfig for clients on the host."""
         return self.folder / "kubeconfig"
 
     @property
@@ -83,35 +83,35 @@ class Config:
         return Path("/run/netns", f"{self.name}-{machine}")
 
     def disk(self, node: int) -> Path:
-        """Return what outlives a node's reboot."""
+        """Return a node's persistent directory."""
         return self.folder / "nodes" / str(node)
 
     def environment(self) -> dict[str, str]:
-        """Return what the cluster's programs start with."""
+        """Return the environment of the cluster's programs."""
         own = {"PATH": self.path, "KUBECONFIG": str(self.certificates / "super-admin.conf")}
         return {**os.environ, **own}
 
     def inside(self, machine: str, *command: str | Path) -> list[str]:
-        """Return a command as it runs in a machine's network."""
+        """Wrap a command to run in a machine's network namespace."""
         return ["nsenter", f"--net={self.network(machine)}", *map(str, command)]
 
     def run(self, *command: str | Path, stdin: str = "") -> str:
-        """Run a program to its end and return what it printed.
+        """Run a program and return its output.
 
         Raises:
-            ProgramFailed: it ended with an error.
+            ProgramFailed: its exit status is not 0.
         """
-        words = [str(word) for word in command]
+        args = [str(arg) for arg in command]
         done = subprocess.run(  # noqa: S603 - the cluster's own programs
-            words, input=stdin, env=self.environment(), capture_output=True, text=True, check=False
+            args, input=stdin, env=self.environment(), capture_output=True, text=True, check=False
         )
         if done.returncode:
-            said = " / ".join((done.stderr or done.stdout).strip().splitlines()[-3:])
-            raise ProgramFailed(f"{' '.join(words[:6])} … failed: {said}")
+            output = " / ".join((done.stderr or done.stdout).strip().splitlines()[-3:])
+            raise ProgramFailed(f"{' '.join(args[:6])} … failed: {output}")
         return done.stdout
 
     def succeeds(self, *command: str | Path) -> bool:
-        """Say whether a program ends well."""
+        """Return whether a program exits with status 0."""
         try:
             self.run(*command)
         except ProgramFailed:
@@ -121,7 +121,7 @@ class Config:
     def start(
         self, name: str, machine: str, command: list[str], more: Mapping[str, str] | None = None
     ) -> None:
-        """Start a program that stays, unless it runs; it outlives whoever started it."""
+        """Start a detached daemon, unless it is already running."""
         if self.pid(name, machine):
             return
         log = os.open(self.folder / f"{name}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
@@ -143,9 +143,9 @@ class Config:
         eventually(lambda: self.pid(name, machine), f"{name} runs")
 
     def pid(self, name: str, machine: str) -> int:
-        """Return a program's process, 0 when it does not run.
+        """Return a daemon's PID, or 0 if it is not running.
 
-        Its number may be another's by now, so it has to be in the machine's network as well.
+        PIDs are reused, so the process must also be in the machine's network namespace.
         """
         try:
             pid = int((self.folder / f"{name}.pid").read_text())
@@ -154,8 +154,8 @@ class Config:
             return 0
         return pid if own else 0
 
-    def end(self, name: str, machine: str) -> None:
-        """End a program at once, if it runs, and wait until it is gone."""
+    def kill(self, name: str, machine: str) -> None:
+        """Kill a daemon, if it is running, and wait for it to exit."""
         if pid := self.pid(name, machine):
             os.kill(pid, signal.SIGKILL)
             eventually(lambda: not self.pid(name, machine), f"{name} ends")

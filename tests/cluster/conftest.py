@@ -1,6 +1,6 @@
-"""A cluster for the tests of this folder: one for each Kubernetes version, built once a session.
+"""Cluster fixtures: one cluster per Kubernetes version and session.
 
-Where this machine cannot build one the tests are not run, and the summary says so by name.
+If this host cannot run a cluster, the tests are skipped and listed in the summary.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import pytest
 from spec_tests.waiting import TooLate
 from tests.cluster import programs
 from tests.cluster.cluster import Cluster, install
-from tests.cluster.config import NEWEST, OLDEST, CannotBuild, Config
+from tests.cluster.config import NEWEST, OLDEST, ClusterUnavailable, Config
 from tests.cluster.images import Image, build
 
 ROOT = Path(__file__).parents[2]
@@ -36,10 +36,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def _start(name: str, kubernetes: str) -> Cluster:
-    """Build a cluster with nothing on it.
+    """Start an empty cluster.
 
     Raises:
-        CannotBuild: this machine cannot.
+        ClusterUnavailable: this host cannot run one.
     """
     config = programs.find(Config.from_environment(name=name, kubernetes=kubernetes))
     cluster = Cluster(config)
@@ -47,7 +47,7 @@ def _start(name: str, kubernetes: str) -> Cluster:
     try:
         cluster.start(2, images(config))
     except TooLate as error:
-        raise CannotBuild(str(error)) from error
+        raise ClusterUnavailable(str(error)) from error
     return cluster
 
 
@@ -61,16 +61,16 @@ def images(config: Config) -> list[Image]:
     return _built
 
 
-def _leave_out(request: pytest.FixtureRequest, why: CannotBuild) -> NoReturn:
-    """Do not run a test, and let the summary name it."""
+def _skip(request: pytest.FixtureRequest, why: ClusterUnavailable) -> NoReturn:
+    """Skip a test and list it in the summary."""
     reason = f"needs a cluster: {why}"
     request.node.user_properties.append(("not-run", reason))
     pytest.skip(reason)
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _alone() -> Iterator[None]:
-    """Let the sessions of other checkouts end first: clusters have the same names and need room."""
+def _session_lock() -> Iterator[None]:
+    """Serialize test sessions across checkouts, which share cluster names and resources."""
     folder = Config.from_environment().downloads
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / "tests.lock").open("w") as lock:
@@ -79,21 +79,21 @@ def _alone() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def _installed(kubernetes: str) -> Iterator[Cluster | CannotBuild]:
-    """Build a cluster and install the chart; what fails from then on is the product's fault.
+def _installed(kubernetes: str) -> Iterator[Cluster | ClusterUnavailable]:
+    """Start a cluster and install the chart; only a failure to start skips the tests.
 
-    CLUSTER_NAME names one that `make cluster` left: the tests use it as it is.
+    If CLUSTER_NAME is set, reuse that cluster from `make cluster`.
     """
     if os.environ.get("CLUSTER_NAME"):
         yield Cluster(programs.find(Config.from_environment()))
         return
     try:
         cluster = _start(f"tests-{kubernetes}", kubernetes)
-    except CannotBuild as error:
+    except ClusterUnavailable as error:
         yield error
         return
     try:
-        # Kubelets of the newest version show what they are set to without this right.
+        # The newest kubelets serve configz without nodes/proxy.
         values = ["worker.nodesProxy=false"] if kubernetes == NEWEST else []
         install(cluster, ROOT, images(cluster.config), values)
         cluster.serve_models()
@@ -108,20 +108,20 @@ def _stop(cluster: Cluster) -> None:
 
 
 @pytest.fixture
-def cluster(request: pytest.FixtureRequest, _installed: Cluster | CannotBuild) -> Cluster:
-    """Give the test a cluster on which the chart is installed."""
-    if isinstance(_installed, CannotBuild):
-        _leave_out(request, _installed)
+def cluster(request: pytest.FixtureRequest, _installed: Cluster | ClusterUnavailable) -> Cluster:
+    """The shared cluster, with the chart installed."""
+    if isinstance(_installed, ClusterUnavailable):
+        _skip(request, _installed)
     return _installed
 
 
 @pytest.fixture
 def empty_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Give the test a cluster of its own, with nothing installed."""
+    """A dedicated cluster with nothing installed."""
     try:
         cluster = _start("tests-own", NEWEST)
-    except CannotBuild as error:
-        _leave_out(request, error)
+    except ClusterUnavailable as error:
+        _skip(request, error)
     try:
         yield cluster
     finally:

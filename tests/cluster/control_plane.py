@@ -30,11 +30,11 @@ apiServer: {{certSANs: [127.0.0.1, {nodes}]}}
 
 
 def start(config: Config) -> None:
-    """Start what does not run; certificates and data of an earlier start are used again."""
+    """Start missing components, reusing existing certificates and data."""
     config.certificates.mkdir(parents=True, exist_ok=True)
     _connect(config)
     if not (config.certificates / "super-admin.conf").exists():
-        _certify(config)
+        _create_certificates(config)
     start_etcd(config)
     start_api_server(config)
     _serve_loopback(config)
@@ -43,15 +43,15 @@ def start(config: Config) -> None:
 
 
 def stop(config: Config) -> None:
-    """End everything and take the network away."""
+    """Kill all components and delete the network namespace."""
     for name in ("relay", "scheduler", "controllers", "api-server", "etcd"):
-        config.end(name, CONTROL_PLANE)
+        config.kill(name, CONTROL_PLANE)
     if config.network(CONTROL_PLANE).exists():
         config.run("ip", "netns", "delete", config.network(CONTROL_PLANE).name)
 
 
 def kubeadm_file(config: Config, folder: Path, node: str = CONTROL_PLANE) -> Path:
-    """Write what kubeadm has to know to make certificates and kubeconfigs."""
+    """Write the kubeadm configuration for generating certificates and kubeconfigs."""
     text = _KUBEADM.format(
         server=config.server,
         nodes=", ".join(map(config.address, range(1, 10))),
@@ -78,19 +78,19 @@ def _connect(config: Config) -> None:
         config.run(*config.inside(CONTROL_PLANE, "ip", *command.split()))
 
 
-def _certify(config: Config) -> None:
+def _create_certificates(config: Config) -> None:
     file = kubeadm_file(config, config.folder)
     config.run("kubeadm", "init", "phase", "certs", "all", "--config", file)
     folder = config.certificates
     make = ("kubeadm", "init", "phase", "kubeconfig", "all", "--config", file)
     config.run(*make, "--kubeconfig-dir", folder)
     admin = folder / "super-admin.conf"
-    if not admin.exists():  # before 1.29 the only administrator is this one
+    if not admin.exists():  # kubeadm before 1.29 writes only admin.conf
         admin.write_text((folder / "admin.conf").read_text())
 
 
 def start_etcd(config: Config) -> None:
-    """Start the store."""
+    """Start etcd."""
     flags = {
         "data-dir": config.folder / "etcd",
         "listen-client-urls": "http://127.0.0.1:2379",
@@ -140,7 +140,7 @@ def start_api_server(config: Config) -> None:
 
 
 def start_controllers(config: Config) -> None:
-    """Start the controller manager: garbage collector, quotas, namespaces and all others."""
+    """Start the controller manager."""
     folder = config.certificates
     flags = {
         "use-service-account-credentials": "true",
@@ -150,26 +150,33 @@ def start_controllers(config: Config) -> None:
         "cluster-signing-key-file": folder / "ca.key",
     }
     account = folder / "controller-manager.conf"
-    _start(config, "controllers", "kube-controller-manager", {**_as(account), **flags})
+    _start(
+        config, "controllers", "kube-controller-manager", {**_kubeconfig_flags(account), **flags}
+    )
 
 
 def start_scheduler(config: Config) -> None:
     """Start the scheduler."""
-    _start(config, "scheduler", "kube-scheduler", _as(config.certificates / "scheduler.conf"))
+    _start(
+        config,
+        "scheduler",
+        "kube-scheduler",
+        _kubeconfig_flags(config.certificates / "scheduler.conf"),
+    )
 
 
-def _as(kubeconfig: Path) -> dict[str, object]:
+def _kubeconfig_flags(kubeconfig: Path) -> dict[str, object]:
     names = ("kubeconfig", "authentication-kubeconfig", "authorization-kubeconfig")
     return {**dict.fromkeys(names, kubeconfig), "leader-elect": "false"}
 
 
 def _start(config: Config, name: str, program: str, flags: dict[str, object]) -> None:
-    words = [f"--{flag}={value}" for flag, value in flags.items()]
-    config.start(name, CONTROL_PLANE, config.inside(CONTROL_PLANE, program, *words))
+    args = [f"--{flag}={value}" for flag, value in flags.items()]
+    config.start(name, CONTROL_PLANE, config.inside(CONTROL_PLANE, program, *args))
 
 
 def _serve_loopback(config: Config) -> None:
-    """Let clients of this machine in, by a socket that listens here and a relay that runs there."""
+    """Expose the API server on the host's loopback through a relay in its network namespace."""
     if config.pid("relay", CONTROL_PLANE):
         return
     with socket.create_server(("127.0.0.1", 0)) as listener:

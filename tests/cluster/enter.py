@@ -1,9 +1,8 @@
-"""Runs a command where the nodes of KUBECONFIG's cluster reach it.
+"""Runs a command in a network that the nodes of KUBECONFIG's cluster can reach.
 
 python -m tests.cluster.enter COMMAND…
 
-A cluster of `make cluster` has a network of its own: the command runs there. For any other cluster
-it runs as it is.
+For `make cluster` that is the control plane's network namespace, otherwise the current one.
 """
 
 from __future__ import annotations
@@ -16,14 +15,14 @@ from tests.cluster import programs
 from tests.cluster.config import CONTROL_PLANE, Config
 
 
-def main(*words: str) -> None:
-    """Become the command."""
-    environment, command = dict(os.environ), list(words)
+def main(*args: str) -> None:
+    """Exec the command."""
+    environment, command = dict(os.environ), list(args)
     kubeconfig = Path(os.environ.get("KUBECONFIG", "")).absolute()
     config = Config.from_environment(name=kubeconfig.parent.name)
     if kubeconfig == config.kubeconfig:
         config = programs.find(config)
-        environment, command = config.environment(), config.inside(CONTROL_PLANE, *words)
+        environment, command = config.environment(), config.inside(CONTROL_PLANE, *args)
     os.execvpe(command[0], command, environment)  # noqa: S606 - the caller's own command
 
 

@@ -29,10 +29,10 @@ KINDS: Final = ((GPU_LABELS, GPU_RESOURCES), (_AMD_LABELS, {"amd.com/gpu": "8"})
 
 
 def label_gpu_nodes(kubectl: Callable[..., str], nodes: list[str]) -> None:
-    """Make an NVIDIA node of the first, an AMD node of the second, and so on in turn."""
+    """Label the nodes alternately as NVIDIA and AMD nodes."""
     for place, node in enumerate(nodes):
         labels, resources = KINDS[place % len(KINDS)]
-        words = [f"{label}={value}" for label, value in labels.items()]
-        kubectl("label", "node", node, "--overwrite", *words)
+        args = [f"{label}={value}" for label, value in labels.items()]
+        kubectl("label", "node", node, "--overwrite", *args)
         patch = json.dumps({"status": {"capacity": dict(resources)}})
         kubectl("patch", "node", node, "--subresource=status", "--type=merge", "-p", patch)

@@ -2,7 +2,7 @@
 
 python hub.py ADDRESS FILE REPOSITORY…
 
-FILE gets its URL. A repository is ORG/NAME=FOLDER, or ORG/NAME=600M for weights that exist nowhere.
+The URL is written to FILE. A repository is ORG/NAME=FOLDER, or ORG/NAME=600M for generated weights.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from emulator.hubs import GeneratedFile, HuggingFaceHub
 
 
 def main(address: str, file: str, *repositories: str) -> None:
-    """Serve until a signal comes."""
+    """Serve until SIGINT or SIGTERM."""
     hub = HuggingFaceHub(host=address, content_host=address)
     for repository in repositories:
         name, source = repository.split("=", 1)

@@ -1,7 +1,7 @@
-"""Images as containerd keeps them, unpacked once for every node that starts.
+"""A shared containerd root with unpacked images, hard-linked into each new node.
 
-To unpack and to delete tens of thousands of files for each node took longer than all else. A new
-node gets links to them: containerd writes into no layer that it has.
+Unpacking and deleting the images per node would dominate the run time. Hard links are safe because
+containerd never modifies a layer.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ _CONFIG: Final = 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\
 
 
 def provide(config: Config, images: Sequence[Image], root: Path) -> None:
-    """Make the containerd folder of a new node, with some images in it."""
+    """Create a new node's containerd root with the images in it."""
     store, part = config.downloads / "containerd", root.with_suffix(".part")
     shutil.rmtree(part, ignore_errors=True)
     with (config.downloads / "containerd.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         _update(config, images, store)
         config.run("cp", "--archive", "--link", store, part)
-    for database in part.rglob("*.db"):  # what containerd does write in place
+    for database in part.rglob("*.db"):  # containerd modifies these in place
         copy = database.with_suffix(".copy")
         shutil.copyfile(database, copy)
         copy.rename(database)
@@ -40,7 +40,7 @@ def provide(config: Config, images: Sequence[Image], root: Path) -> None:
 
 
 def _update(config: Config, images: Sequence[Image], store: Path) -> None:
-    """Have the store hold these images, beside a few older ones."""
+    """Add the images to the shared root, resetting it when it holds too many."""
     stamp = store / "images"
     held = stamp.read_text().splitlines() if stamp.exists() else []
     new = [image for image in images if image.state not in held]
@@ -53,7 +53,7 @@ def _update(config: Config, images: Sequence[Image], store: Path) -> None:
         threading.Thread(target=removal, name="old-images").start()  # a test need not wait for it
         held, new = [], list(images)
     store.mkdir(exist_ok=True)
-    stamp.unlink(missing_ok=True)  # what is interrupted begins anew
+    stamp.unlink(missing_ok=True)  # an interrupted update resets the store
     with tempfile.TemporaryDirectory() as state:
         settings, socket = Path(state, "config.toml"), Path(state, "containerd.sock")
         settings.write_text(_CONFIG)
@@ -61,7 +61,7 @@ def _update(config: Config, images: Sequence[Image], store: Path) -> None:
         command = ("unshare", "--mount", "containerd", "--config", settings, *where)
         with (config.downloads / "containerd.log").open("w") as log:
             containerd = subprocess.Popen(  # noqa: S603 - the cluster's own program
-                [str(word) for word in command], env=config.environment(), stdout=log, stderr=log
+                [str(arg) for arg in command], env=config.environment(), stdout=log, stderr=log
             )
         ctr = ("ctr", "--address", str(socket), "--namespace", "k8s.io", "images")
         try:
@@ -74,7 +74,7 @@ def _update(config: Config, images: Sequence[Image], store: Path) -> None:
 
 
 def load(config: Config, images: Sequence[Image], ctr: Sequence[str]) -> None:
-    """Give a running containerd some images, by the words that begin `ctr images`."""
+    """Import images into a running containerd; `ctr` is the `ctr images` command prefix."""
     for image in images:
         config.run(*ctr, "import", image.archive)
         for other in image.names[1:]:

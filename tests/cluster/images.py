@@ -1,7 +1,7 @@
-"""The images of a cluster, as archives that nodes load; no registry is asked for any.
+"""Builds the cluster's images as archives, without a registry.
 
-The product's is built by its own Dockerfile. Its base is Debian's Python, made by debootstrap,
-unless CLUSTER_PYTHON_IMAGE names one that can be pulled. One helper stands for what others publish.
+The product's base image is CLUSTER_PYTHON_IMAGE, or else Debian's Python from debootstrap. One
+helper image replaces all third-party images.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
 from tests.cluster.config import Config
 
 PAUSE: Final = "localhost/pause:1"
-"""What containerd starts first in each Pod."""
+"""containerd's sandbox image."""
 _KEPT: Final = 4
-"""How many archives of the product stay for clusters that have not loaded theirs yet."""
+"""Product archives to keep, since other clusters may not have loaded theirs yet."""
 _BASE: Final = "localhost/debian-python:3"
 _HELPER: Final = "localhost/helper:1"
 _HELPER_SCRIPT: Final = """\
 #!/bin/sh
-# Without a word it is a Pod's first process; with flags, the sidecar that registers a driver.
+# Acts as the pause container without arguments, and as the registrar with them.
 [ $# -gt 0 ] || exec sleep infinity
 for flag; do
     shift
@@ -42,28 +42,28 @@ ENTRYPOINT ["/helper"]
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """An archive, and the names under which nodes know its image."""
+    """An image archive and its names."""
 
     archive: Path
     names: tuple[str, ...]
 
     @property
     def tag(self) -> str:
-        """Return the part after the first name's colon."""
+        """Return the tag of the first name."""
         return self.names[0].rpartition(":")[2]
 
     @property
     def state(self) -> str:
-        """Return what changes whenever the image or its names do."""
+        """Return a fingerprint of the archive and its names."""
         return f"{self.archive.stat().st_mtime_ns} {self.names}"
 
 
 def build(config: Config, checkout: Path) -> list[Image]:
-    """Build a checkout's image, and the helper that stands for the others it needs.
+    """Build a checkout's image and the helper image.
 
-    The product's tag is its content's, so that an upgrade to another content is one to Helm too.
+    The tag is derived from the image ID, so Helm rolls out every change.
     """
-    repository, others = _asked_for(config, checkout)
+    repository, others = _required_images(config, checkout)
     folder = config.downloads / "images"
     folder.mkdir(parents=True, exist_ok=True)
     base = os.environ.get("CLUSTER_PYTHON_IMAGE") or _make_base(config)
@@ -91,11 +91,11 @@ def build(config: Config, checkout: Path) -> list[Image]:
 
 
 _PIP: Final = ("/etc/ssl/certs", "/etc/pip.conf")
-"""How this machine's pip reaches its packages, for the build alone."""
+"""The host's pip configuration, mounted during the build."""
 
 
-def _asked_for(config: Config, checkout: Path) -> tuple[str, list[str]]:
-    """Return the product's image without a tag, and the other images that a cluster asks for."""
+def _required_images(config: Config, checkout: Path) -> tuple[str, list[str]]:
+    """Return the product's image repository and the third-party images that the chart needs."""
     values = yaml.safe_load((checkout / "chart" / "values.yaml").read_text("utf-8"))
     repository = str(values["image"]["repository"])
     objects = yaml.safe_load_all(config.run("helm", "template", "x", checkout / "chart"))
@@ -110,13 +110,13 @@ def _images(item: dict[str, Any]) -> list[str]:
 
 
 def _make_base(config: Config) -> str:
-    if _knows(config, _BASE):
+    if _has_image(config, _BASE):
         return _BASE
     folder = config.downloads / "debian"
     if not (folder / "usr" / "bin" / "python").exists():
         packages = "--include=python3,python3-venv,python-is-python3,ca-certificates"
         config.run("rm", "-rf", folder)
-        # It mounts below the folder; in a namespace of its own nothing of that can stay.
+        # A private mount namespace keeps debootstrap's mounts from leaking.
         make = ("unshare", "--mount", "debootstrap", "--variant=minbase")
         config.run(*make, packages, "bookworm", folder)
         config.run("sh", "-c", f"rm -rf '{folder}'/var/cache/apt/* '{folder}'/var/lib/apt/lists/*")
@@ -127,7 +127,7 @@ def _make_base(config: Config) -> str:
     return _BASE
 
 
-def _knows(config: Config, image: str) -> bool:
+def _has_image(config: Config, image: str) -> bool:
     return image in _buildah(config, "images", "--format={{.Name}}:{{.Tag}}").split()
 
 
@@ -138,7 +138,7 @@ def _save(config: Config, image: str, archive: Path) -> None:
     part.rename(archive)
 
 
-def _buildah(config: Config, *words: str | Path) -> str:
+def _buildah(config: Config, *args: str | Path) -> str:
     store = ("--root", config.downloads / "layers", "--runroot", config.downloads / "building")
     isolated = ("env", "BUILDAH_ISOLATION=chroot", "STORAGE_DRIVER=overlay", "buildah")
-    return config.run(*isolated, *store, *words)
+    return config.run(*isolated, *store, *args)

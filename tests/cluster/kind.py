@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.cluster.cluster import NAMESPACE, RELEASE
-from tests.cluster.config import CannotBuild, Config
+from tests.cluster.config import ClusterUnavailable, Config
 from tests.cluster.gpu_nodes import label_gpu_nodes
 
 NAME: Final = "gpustack-delivery"
@@ -26,15 +26,15 @@ _WORKERS: Final = 3
 
 
 class KindCluster:
-    """The cluster. Every method raises `CannotBuild` when a program is missing or fails."""
+    """The cluster. Every method raises `ClusterUnavailable` when a program is missing or fails."""
 
     def __init__(self, config: Config, checkout: Path) -> None:
         config = replace(config, path=os.environ.get("PATH", os.defpath))
         if not shutil.which("docker") or not config.succeeds("docker", "info"):
-            raise CannotBuild("a kind cluster needs a running Docker: `docker info` fails")
+            raise ClusterUnavailable("a kind cluster needs a running Docker: `docker info` fails")
         for program in ("kind", "kubectl", "helm"):
             if not shutil.which(program):
-                raise CannotBuild(f"a kind cluster needs {program} on PATH")
+                raise ClusterUnavailable(f"a kind cluster needs {program} on PATH")
         self.kubeconfig = config.downloads / "kind.kubeconfig"
         self._run = config.run
         self._checkout = checkout
@@ -72,7 +72,7 @@ class KindCluster:
         """Run the target `cluster` on it; say whether it passed."""
         command = [sys.executable, "-m", "pytest", "spec_tests", "--tb=no", "-rN"]
         command += ["--target=cluster", "--manifest", "conformance/gpustack-delivery.toml"]
-        if not any(word.startswith("--hub-address") for word in pytest_args):
+        if not any(arg.startswith("--hub-address") for arg in pytest_args):
             command.append(f"--hub-address={self._gateway()}")
         environment = {**os.environ, "KUBECONFIG": str(self.kubeconfig)}
         return not subprocess.call([*command, *pytest_args], cwd=self._checkout, env=environment)  # noqa: S603 - our own suite
@@ -84,7 +84,7 @@ class KindCluster:
             with suppress(OSError), socket.socket() as probe:
                 probe.bind((address, 0))
                 return address
-        raise CannotBuild(
+        raise ClusterUnavailable(
             "this machine has no address in Docker's network `kind`, as with Docker Desktop or "
             "rootless Docker; name one that containers reach: PYTEST_ARGS='--hub-address ADDRESS'"
         )

@@ -1,6 +1,6 @@
 """Nodes: each a containerd, a kubelet and a kube-proxy in namespaces of their own, with a disk.
 
-To end a node is to pull its plug: nothing is unmounted or stopped in order, and its disk stays.
+Stopping a node kills it without a graceful shutdown, and keeps its disk.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ authentication:
   anonymous: {{enabled: false}}
   webhook: {{enabled: true}}
 authorization: {{mode: Webhook}}
-# Signed by the authority of the cluster, as by many providers; it is good for every node.
+# Signed by the cluster CA, as with many providers, and valid for every node.
 tlsCertFile: {certificates}/apiserver.crt
 tlsPrivateKeyFile: {certificates}/apiserver.key
 cgroupDriver: cgroupfs
@@ -65,7 +65,7 @@ conntrack: {{maxPerCore: 0, min: 0}}
 
 
 def name(node: int) -> str:
-    """Return what a node is called, as an object and as a machine."""
+    """Return a node's object name and hostname."""
     return f"node-{node}"
 
 
@@ -78,7 +78,7 @@ def start(config: Config, node: int, images: Sequence[Image]) -> None:
     _configure(config, node)
     if not (disk / "lib" / "containerd").exists():
         image_store.provide(config, images, disk / "lib" / "containerd")
-        _note(config, node, images)
+        _record_loaded(config, node, images)
     more = {
         "NODE": machine,
         "ADDRESS": config.address(node),
@@ -92,17 +92,17 @@ def start(config: Config, node: int, images: Sequence[Image]) -> None:
     load(config, node, images)
     config.run(*enter(config, node), "touch", "/run/images")
     ready = ("kubectl", "wait", "--for=condition=Ready", f"node/{machine}", "--timeout=1m")
-    eventually(  # it fails at once as long as there is no such node
+    eventually(  # kubectl wait fails immediately until the Node exists
         lambda: config.succeeds(*config.inside(CONTROL_PLANE, *ready)),
         f"{machine} is ready",
     )
 
 
 def stop(config: Config, node: int) -> None:
-    """Pull the plug: every process and mount of the node is gone at once."""
+    """Kill all processes of the node, which also removes its mounts."""
     machine = name(node)
-    config.end(machine, machine)
-    # With its network it would go too, but a little later, and the next start is in its way.
+    config.kill(machine, machine)
+    # Deleting the namespace removes the veth asynchronously, which would race with the next start.
     config.succeeds(*config.inside(CONTROL_PLANE, "ip", "link", "delete", f"node{node}"))
     if config.network(machine).exists():
         config.run("ip", "netns", "delete", config.network(machine).name)
@@ -111,7 +111,7 @@ def stop(config: Config, node: int) -> None:
 
 
 def enter(config: Config, node: int) -> list[str]:
-    """Return the words before a command that runs on a node."""
+    """Return the command prefix for running on a node."""
     parent = config.pid(name(node), name(node))
     children = Path(f"/proc/{parent}/task/{parent}/children")
     started = eventually(
@@ -123,31 +123,31 @@ def enter(config: Config, node: int) -> list[str]:
 
 
 def processes(config: Config, node: int, command: str) -> list[int]:
-    """Return the processes on a node whose command line has some words in it."""
+    """Return the PIDs on a node whose command line contains `command`."""
     found = []
     own = re.compile(rf"/{re.escape(config.network(name(node)).name)}(/|$)", re.MULTILINE)
     for process in Path("/proc").glob("[0-9]*"):
         try:
-            words = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode()
+            args = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode()
             groups = (process / "cgroup").read_text()
-        except OSError:  # it ended meanwhile
+        except OSError:  # the process has exited
             continue
-        if command in words and own.search(groups):
+        if command in args and own.search(groups):
             found.append(int(process.name))
     return found
 
 
 def load(config: Config, node: int, images: Iterable[Image]) -> None:
-    """Give a node the images that it does not have yet."""
+    """Load the images that a node does not have yet."""
     ctr = (*enter(config, node), "ctr", "--namespace", "k8s.io", "images")
-    noted = {stamp.read_text() for stamp in config.disk(node).glob("*.loaded")}
-    new = [image for image in images if image.state not in noted]
+    loaded = {stamp.read_text() for stamp in config.disk(node).glob("*.loaded")}
+    new = [image for image in images if image.state not in loaded]
     image_store.load(config, new, ctr)
-    _note(config, node, new)
+    _record_loaded(config, node, new)
 
 
-def _note(config: Config, node: int, images: Iterable[Image]) -> None:
-    """Remember that a node has some images."""
+def _record_loaded(config: Config, node: int, images: Iterable[Image]) -> None:
+    """Record that a node has loaded the images."""
     for image in images:
         (config.disk(node) / f"{image.archive.name}.loaded").write_text(image.state)
 
@@ -159,10 +159,10 @@ def _pods(node: int) -> str:
 def connect(config: Config, node: int) -> None:
     """Put a node on the network, with routes to the Pods of all others."""
     machine = name(node)
-    way_out = config.inside(machine, "ip", "route", "get", SERVICES.partition("/")[0])
-    if config.succeeds(*way_out):
+    get_route = config.inside(machine, "ip", "route", "get", SERVICES.partition("/")[0])
+    if config.succeeds(*get_route):
         return
-    if config.network(machine).exists():  # whoever made it was interrupted
+    if config.network(machine).exists():  # left by an interrupted setup
         stop(config, node)
 
     def ip(where: str, command: str) -> None:
@@ -193,7 +193,7 @@ def _configure(config: Config, node: int) -> None:
         file = kubeadm_file(config, disk, machine)
         make = ("kubeadm", "init", "phase", "kubeconfig", "kubelet", "--config", file)
         config.run(*make, "--kubeconfig-dir", disk)
-    words = {
+    args = {
         "certificates": config.certificates,
         "disk": disk,
         "dns": SERVICES.replace(".0/16", ".10"),
@@ -212,7 +212,7 @@ def _configure(config: Config, node: int) -> None:
         "proxy.yaml": _PROXY,
         "resolv.conf": "",
     }.items():
-        (disk / file_name).write_text(text.format(**words))
+        (disk / file_name).write_text(text.format(**args))
 
 
 def _minor(config: Config) -> int:
@@ -221,11 +221,11 @@ def _minor(config: Config) -> int:
     return int(found[1])
 
 
-# cgroups: version 2 is one tree, version 1 one for each controller
+# cgroups: v2 has one hierarchy, v1 has one per controller
 
 
 def _cgroups(config: Config, machine: str) -> list[Path]:
-    """Return a machine's own group in each tree."""
+    """Return a machine's cgroup in each hierarchy."""
     own = config.network(machine).name
     if (_CGROUPS / "cgroup.controllers").exists():
         return [_CGROUPS / own]
@@ -238,15 +238,15 @@ def _make_cgroups(config: Config, machine: str) -> list[Path]:
     controllers = _CGROUPS / "cgroup.controllers"
     if controllers.exists():
         for controller in controllers.read_text().split():
-            with contextlib.suppress(OSError):  # some are not for everybody to hand on
+            with contextlib.suppress(OSError):  # some controllers cannot be delegated
                 (_CGROUPS / "cgroup.subtree_control").write_text(f"+{controller}")
     groups = _cgroups(config, machine)
     for group in groups:
         group.mkdir(exist_ok=True)
-        for setting in ("cpuset.cpus", "cpuset.mems"):  # version 1 begins with none
+        for setting in ("cpuset.cpus", "cpuset.mems"):  # initially empty in v1
             if (file := group.parent / setting).exists():
                 (group / setting).write_text(file.read_text())
-        # Beside a busy machine's processes a node counts as ten of them, not as one.
+        # Ten times the default CPU weight, so that a busy host does not starve the node.
         for setting, share in (("cpu.shares", "10240"), ("cpu.weight", "1000")):
             if (group / setting).exists():
                 (group / setting).write_text(share)
@@ -254,7 +254,7 @@ def _make_cgroups(config: Config, machine: str) -> list[Path]:
 
 
 def _remove(group: Path) -> bool:
-    """Remove a group and those below it; the kernel lets go of them a little late."""
+    """Try to remove a cgroup recursively; this fails until its processes have exited."""
     try:
         for folder in sorted(group.glob("**/"), reverse=True):
             folder.rmdir()

@@ -1,4 +1,4 @@
-"""Pods that mount a model, and what they read there."""
+"""Builds test Pods and reads their output."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.cluster.waiting import eventually
 def pod(
     name: str, artifact: dict[str, Any], node: str = "", command: str = "true"
 ) -> dict[str, Any]:
-    """Return a Pod that mounts an artifact at /model, runs a command there and stays."""
+    """Return a Pod that mounts an artifact at /model, runs a command and sleeps."""
     metadata = artifact["metadata"]
     attributes = {
         "artifact": metadata["name"],
@@ -32,7 +32,7 @@ def pod(
 
 
 def plain_pod(name: str, namespace: str, node: str = "", command: str = "true") -> dict[str, Any]:
-    """Return a Pod without a volume that runs a command and stays."""
+    """Return a Pod without a volume that runs a command and sleeps."""
     container = {
         "name": "server",
         "image": WARMUP_IMAGE.default,
@@ -66,12 +66,12 @@ def hashes(cluster: Cluster, name: str, namespace: str) -> list[str]:
     )
 
 
-def reads_on(cluster: Cluster, name: str, namespace: str) -> None:
+def wait_for_more_reads(cluster: Cluster, name: str, namespace: str) -> None:
     """Wait until a Pod has read its model three more times."""
     before = len(hashes(cluster, name, namespace))
     eventually(
         lambda: len(hashes(cluster, name, namespace)) >= before + 3,
-        f"Pod {name} reads on",
+        f"Pod {name} keeps reading",
     )
 
 

@@ -1,7 +1,7 @@
-"""Where the cluster's programs come from, and what is missing.
+"""Finds or installs the cluster's binaries.
 
-First from the folder that CLUSTER_PROGRAMS names, then from PATH. What is not there, or of another
-Kubernetes, micromamba brings; the rest is in packages of Debian's.
+CLUSTER_PROGRAMS is searched before PATH. micromamba installs Kubernetes if it is missing or has the
+wrong version; system tools come from Debian packages.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from tests.cluster.config import CannotBuild, Config
+from tests.cluster.config import ClusterUnavailable, Config
 
 _KUBERNETES: Final = (
     "kube-apiserver",
@@ -26,7 +26,7 @@ _KUBERNETES: Final = (
     "kube-proxy",
 )
 _PACKAGES: Final = {"etcd": "etcd", "helm": "kubernetes-helm", "bridge": "cni-plugins"}
-"""Programs that conda-forge has, beside Kubernetes itself."""
+"""conda-forge packages other than Kubernetes, by program."""
 _DEBIAN: Final = {
     "buildah": "buildah",
     "conntrack": "conntrack",
@@ -37,22 +37,22 @@ _DEBIAN: Final = {
     "nsenter": "util-linux",
     "runc": "runc",
 }
-"""Programs that Debian's packages bring."""
+"""Debian packages, by program."""
 _CNI_FOLDERS: Final = ("/opt/cni/bin", "/usr/lib/cni")
 
 
 def find(config: Config) -> Config:
-    """Return the cluster with a path on which all its programs are.
+    """Return the configuration with a PATH that has all programs.
 
     Raises:
-        CannotBuild: something is missing, or this is no machine for a cluster.
+        ClusterUnavailable: a program is missing, or this is not root on Linux.
     """
     if sys.platform != "linux" or os.geteuid() != 0:
-        raise CannotBuild("a cluster of namespaces needs Linux and root")
+        raise ClusterUnavailable("a cluster of namespaces needs Linux and root")
     path = _path()
     if missing := _absent(_DEBIAN, path):
         packages = " ".join(_DEBIAN[program] for program in missing)
-        raise CannotBuild(f"{', '.join(missing)} not found: apt-get install {packages}")
+        raise ClusterUnavailable(f"{', '.join(missing)} not found: apt-get install {packages}")
     found = replace(config, path=path, cni_plugins=_plugins(path))
     if _complete(found):
         return found
@@ -65,19 +65,19 @@ def find(config: Config) -> Config:
 
 
 def install(config: Config) -> list[str]:
-    """Install the missing packages of Debian's where that is possible, and return their names."""
+    """Install missing Debian packages if possible, and return their names."""
     possible = sys.platform == "linux" and os.geteuid() == 0 and shutil.which("apt-get")
     packages = [_DEBIAN[program] for program in _absent(_DEBIAN, _path())] if possible else []
     if packages:
         apt = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get")
         config = replace(config, path=_path())
-        config.succeeds(*apt, "update")  # a source that fails may be another's
+        config.succeeds(*apt, "update")  # an unrelated source may fail
         config.run(*apt, "install", "-y", "--no-remove", "--no-install-recommends", *packages)
     return packages
 
 
 def _path() -> str:
-    """Return where programs are looked for."""
+    """Return the search path."""
     named = os.environ.get("CLUSTER_PROGRAMS")
     folders = [named, f"{named}/bin"] if named else []
     return os.pathsep.join([*folders, os.environ.get("PATH", os.defpath), "/usr/sbin", "/sbin"])
@@ -88,14 +88,14 @@ def _absent(programs: Iterable[str], path: str) -> list[str]:
 
 
 def _complete(config: Config) -> bool:
-    """Say whether everything is on a path, of the Kubernetes that is wanted."""
+    """Return whether all programs are present and Kubernetes has the right version."""
     if _absent([*_KUBERNETES, "etcd", "helm"], config.path) or not config.cni_plugins:
         return False
     return f"v{config.kubernetes}." in config.run("kubelet", "--version")
 
 
 def _plugins(path: str) -> str:
-    """Return the folder of the programs that give Pods their network, "" when there is none."""
+    """Return the directory of the CNI plugins, or ""."""
     found = shutil.which("bridge", path=os.pathsep.join(_CNI_FOLDERS)) or ""
     return found and str(Path(found).parent)
 
@@ -104,7 +104,7 @@ def _install(config: Config, folder: Path) -> None:
     micromamba = shutil.which("micromamba")
     wanted = f"Kubernetes {config.kubernetes}, etcd, Helm and the CNI plugins"
     if not micromamba:
-        raise CannotBuild(
+        raise ClusterUnavailable(
             f"{wanted} not found: put them on PATH or into the folder CLUSTER_PROGRAMS, or install "
             "micromamba"
         )

@@ -1,4 +1,4 @@
-"""Passes connections on: from a socket that it was started with, to an address of its own network.
+"""Forwards TCP connections from an inherited listening socket into this network namespace.
 
 python relay.py FD HOST PORT
 """
@@ -12,7 +12,7 @@ import threading
 
 
 def serve(listener: socket.socket, target: tuple[str, int]) -> None:
-    """Pass every connection on, for ever."""
+    """Forward connections forever."""
     while True:
         client, _ = listener.accept()
         threading.Thread(target=_connect, args=(client, target), daemon=True).start()
@@ -20,13 +20,13 @@ def serve(listener: socket.socket, target: tuple[str, int]) -> None:
 
 def _connect(client: socket.socket, target: tuple[str, int]) -> None:
     with client, contextlib.suppress(OSError), socket.create_connection(target) as server:
-        back = threading.Thread(target=_pass, args=(server, client), daemon=True)
+        back = threading.Thread(target=_copy, args=(server, client), daemon=True)
         back.start()
-        _pass(client, server)
+        _copy(client, server)
         back.join()
 
 
-def _pass(source: socket.socket, target: socket.socket) -> None:
+def _copy(source: socket.socket, target: socket.socket) -> None:
     with contextlib.suppress(OSError):
         while data := source.recv(1 << 16):
             target.sendall(data)

@@ -1,4 +1,4 @@
-"""The version that counts as released, to upgrade from and to go back to."""
+"""The released version, for upgrade and rollback tests."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ import tarfile
 from pathlib import Path
 from subprocess import run
 
-from tests.cluster.config import CannotBuild
+from tests.cluster.config import ClusterUnavailable
 
 RELEASED = "f2822050661c7c33207933e7bd7e7dc64be347cd"
 
 
 def released(checkout: Path, folder: Path) -> Path:
-    """Lay the released version's files into a folder, and return it.
+    """Extract the released version into a folder, and return the folder.
 
     Raises:
-        CannotBuild: the checkout has no history that reaches so far.
+        ClusterUnavailable: the checkout lacks that commit.
     """
     command = ["git", "-C", str(checkout), "archive", RELEASED]
-    done = run(command, capture_output=True, check=False)  # noqa: S603 - fixed words
+    done = run(command, capture_output=True, check=False)  # noqa: S603 - fixed args
     if done.returncode:
-        raise CannotBuild(f"the history lacks {RELEASED[:7]}: git fetch --unshallow")
+        raise ClusterUnavailable(f"the history lacks {RELEASED[:7]}: git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         archive.extractall(folder, filter="data")
     return folder

@@ -1,4 +1,4 @@
-"""The main job on a real cluster: a model resolves, and Pods on two nodes read the hub's bytes."""
+"""End-to-end model delivery on a real cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.cluster.waiting import eventually
 
 @pytest.mark.every_version
 def test_a_model_is_delivered(cluster: Cluster) -> None:
-    """A Pod on each node reads the weights as they are; the second node got them from the first."""
+    """Pods on both nodes read the right weights; the second node gets them from the first."""
     namespace = cluster.namespace("delivery")
     artifact = resolved(cluster, namespace, "minilm", "demo/model")
     weights = next(packaged_model().glob("*.safetensors"))
@@ -32,8 +32,8 @@ def test_a_model_is_delivered(cluster: Cluster) -> None:
 
 
 @pytest.mark.every_version
-def test_nodes_know_what_their_kubelets_are_set_to(cluster: Cluster) -> None:
-    """A node's cache is kept below the threshold at which its kubelet would evict Pods."""
+def test_kubelet_thresholds_are_read(cluster: Cluster) -> None:
+    """Each NodeModelStore has its kubelet's eviction threshold."""
     eventually(
         lambda: all(
             store["spec"].get("kubelet", {}).get("nodefsAvailable") == "2%"
@@ -44,7 +44,7 @@ def test_nodes_know_what_their_kubelets_are_set_to(cluster: Cluster) -> None:
 
 
 def _holds(cluster: Cluster, node: str, artifact: dict[str, Any]) -> bool:
-    """Say whether a node's store lists an artifact's tree; other nodes find it there."""
+    """Return whether a NodeModelStore lists an artifact's digest, which peers need to find it."""
     status = cluster.get("nodemodelstores.worker.gpustack.ai", node).get("status") or {}
     wanted = artifact["status"]["resolved"]["manifestDigest"]
     return any(model["digest"] == wanted for model in status.get("models") or ())

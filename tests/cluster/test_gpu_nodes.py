@@ -18,7 +18,7 @@ _TAINT = "nvidia.com/gpu"
 
 @pytest.fixture
 def gpu_cluster(cluster: Cluster) -> Iterator[Cluster]:
-    """A cluster whose first node is NVIDIA's, tainted, and whose second is AMD's."""
+    """A cluster with a tainted NVIDIA node and an AMD node."""
     label_gpu_nodes(cluster.kubectl, [nodes.name(node) for node in cluster.nodes()])
     cluster.kubectl("taint", "node", "node-1", f"{_TAINT}=present:NoSchedule", "--overwrite")
     yield cluster
@@ -26,7 +26,7 @@ def gpu_cluster(cluster: Cluster) -> Iterator[Cluster]:
 
 
 def test_a_prefetch_warms_the_nodes_of_an_instance_type(gpu_cluster: Cluster) -> None:
-    """The model comes to the NVIDIA node, past its taint, and to no other."""
+    """Only the NVIDIA node gets the model, despite its taint."""
     cluster = gpu_cluster
     namespace = cluster.namespace("warm")
     artifact = resolved(cluster, namespace, "words", "demo/model", allowPatterns=["*.txt"])
@@ -66,7 +66,7 @@ def test_a_prefetch_warms_the_nodes_of_an_instance_type(gpu_cluster: Cluster) ->
 
 
 def _object(kind: str, name: str, spec: dict[str, Any], namespace: str = "") -> dict[str, Any]:
-    """Return an object of ours."""
+    """Return a custom resource."""
     metadata = {"name": name, **({"namespace": namespace} if namespace else {})}
     version = f"{GROUP}/{STORED_VERSION}"
     return {"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec}

@@ -1,4 +1,4 @@
-"""Waiting for a cluster: it takes what it takes, and each question may start a program."""
+"""Polling with a long timeout and backoff, since each poll may start a process."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Final, TypeVar
 
 from spec_tests import waiting
 
-PATIENCE_SECONDS: Final = 600
-"""How long the slowest thing may take; whoever waits so long hears what is stuck."""
+TIMEOUT_SECONDS: Final = 600
+"""Long enough for the slowest operation."""
 
 _PAUSES: Final = (0.02, 0.05, 0.1, 0.2)
 
@@ -21,17 +21,17 @@ def eventually(
     what: str,
     instead: Callable[[], object] = lambda: "nothing",
 ) -> Found:
-    """Ask until the answer is something, ever less often, and return it.
+    """Poll until `ask` returns a truthy value, and return it.
 
     Raises:
-        TooLate: patience ran out.
+        TooLate: the timeout expired.
     """
     pauses = chain(_PAUSES, repeat(0.5))
 
-    def unhurried() -> Found | None:
+    def poll() -> Found | None:
         answer = ask()
         if not answer:
             waiting.pause(next(pauses))
         return answer
 
-    return waiting.eventually(unhurried, what, instead=instead, patience_seconds=PATIENCE_SECONDS)
+    return waiting.eventually(poll, what, instead=instead, patience_seconds=TIMEOUT_SECONDS)

@@ -1,11 +1,10 @@
-"""The node plugin beside what people use today, and its own figures beside their limits.
+"""Benchmarks the node plugin against other download clients and against fixed limits.
 
     python -m tests.performance [--json] [--rounds N] [--only WORD] [--scale X] [--directory DIR]
 
-Each measurement runs both sides of its rows in one run, on the same machine, in random order; what
-counts is the median over the rounds of our figure divided by the other one of the same round. A
-measurement that misses a limit is repeated once, because a busy machine is no regression; then the
-exit status is 1. The plugin is a process with kernel mounts, so this needs root.
+Each round runs both sides of a comparison in random order, and the result is the median of the
+per-round ratios. A measurement that misses a limit is repeated once to rule out noise; a second
+miss gives exit status 1. The plugin uses kernel mounts, so this needs root.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ from tests.performance.scenarios import SCENARIOS
 
 _WIDTH: Final = 160  # a table that wraps cannot be copied into a page
 MEASUREMENTS: Mapping[str, Callable[[Bench], list[MeasuredRow]]] = {
-    "pods": pods.waiting,  # first: the others leave the network in which the cluster is reached
+    "pods": pods.waiting,  # first: the others leave the host's network namespace
     **{scenario.name: partial(downloads.delivery, scenario) for scenario in SCENARIOS},
     "memory": downloads.memory,
     "hash": hashes.throughput,
@@ -70,13 +69,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         console.print("the bench mounts models as the plugin does: run it as root")
         return 2
     found: list[MeasuredRow] = []
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # not before all is taken down
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # run cleanup on SIGTERM
     in_memory = _memory if options.directory is None else nullcontext
     with (
         tempfile.TemporaryDirectory(prefix="bench-", dir=options.directory) as directory,
         in_memory(directory),
     ):
-        tempfile.tempdir = directory  # the cluster's folders lie there, too
+        tempfile.tempdir = directory  # also for the emulated cluster's files
         bench = Bench(Path(directory), options.rounds, options.scale, console.print)
         for name in chosen:
             findings = MEASUREMENTS[name](bench)
@@ -88,7 +87,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             found += findings
     ok = not any(finding.missed for finding in found)
     load, cores = os.getloadavg()[0], os.cpu_count() or 1
-    console.print(f"load {load:.1f} on {cores} cores: a machine that does other work gives figures")
+    console.print(f"load {load:.1f} on {cores} cores: results on a busy machine are unreliable")
     if options.json:
         rows = [finding.to_wire() for finding in found]
         sys.stdout.write(json.dumps({"ok": ok, "rows": rows}) + "\n")
@@ -97,7 +96,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 @contextmanager
 def _memory(folder: str) -> Iterator[None]:
-    """Mount half of the machine's memory at a folder; it is free again however the bench ends."""
+    """Mount a tmpfs of half the machine's memory at a folder."""
     options = ("-t", "tmpfs", "-o", "size=50%,mode=0755")
     subprocess.run(["mount", *options, "bench", folder], check=True)  # noqa: S603, S607 - on PATH
     try:
@@ -107,11 +106,11 @@ def _memory(folder: str) -> Iterator[None]:
 
 
 def _options(arguments: Sequence[str] | None) -> tuple[argparse.Namespace, list[str]]:
-    parser = Parser(prog="python -m tests.performance", description="delivery beside named peers")
+    parser = Parser(prog="python -m tests.performance", description="benchmark model delivery")
     parser.add_argument("--json", action="store_true", help="print one JSON object at the end")
     rounds = whole_number(1, 1000)
     parser.add_argument("--rounds", type=rounds, default=5, help="at least 5 for a verdict")
-    parser.add_argument("--only", default="", help="the one of this name, or all that hold it")
+    parser.add_argument("--only", default="", help="a measurement name or substring")
     parser.add_argument("--scale", type=_share, default=1.0, help="shrink large files by this")
     parser.add_argument("--directory", type=_folder, help="put files here, not in memory")
     options = parser.parse_args(arguments)

@@ -1,4 +1,4 @@
-"""What every measurement is given: where to put files, how many rounds, whom to tell."""
+"""Options and helpers shared by all measurements."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Bench:
-    """One run of the bench.
+    """One benchmark run.
 
     Args:
-        folder: on the filesystem that is served from and delivered to.
-        rounds: of every comparison.
-        scale: shrinks large files, for a look that is no verdict.
-        say: tells a person one line.
+        folder: holds both the served and the downloaded files.
+        rounds: repetitions of each comparison.
+        scale: shrinks large files for a quick, inconclusive run.
+        log: prints a progress line.
     """
 
     folder: Path
     rounds: int
     scale: float
-    say: Callable[[str], None]
+    log: Callable[[str], None]
 
     @contextmanager
     def scratch(self) -> Iterator[Path]:
-        """Give an empty folder, and remove it with everything in it."""
+        """Yield a temporary directory."""
         with tempfile.TemporaryDirectory(dir=self.folder) as folder:
             yield Path(folder)
 
     def each(self, what: str) -> Iterator[int]:
-        """Count the rounds, and say so."""
+        """Yield the round numbers, printing progress."""
         for number in range(self.rounds):
-            self.say(f"{what}: round {number + 1} of {self.rounds}")
+            self.log(f"{what}: round {number + 1} of {self.rounds}")
             yield number

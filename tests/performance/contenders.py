@@ -1,4 +1,4 @@
-"""Who delivers beside the plugin: each peer as one process that fetches one repository.
+"""The download clients that the plugin is compared with, each run as a subprocess.
 
 `snapshot_download` times itself without its imports; the others are timed from start to end, which
 costs them a few milliseconds. All of them write to the same kind of filesystem as the plugin, read
@@ -24,10 +24,10 @@ from tests.performance.rows import ARIA2, CURL, PIPELINE, SNAPSHOT
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
-    """What is to be delivered: a repository, the hub's URL, a commit, each file's size and SHA-256.
+class HubRepository:
+    """A repository on the emulated hub; `files` maps each path to its size and SHA-256.
 
-    `ca_file` holds whom to trust; None for plain http.
+    `ca_file` is None for plain HTTP.
     """
 
     repository: str
@@ -37,13 +37,13 @@ class Offer:
     files: dict[str, tuple[int, str]]
 
     def file_url(self, path: str) -> str:
-        """Return where a file is downloaded."""
+        """Return a file's download URL."""
         return f"{self.url}/{self.repository}/resolve/{self.commit}/{quote(path)}"
 
 
 @dataclass(frozen=True, slots=True)
 class DeliveryRun:
-    """What one delivery took; the memory only where it is known."""
+    """The cost of one delivery; `peak_mib` is 0 if it was not measured."""
 
     seconds: float
     cpu_seconds: float
@@ -52,58 +52,58 @@ class DeliveryRun:
 
 @dataclass(frozen=True, slots=True)
 class Contender:
-    """One way to deliver.
+    """A download client.
 
     Args:
-        needs: programs it calls; where one is missing it does not run, and the report says so.
-        one_file: whether it is only for a repository of one file.
+        needs: required programs; the client is skipped if one is missing.
+        one_file: whether it supports only single-file repositories.
     """
 
     name: str
-    deliver: Callable[[Offer, Path], DeliveryRun]
+    deliver: Callable[[HubRepository, Path], DeliveryRun]
     needs: Sequence[str] = ()
     one_file: bool = False
 
     @property
     def missing(self) -> list[str]:
-        """Return the programs it lacks here."""
+        """Return the required programs that are not installed."""
         return [program for program in self.needs if shutil.which(program) is None]
 
 
 def timed(command: Sequence[str]) -> DeliveryRun:
-    """Run a command to its end."""
+    """Run a command and measure its wall and CPU time."""
     began, spent = time.monotonic(), _children_cpu()
     subprocess.run(command, stdout=subprocess.DEVNULL, check=True)  # noqa: S603 - fixed programs
     return DeliveryRun(time.monotonic() - began, _children_cpu() - spent)
 
 
-def aria2_command(offer: Offer, destination: Path, *, verify: bool) -> list[str]:
-    """Return the call of aria2c with 8 connections for every file of an offer."""
+def aria2_command(source: HubRepository, destination: Path, *, verify: bool) -> list[str]:
+    """Return the aria2c command that downloads all files with 8 connections each."""
     listing = destination / "list"
     lines = []
-    for path, (_, sha256) in offer.files.items():
-        lines += [offer.file_url(path), f"  out={path}"]
+    for path, (_, sha256) in source.files.items():
+        lines += [source.file_url(path), f"  out={path}"]
         lines += [f"  checksum=sha-256={sha256}"] if verify else []
     listing.write_text("\n".join(lines))
     command = ["aria2c", "-q", "-x8", "-s8", "-j8", "--file-allocation=falloc", "-i", str(listing)]
-    if offer.ca_file is not None:
-        command.append(f"--ca-certificate={offer.ca_file}")
+    if source.ca_file is not None:
+        command.append(f"--ca-certificate={source.ca_file}")
     return [*command, "-d", str(destination)]
 
 
-def snapshot(offer: Offer, destination: Path, inside: Sequence[str] = ()) -> DeliveryRun:
-    """Download by `snapshot_download`.
+def snapshot(source: HubRepository, destination: Path, inside: Sequence[str] = ()) -> DeliveryRun:
+    """Download with `snapshot_download`.
 
     Args:
-        inside: what a command begins with that runs on another node.
+        inside: command prefix for running in a node's network namespace.
     """
     module = "tests.performance.snapshot"
-    command = [*inside, sys.executable, "-m", module, offer.repository, offer.url]
+    command = [*inside, sys.executable, "-m", module, source.repository, source.url]
     environment = dict(os.environ)
-    if offer.ca_file is not None:
-        environment["SSL_CERT_FILE"] = str(offer.ca_file)
+    if source.ca_file is not None:
+        environment["SSL_CERT_FILE"] = str(source.ca_file)
     done = subprocess.run(  # noqa: S603 - our own module
-        [*command, offer.commit, str(destination)],
+        [*command, source.commit, str(destination)],
         stdout=subprocess.PIPE,
         text=True,
         check=True,
@@ -117,27 +117,27 @@ def _children_cpu() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def _aria2(offer: Offer, destination: Path) -> DeliveryRun:
-    return timed(aria2_command(offer, destination, verify=True))
+def _aria2(source: HubRepository, destination: Path) -> DeliveryRun:
+    return timed(aria2_command(source, destination, verify=True))
 
 
-def _curl_command(offer: Offer, output: str) -> list[str]:
-    (path,) = offer.files
-    trust = ["--cacert", str(offer.ca_file)] if offer.ca_file is not None else []
-    return ["curl", "-sSfL", *trust, "-o", output, offer.file_url(path)]
+def _curl_command(source: HubRepository, output: str) -> list[str]:
+    (path,) = source.files
+    trust = ["--cacert", str(source.ca_file)] if source.ca_file is not None else []
+    return ["curl", "-sSfL", *trust, "-o", output, source.file_url(path)]
 
 
-def _curl(offer: Offer, destination: Path) -> DeliveryRun:
-    return timed(_curl_command(offer, str(destination / "file")))
+def _curl(source: HubRepository, destination: Path) -> DeliveryRun:
+    return timed(_curl_command(source, str(destination / "file")))
 
 
-def _pipeline(offer: Offer, destination: Path) -> DeliveryRun:
+def _pipeline(source: HubRepository, destination: Path) -> DeliveryRun:
     script = 'file=$1; shift; "$@" | tee "$file" | openssl dgst -sha256'
-    curl = _curl_command(offer, "-")
+    curl = _curl_command(source, "-")
     return timed(["sh", "-c", script, "sh", str(destination / "file"), *curl])
 
 
-PEERS: Final = (
+CONTENDERS: Final = (
     Contender(SNAPSHOT, snapshot),
     Contender(ARIA2, _aria2, needs=["aria2c"]),
     Contender(PIPELINE, _pipeline, needs=["curl", "openssl", "tee"], one_file=True),

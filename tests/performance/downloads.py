@@ -1,7 +1,7 @@
-"""Deliveries beside named peers: the same bytes, from the same server, in the same round.
+"""Download time, CPU and memory, compared with other clients on the same server.
 
-In each round every contender delivers once, in a new random order, onto an empty tmpfs. One
-scenario also sets the plugin's CPU time beside the floors under it.
+In each round every client downloads once, in random order, to an empty tmpfs. One scenario also
+compares the plugin's CPU time with the lower bound from `floors`.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.performance.bench import Bench
-from tests.performance.contenders import PEERS, DeliveryRun, Offer
+from tests.performance.contenders import CONTENDERS, DeliveryRun, HubRepository
 from tests.performance.rows import CPU, PEAK, PEAK_BY_SIZE, MeasuredRow, Row
 from tests.performance.scenarios import ONE_FILE, Scenario, random_file
-from tests.performance.site import MIB, site
+from tests.performance.testbed import MIB, start_testbed
 
 _OURS = "ours"
 _FLOORS = "floors"
@@ -28,39 +28,39 @@ _QUARTER = 256 * MIB
 
 def delivery(scenario: Scenario, bench: Bench) -> list[MeasuredRow]:
     """Run all rounds of a scenario."""
-    peers = [peer for peer in PEERS if not (peer.one_file and scenario.count > 1)]
+    peers = [peer for peer in CONTENDERS if not (peer.one_file and scenario.count > 1)]
     for peer in peers:
         if peer.missing:
-            bench.say(f"{peer.name}: not run, not installed: {', '.join(peer.missing)}")
-    with bench.scratch() as folder, site() as here:
+            bench.log(f"{peer.name}: not run, not installed: {', '.join(peer.missing)}")
+    with bench.scratch() as folder, start_testbed() as testbed:
         files = scenario.build(folder / "source", bench.scale)
-        model = here.model("model", folder / "source", files, tls=scenario.tls)
+        model = testbed.model("model", folder / "source", files, tls=scenario.tls)
         contenders: dict[str, Callable[[], DeliveryRun]] = {
-            _OURS: lambda: here.plugin.deliver(model)
+            _OURS: lambda: testbed.plugin.deliver(model)
         }
         for peer in peers:
             if not peer.missing:
-                contenders[peer.name] = _beside(peer.deliver, model.offer, folder)
+                contenders[peer.name] = _runner(peer.deliver, model.source, folder)
         if scenario is ONE_FILE:
-            contenders[_FLOORS] = lambda: _floors(model.offer, folder)
+            contenders[_FLOORS] = lambda: _floors(model.source, folder)
         runs = _rounds(contenders, scenario.name, bench)
     size_bytes = sum(size for size, _ in files.values())
     return _findings(scenario, size_bytes, runs)
 
 
 def memory(bench: Bench) -> list[MeasuredRow]:
-    """Set the plugin's peak for a model beside its peak for one of a quarter of the size."""
+    """Compare the plugin's peak memory for models of 1 GiB and 256 MiB."""
     peaks: dict[int, list[float]] = {4 * _QUARTER: [], _QUARTER: []}
-    with bench.scratch() as folder, site() as here:
+    with bench.scratch() as folder, start_testbed() as testbed:
         models = {}
         for size in peaks:
             name = "0.safetensors"
             source = folder / str(size)
             files = {name: (size, random_file(source / name, size))}
-            models[size] = here.model(f"model-{size}", source, files)
+            models[size] = testbed.model(f"model-{size}", source, files)
         for _ in bench.each("memory"):
             for size, model in random.sample(sorted(models.items()), k=len(models)):
-                peaks[size].append(here.plugin.deliver(model).peak_mib)
+                peaks[size].append(testbed.plugin.deliver(model).peak_mib)
     return [PEAK_BY_SIZE.beside(peaks[4 * _QUARTER], peaks[_QUARTER])]
 
 
@@ -93,19 +93,19 @@ def _findings(
     return found
 
 
-def _beside(
-    deliver: Callable[[Offer, Path], DeliveryRun], offer: Offer, folder: Path
+def _runner(
+    deliver: Callable[[HubRepository, Path], DeliveryRun], source: HubRepository, folder: Path
 ) -> Callable[[], DeliveryRun]:
     def run() -> DeliveryRun:
         with empty(folder / "destination") as destination:
-            return deliver(offer, destination)
+            return deliver(source, destination)
 
     return run
 
 
-def _floors(offer: Offer, folder: Path) -> DeliveryRun:
-    ((path, (size, _)),) = offer.files.items()
-    command = [sys.executable, "-m", "tests.performance.floors", offer.file_url(path), str(size)]
+def _floors(source: HubRepository, folder: Path) -> DeliveryRun:
+    ((path, (size, _)),) = source.files.items()
+    command = [sys.executable, "-m", "tests.performance.floors", source.file_url(path), str(size)]
     done = subprocess.run(  # noqa: S603 - our own module
         [*command, str(folder / "floor")], stdout=subprocess.PIPE, text=True, check=True
     )
@@ -114,7 +114,7 @@ def _floors(offer: Offer, folder: Path) -> DeliveryRun:
 
 @contextmanager
 def empty(folder: Path) -> Iterator[Path]:
-    """Give a new folder, and remove it with everything in it."""
+    """Create a directory and remove it on exit."""
     folder.mkdir()
     try:
         yield folder

@@ -1,10 +1,9 @@
-"""How fast and how small the emulator is: one line for each promise, beside what was measured.
+"""Measures the emulator's speed and memory, and prints them next to the targets.
 
     python -m tests.performance.emulated [--nodes 5000] [--watches 500]
 
-The clients are processes of their own that do nothing but send and count, so that the numbers are
-the server's as far as the machine has two cores to give. Nothing here fails: it is for people who
-compare two states of the code.
+The clients are minimal and run in separate processes, so with two cores the server is the
+bottleneck. Missing a target is not an error.
 """
 
 from __future__ import annotations
@@ -38,8 +37,8 @@ _PATH = "/api/v1/namespaces/default/configmaps"
 _WIDGETS = Path(__file__).parents[1] / "emulator" / "golden" / "widgets.json"
 
 
-class Wire:
-    """One TLS connection to a cluster's API server, with as little of a client as will do."""
+class ApiConnection:
+    """A minimal HTTPS connection to the API server."""
 
     def __init__(self, kubeconfig: str) -> None:
         content = json.loads(Path(kubeconfig).read_text("utf-8"))
@@ -83,34 +82,34 @@ class Wire:
 
 
 def _reads(kubeconfig: str, count: int, start: Any) -> None:
-    with closing(Wire(kubeconfig)) as wire:
+    with closing(ApiConnection(kubeconfig)) as connection:
         start.wait()
         for _ in range(count):
-            wire.send("GET", f"{_PATH}/a")
+            connection.send("GET", f"{_PATH}/a")
 
 
 def _writes(kubeconfig: str, count: int, start: Any) -> None:
-    with closing(Wire(kubeconfig)) as wire:
+    with closing(ApiConnection(kubeconfig)) as connection:
         start.wait()
         for number in range(count):
             body = json.dumps({"data": {"k": f"{os.getpid()}-{number}"}}).encode()
-            wire.send("PATCH", f"{_PATH}/a", body, "application/merge-patch+json")
+            connection.send("PATCH", f"{_PATH}/a", body, "application/merge-patch+json")
 
 
 def _watch(kubeconfig: str, count: int, start: Any) -> None:
     """Open watches, and read each until it has seen the object named `last`."""
-    wires = [Wire(kubeconfig) for _ in range(count)]
-    for wire in wires:
-        wire.begin("GET", f"{_PATH}?watch=true")
+    connections = [ApiConnection(kubeconfig) for _ in range(count)]
+    for connection in connections:
+        connection.begin("GET", f"{_PATH}?watch=true")
     start.wait()
-    for wire in wires:
-        while b'"last"' not in wire.line():
+    for connection in connections:
+        while b'"last"' not in connection.line():
             pass
-        wire.close()
+        connection.close()
 
 
 class Clients:
-    """Processes that begin their work at one moment."""
+    """Client processes that start together at a barrier."""
 
     def __init__(
         self, work: Callable[..., None], kubeconfig: Path, count: int, number: int
@@ -123,7 +122,7 @@ class Clients:
             process.start()
 
     def begin(self) -> None:
-        """Return when all are ready; from then on they work."""
+        """Wait until all clients are ready, and release them."""
         self._start.wait(timeout=120)
 
     def join(self) -> None:
@@ -135,7 +134,7 @@ class Clients:
 
 
 def start_seconds() -> float:
-    """Return how long a cluster of three nodes takes to be there."""
+    """Return the startup time of a three-node cluster."""
     begun = time.perf_counter()
     with Cluster() as cluster:
         for number in range(3):
@@ -145,7 +144,7 @@ def start_seconds() -> float:
 
 
 def requests_per_second(work: Callable[..., None], count: int, number: int = 4) -> float:
-    """Return how many requests a server answers a second to several clients at once."""
+    """Return the API server's throughput with `number` concurrent clients."""
     with Cluster() as cluster:
         cluster.client.create(_MAP)
         clients = Clients(work, cluster.kubeconfig(), count, number)
@@ -156,7 +155,7 @@ def requests_per_second(work: Callable[..., None], count: int, number: int = 4) 
 
 
 def watches(count: int) -> tuple[float, float]:
-    """Return how long one write takes to reach so many watches, and the memory they cost in MiB."""
+    """Return the seconds for one write to reach `count` watches, and their memory in MiB."""
     with Cluster() as cluster:
         before = resident_mib()
         clients = Clients(_watch, cluster.kubeconfig(), count, 1)
@@ -171,7 +170,7 @@ def watches(count: int) -> tuple[float, float]:
 
 
 def nodes_mib(count: int) -> float:
-    """Return the memory of a cluster with so many nodes' objects: five for each, as written."""
+    """Return the memory used by `count` nodes with five objects each."""
     with Cluster() as cluster:
         before = resident_mib()
         cluster.add_node("model")

@@ -1,7 +1,7 @@
-"""Nodes that want one model at the same moment, each behind a link of its own, and so is the hub.
+"""Concurrent downloads of one model, with a rate-limited link for each node and for the hub.
 
-The links decide how long it takes, so every fleet delivers once. Beside it the same model comes by
-`snapshot_download` on each node.
+The links determine the time, so one round is enough. The baseline is `snapshot_download` on each
+node.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.performance.downloads import empty
 from tests.performance.links import Links, links
 from tests.performance.rows import SNAPSHOT, MeasuredRow, Row
 from tests.performance.scenarios import SMALL, Scenario, served
-from tests.performance.site import MIB, OfferedModel, PluginProcess, Site, site
+from tests.performance.testbed import MIB, PluginProcess, ServedModel, Testbed, start_testbed
 
 _FLEETS: Final = (1, 4, 8)
 _LINK_BITS_PER_SECOND: Final = 100_000_000  # at twice that, eight plugins fill two cores
@@ -31,22 +31,27 @@ _FROM_PEERS: Final = Row("from 4 peers at a quarter of the rate", "s", "one node
 def at_once(bench: Bench) -> list[MeasuredRow]:
     """Deliver to one node, to four and to eight, with node-to-node sync."""
     nodes, port = max(_FLEETS), free_port()
-    with bench.scratch() as folder, site(nodes=nodes, peer_port=port, networks=folder) as here:
-        names = [plugin.node.name for plugin in here.plugins]
+    with (
+        bench.scratch() as folder,
+        start_testbed(nodes=nodes, peer_port=port, networks=folder) as testbed,
+    ):
+        names = [plugin.node.name for plugin in testbed.plugins]
         with links(folder, names, _LINK_BITS_PER_SECOND) as network:
-            models = [served(here, _MODEL, folder / f"for-{n}", bench.scale) for n in _FLEETS]
-            _warm_up(here, folder)
+            models = [served(testbed, _MODEL, folder / f"for-{n}", bench.scale) for n in _FLEETS]
+            _warm_up(testbed, folder)
             ours, theirs = {}, {}
             for count, model in zip(_FLEETS, models, strict=True):
-                bench.say(f"fleet: nodes at once: {count}")
-                ours[count] = measured(here, partial(deliver, here.plugins[:count], model))
+                bench.log(f"fleet: nodes at once: {count}")
+                ours[count] = measured(testbed, partial(deliver, testbed.plugins[:count], model))
                 beside = partial(_snapshots, names[:count], model, network, folder)
-                theirs[count] = measured(here, beside)
-            bench.say("fleet: one more node, from four ready peers")
+                theirs[count] = measured(testbed, beside)
+            bench.log("fleet: one more node, from four ready peers")
             for name in names[:4]:
                 network.limit(name, _LINK_BITS_PER_SECOND // 4)
-            late, _ = measured(here, partial(deliver, here.plugins[-1:], models[_FLEETS.index(4)]))
-    size_mib = sum(size for size, _ in model.offer.files.values()) / MIB
+            late, _ = measured(
+                testbed, partial(deliver, testbed.plugins[-1:], models[_FLEETS.index(4)])
+            )
+    size_mib = sum(size for size, _ in model.source.files.values()) / MIB
     rows = [row for count in _FLEETS for row in _rows(count, size_mib, ours, theirs)]
     return [*rows, _FROM_PEERS.beside([late], [ours[1][0]])]
 
@@ -70,26 +75,26 @@ def _rows(
     return rows
 
 
-def measured(here: Site, deliver: Callable[[], float]) -> tuple[float, float]:
+def measured(testbed: Testbed, deliver: Callable[[], float]) -> tuple[float, float]:
     """Return the seconds of a delivery and what the hub sent, in MiB."""
-    requests = here.world.hub.requests
+    requests = testbed.world.hub.requests
     requests.clear()
     seconds = deliver()
     sent = sum(entry.sent_bytes for entry in requests.entries(method="GET"))
     return seconds, sent / MIB
 
 
-def _warm_up(here: Site, folder: Path) -> None:
+def _warm_up(testbed: Testbed, folder: Path) -> None:
     """Start every plugin, and have it deliver something small."""
-    model = served(here, SMALL, folder / "small")
-    for plugin in here.plugins:
+    model = served(testbed, SMALL, folder / "small")
+    for plugin in testbed.plugins:
         plugin.start()
-    for plugin in here.plugins:
+    for plugin in testbed.plugins:
         plugin.begin(plugin.call(model))
-    deliver(here.plugins, model)
+    deliver(testbed.plugins, model)
 
 
-def deliver(plugins: Sequence[PluginProcess], model: OfferedModel) -> float:
+def deliver(plugins: Sequence[PluginProcess], model: ServedModel) -> float:
     """Return the seconds until the last node has mounted."""
     calls = [plugin.call(model, pod=model.artifact.name) for plugin in plugins]
     began = time.monotonic()
@@ -101,12 +106,12 @@ def deliver(plugins: Sequence[PluginProcess], model: OfferedModel) -> float:
     return seconds
 
 
-def _snapshots(nodes: Sequence[str], model: OfferedModel, network: Links, folder: Path) -> float:
-    """Return the seconds of the slowest, without its imports."""
+def _snapshots(nodes: Sequence[str], model: ServedModel, network: Links, folder: Path) -> float:
+    """Return the time of the slowest `snapshot_download`, excluding imports."""
 
     def download(node: str) -> float:
         with empty(folder / f"{node}-snapshot") as destination:
-            return snapshot(model.offer, destination, network.inside(node)).seconds
+            return snapshot(model.source, destination, network.inside(node)).seconds
 
     with ThreadPoolExecutor(len(nodes)) as pool:
         return max(pool.map(download, nodes))

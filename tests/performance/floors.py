@@ -1,10 +1,10 @@
-"""The least that a delivery costs: CPU time to hash, to receive and to write the bytes, alone.
+"""The lower bound on a delivery's CPU time: hashing, receiving and writing, each on its own.
 
     python -m tests.performance.floors URL SIZE_BYTES FILE
 
-prints one JSON number: the sum of the three in CPU seconds, for a URL that serves SIZE_BYTES over
-plain http and a FILE on the filesystem that is delivered to. What is hashed and written is random:
-a piece of zeros is one page to the kernel, which never leaves the fastest cache.
+Prints the sum in CPU seconds as JSON. URL must serve SIZE_BYTES over plain HTTP, and FILE must be
+on the destination filesystem. The data is random, because zeros map to a single page that stays in
+the CPU cache.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _PIECE: Final = 8 << 20
 
 
 def hashing(piece: memoryview, size_bytes: int) -> None:
-    """Hash a piece again and again, so many bytes of it."""
+    """Hash `size_bytes` by repeating one buffer."""
     digest = hashlib.sha256()
     for at in range(0, size_bytes, _PIECE):
         digest.update(piece[: size_bytes - at])
@@ -49,7 +49,7 @@ def receiving(url: str, size_bytes: int) -> None:
 
 
 def writing(piece: memoryview, file: Path, size_bytes: int) -> None:
-    """Write so many bytes to a new file, and make them durable."""
+    """Write `size_bytes` to a new file and fsync it."""
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
     for at in range(0, size_bytes, _PIECE):
         os.pwrite(descriptor, piece[: size_bytes - at], at)

@@ -1,4 +1,4 @@
-"""The hash that can be put down and picked up, beside the one that cannot."""
+"""Throughput of the resumable SHA-256, compared with hashlib."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Mounts of what is there already: how long one takes, alone and beside downloads, and how many.
+"""Latency and throughput of cache-hit mounts, idle and during downloads.
 
-Kubelet's part is a process of its own, so that neither the hub nor the bench shares its
-interpreter.
+The CSI client is a separate process, so it does not share the GIL with the hub or the benchmark.
 """
 
 from __future__ import annotations
@@ -27,37 +26,37 @@ from tests.performance.rows import (
     MeasuredRow,
 )
 from tests.performance.scenarios import ONE_FILE, SMALL, served
-from tests.performance.site import OfferedModel, PluginProcess, site
+from tests.performance.testbed import PluginProcess, ServedModel, start_testbed
 
-_PODS: Final = 110  # what kubelet runs on a node unless told otherwise
+_PODS: Final = 110  # kubelet's default maxPods
 _CYCLES: Final = 300
 _AT_A_TIME: Final = 8
-_PACE: Final = 150 << 20  # about a gigabit network, and it leaves these cores some time
+_PACE: Final = 150 << 20  # about 1 Gbit/s, which does not saturate the CPU
 
 
 def latency(bench: Bench) -> list[MeasuredRow]:
     """Time mounts of one published model, idle and while a large one is downloaded."""
     full, paced, pod_seconds = [], [], ordinary_start_seconds()
-    with bench.scratch() as folder, site() as here:
-        small = served(here, SMALL, folder / "small")
-        large = served(here, ONE_FILE, folder / "large", bench.scale)
+    with bench.scratch() as folder, start_testbed() as testbed:
+        small = served(testbed, SMALL, folder / "small")
+        large = served(testbed, ONE_FILE, folder / "large", bench.scale)
         for _ in bench.each("hits"):
-            full.append(_round(here.plugin, small, large))
-            here.limit(_PACE)
-            paced.append(_round(here.plugin, small, large))
-            here.limit(0)
-    middles, idle, busy, rates = zip(*full, strict=True)
+            full.append(_round(testbed.plugin, small, large))
+            testbed.limit(_PACE)
+            paced.append(_round(testbed.plugin, small, large))
+            testbed.limit(0)
+    medians, idle, busy, rates = zip(*full, strict=True)
     _, idle_too, beside, _ = zip(*paced, strict=True)
-    found = [HIT.alone(middles), HIT_SLOWEST.alone(idle), HIT_BUSY.beside(busy, idle)]
+    found = [HIT.alone(medians), HIT_SLOWEST.alone(idle), HIT_BUSY.beside(busy, idle)]
     if pod_seconds is None:
-        bench.say("hits beside a Pod's start: not run, it needs the cluster of `make cluster`")
+        bench.log("hits beside a Pod's start: not run, it needs the cluster of `make cluster`")
     else:
         found.append(HIT_SHARE.beside(busy, [pod_seconds * 1000] * len(busy)))
     return [*found, HIT_PACED.beside(beside, idle_too), HITS.alone(rates)]
 
 
 def _round(
-    plugin: PluginProcess, small: OfferedModel, large: OfferedModel
+    plugin: PluginProcess, small: ServedModel, large: ServedModel
 ) -> tuple[float, float, float, float]:
     """Return p50 and p99 idle, p99 while downloading, all in ms, and mounts a second."""
     plugin.start()
@@ -81,7 +80,7 @@ def _p99(milliseconds: Sequence[float]) -> float:
 
 
 class _Kubelet:
-    """The process that calls."""
+    """Controls the `tests.performance.kubelet` subprocess."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
@@ -89,20 +88,20 @@ class _Kubelet:
     def cycle(
         self, calls: Sequence[PublishCall], meanwhile: Callable[[], None] = lambda: None
     ) -> list[float]:
-        """Mount and unmount in turn while something happens; return each mount's milliseconds."""
-        self._order(do="cycle", calls=_wire(calls), least=_CYCLES)
+        """Mount and unmount repeatedly while `meanwhile` runs; return mount latencies in ms."""
+        self._send(do="cycle", calls=_wire(calls), least=_CYCLES)
         meanwhile()
-        self._order(do="stop")
+        self._send(do="stop")
         return [seconds * 1000 for seconds in self._answer()]
 
     def together(self, do: str, calls: Sequence[PublishCall]) -> float:
-        """Make all calls, some at a time, and return the seconds that took."""
-        self._order(do=do, calls=_wire(calls), threads=_AT_A_TIME)
+        """Make all calls concurrently, and return the elapsed seconds."""
+        self._send(do=do, calls=_wire(calls), threads=_AT_A_TIME)
         return float(self._answer())
 
-    def _order(self, **order: Any) -> None:
+    def _send(self, **request: Any) -> None:
         assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps(order) + "\n")
+        self._process.stdin.write(json.dumps(request) + "\n")
         self._process.stdin.flush()
 
     def _answer(self) -> Any:

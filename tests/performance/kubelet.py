@@ -1,4 +1,4 @@
-"""Kubelet's calls from a process of its own, timed one by one.
+"""A subprocess that makes and times kubelet's CSI calls.
 
     python -m tests.performance.kubelet SOCKET
 
@@ -27,11 +27,11 @@ from spec_tests.observe import CsiChannel, PublishCall
 Json = dict[str, Any]
 
 
-def cycle(channel: CsiChannel, order: Json, lines: queue.Queue[str]) -> list[float]:
+def cycle(channel: CsiChannel, request: Json, lines: queue.Queue[str]) -> list[float]:
     """Publish and unpublish in turn."""
-    calls = [_call(wire) for wire in order["calls"]]
+    calls = [_call(wire) for wire in request["calls"]]
     seconds: list[float] = []
-    while len(seconds) < order["least"] or lines.empty():
+    while len(seconds) < request["least"] or lines.empty():
         call = calls[len(seconds) % len(calls)]
         began = time.monotonic()
         answer = channel.publish(call)
@@ -41,18 +41,18 @@ def cycle(channel: CsiChannel, order: Json, lines: queue.Queue[str]) -> list[flo
     return seconds
 
 
-def together(channel: CsiChannel, order: Json) -> float:
-    """Make each call once, some at a time."""
-    calls = [_call(wire) for wire in order["calls"]]
+def together(channel: CsiChannel, request: Json) -> float:
+    """Make each call once, concurrently, and return the elapsed seconds."""
+    calls = [_call(wire) for wire in request["calls"]]
 
     def once(call: PublishCall) -> None:
-        if order["do"] == "publish":
+        if request["do"] == "publish":
             answer = channel.publish(call)
         else:
             answer = channel.unpublish(call.volume_id, call.target)
         assert answer.ok, answer
 
-    with ThreadPoolExecutor(order["threads"]) as pool:
+    with ThreadPoolExecutor(request["threads"]) as pool:
         began = time.monotonic()
         list(pool.map(once, calls))
         return time.monotonic() - began
@@ -68,14 +68,16 @@ def _listen(lines: queue.Queue[str]) -> None:
 
 
 def main(socket: Path) -> None:
-    """Answer until there are no more lines."""
+    """Handle requests until an empty object arrives."""
     channel, lines = CsiChannel(socket), queue.Queue[str]()
     threading.Thread(target=_listen, args=(lines,), daemon=True).start()
-    while order := json.loads(lines.get()):
-        if order["do"] == "stop":
+    while request := json.loads(lines.get()):
+        if request["do"] == "stop":
             continue
         answer = (
-            cycle(channel, order, lines) if order["do"] == "cycle" else together(channel, order)
+            cycle(channel, request, lines)
+            if request["do"] == "cycle"
+            else together(channel, request)
         )
         sys.stdout.write(json.dumps(answer) + "\n")
         sys.stdout.flush()

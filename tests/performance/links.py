@@ -1,10 +1,9 @@
-"""A network for each node of the bench, with one link of a limited rate to a switch.
+"""A network namespace per node, each with a rate-limited link to a bridge.
 
-The emulated cluster gives its Pods addresses in 127.0.0.0/8, and its API server and its hubs listen
-there, too. Here such addresses are routed between networks, which a kernel does when it is asked.
-The hub's machine is the bench itself: it has one link like every other.
+The emulated Pods, API server and hubs use 127.0.0.0/8, which `route_localnet` makes routable. The
+hub runs in the benchmark's own namespace, behind the same kind of link.
 
-The networks belong to the bench's process and are gone with it, however it ends.
+Only this process holds the namespaces open, so they cannot outlive it.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from typing import Final
 
 from spec_tests.targets.loopback import enter_private_network
 
-_EVERYBODY: Final = "127.0.0.0/8"
-# The kernel's work for each packet falls on the cores that the nodes share. So frames are large, a
-# burst is larger than what TCP hands over at once, and TCP is Linux's default, which does not pace.
+_LOOPBACK: Final = "127.0.0.0/8"
+# Per-packet kernel work competes with the nodes for CPU. To reduce it, use jumbo frames, a burst
+# larger than one TCP send, and CUBIC, which does not pace.
 _MTU: Final = "9000"
 _BURST: Final = "128kb"
 _CONGESTION: Final = ("congctl", "cubic")
@@ -29,11 +28,11 @@ _LONGEST_QUEUE: Final = "50ms"
 
 
 class Links:
-    """The networks of some nodes.
+    """The nodes' network namespaces and links.
 
     Args:
-        folder: where each node's network has a name.
-        bits_per_second: of every link, in each direction.
+        folder: holds a symlink to each namespace.
+        bits_per_second: the rate of every link, in each direction.
     """
 
     def __init__(self, folder: Path, bits_per_second: int) -> None:
@@ -42,14 +41,14 @@ class Links:
         self._ports = 0
 
     def inside(self, node: str) -> Sequence[str]:
-        """Return what a command begins with that runs in a node's network."""
+        """Return the command prefix for running in a node's network namespace."""
         return ("nsenter", f"--net={self._folder / node}")
 
     def join(self, network: str, own: str) -> None:
         """Connect a network to the switch.
 
         Args:
-            own: its addresses, the first of which it calls with.
+            own: its source address and prefix length.
         """
         self._ports += 1
         port, address = f"port{self._ports}", own.partition("/")[0]
@@ -63,12 +62,12 @@ class Links:
         _run(*ip, "address", "add", own, "dev", "lo")
         _run(*ip, "address", "delete", "127.0.0.1/8", "dev", "lo")
         _run(*self.inside(network), "sysctl", "-qw", "net.ipv4.conf.all.route_localnet=1")
-        _run(*ip, "route", "add", _EVERYBODY, "dev", "eth0", "src", address, *_CONGESTION)
+        _run(*ip, "route", "add", _LOOPBACK, "dev", "eth0", "src", address, *_CONGESTION)
         self.limit(network, self._bits_per_second)
         self.limit("switch", self._bits_per_second, port)
 
     def limit(self, network: str, bits_per_second: int, device: str = "eth0") -> None:
-        """Set how fast a network may send."""
+        """Set a device's egress rate."""
         tbf = ("tbf", "rate", f"{bits_per_second}bit", "burst", _BURST, "latency", _LONGEST_QUEUE)
         _run(*self.inside(network), "tc", "qdisc", "replace", "dev", device, "root", *tbf)
 
@@ -92,7 +91,7 @@ def links(folder: Path, nodes: Sequence[str], bits_per_second: int) -> Iterator[
 
 
 def _new_network() -> int:
-    """Return a descriptor of a network that lives as long as somebody has it open."""
+    """Create a network namespace and return the file descriptor that keeps it alive."""
     found: list[int] = []
 
     def open_new() -> None:

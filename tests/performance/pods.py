@@ -1,8 +1,7 @@
-"""Pods on the cluster of `make cluster`: from creation to running, beside their download alone.
+"""Pod startup overhead beyond the download, measured on the cluster of `make cluster`.
 
-Twenty Pods on two nodes wait for models of their own, which arrive in 5 to 180 seconds under a
-bandwidth limit. What a Pod takes beyond its download is kubelet's and the plugin's: the call before
-the download, the mount after it, and the start of the container.
+Twenty Pods on two nodes each wait for a different model, which takes 5 to 180 seconds under a
+bandwidth limit. The overhead is the first CSI call, the mount and the container start.
 """
 
 from __future__ import annotations
@@ -40,13 +39,13 @@ def waiting(bench: Bench) -> list[MeasuredRow]:
     """Start all Pods at once; then delete one that still waits."""
     cluster, ordinary = _cluster(), ordinary_start_seconds()
     if cluster is None or ordinary is None:
-        bench.say("Pods are measured on the cluster of `make cluster`, and there is none")
+        bench.log("Pods are measured on the cluster of `make cluster`, and there is none")
         return []
     sizes = {f"m{number}": size for number, size in enumerate(_sizes() * len(_NODES))}
     with _hub(cluster, {**sizes, "long": _MIB_A_SECOND * 240}):
         namespace = cluster.namespace("bench")
         artifacts = {name: resolved(cluster, namespace, name, f"bench/{name}") for name in sizes}
-        bench.say(f"{len(sizes)} Pods wait for downloads of {_SECONDS[0]} to {_SECONDS[1]} s")
+        bench.log(f"{len(sizes)} Pods wait for downloads of {_SECONDS[0]} to {_SECONDS[1]} s")
         pods = [
             pod(name, artifact, _NODES[number // _EACH])
             for number, (name, artifact) in enumerate(artifacts.items())
@@ -54,7 +53,7 @@ def waiting(bench: Bench) -> list[MeasuredRow]:
         took = _until_running(cluster, namespace, pods)
         alone = _downloads(cluster)
         beyond = sorted(took[name] - alone[_digest(artifacts[name])] for name in sizes)
-        bench.say(f"beyond the download: {', '.join(f'{seconds:.1f}' for seconds in beyond)} s")
+        bench.log(f"beyond the download: {', '.join(f'{seconds:.1f}' for seconds in beyond)} s")
         gone = _deleted(cluster, resolved(cluster, namespace, "long", "bench/long"))
         cluster.kubectl("delete", "namespace", namespace)
     slowest = quantiles(beyond, n=20)[-1]
@@ -86,7 +85,7 @@ def _cluster() -> Cluster | None:
 
 
 def _sizes() -> list[int]:
-    """Return sizes in MiB that, all at once on one node, arrive evenly over the time."""
+    """Return sizes in MiB whose concurrent downloads finish at even intervals."""
     first, last = _SECONDS
     size, before, found = 0.0, 0.0, []
     for number in range(_EACH):
@@ -99,7 +98,7 @@ def _sizes() -> list[int]:
 
 @contextmanager
 def _hub(cluster: Cluster, sizes: Mapping[str, int]) -> Iterator[None]:
-    """Serve models of some sizes in MiB under a bandwidth limit, and put back what was set."""
+    """Serve models of the given sizes in MiB under a bandwidth limit; restore Settings on exit."""
     config, file = cluster.config, cluster.config.folder / "bench-hub.url"
     before = {name: _setting(cluster, name) for name in _SETTINGS}
     file.unlink(missing_ok=True)
@@ -111,12 +110,12 @@ def _hub(cluster: Cluster, sizes: Mapping[str, int]) -> Iterator[None]:
         eventually(lambda: file.exists() and file.read_text(), "a hub", patience_seconds=600)
         url = file.read_text()
         for name, value in zip(_SETTINGS, (url, f"{_MIB_A_SECOND}Mi"), strict=True):
-            cluster.set(name, value)
+            cluster.set_setting(name, value)
         yield
     finally:
         for name, value in before.items():
-            cluster.set(name, value)
-        config.end("bench-hub", CONTROL_PLANE)
+            cluster.set_setting(name, value)
+        config.kill("bench-hub", CONTROL_PLANE)
 
 
 def _setting(cluster: Cluster, name: str) -> str:
@@ -148,7 +147,7 @@ def _until_running(
 
 
 def _downloads(cluster: Cluster) -> dict[str, float]:
-    """Return how long each digest's download took, as the plugins say."""
+    """Return each digest's download time from the plugins' logs."""
     plugins = "app.kubernetes.io/component=model-manager"
     where = ("-n", NAMESPACE, "-l", plugins, "-c", "main", "--tail=-1")
     return {
@@ -161,10 +160,10 @@ def _digest(artifact: dict[str, Any]) -> str:
 
 
 def _deleted(cluster: Cluster, artifact: dict[str, Any]) -> float:
-    """Delete a Pod whose mount call waits; return how many seconds it takes to go."""
+    """Return the seconds needed to delete a Pod whose mount call is blocked."""
     namespace = artifact["metadata"]["namespace"]
     body = pod("deleted", artifact, _NODES[0])
-    body["spec"]["terminationGracePeriodSeconds"] = 30  # with 0 the object goes before its volume
+    body["spec"]["terminationGracePeriodSeconds"] = 30  # with 0, deletion ignores the volume
     cluster.apply(body)
     eventually(
         lambda: any("materializing" in text for text in warnings(cluster, "deleted", namespace)),

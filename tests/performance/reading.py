@@ -1,7 +1,7 @@
-"""Until a Pod has read its weights once: delivery and the first full read, verified on both sides.
+"""Time to download, verify and read a model once.
 
-Beside the plugin stands what a script would do: aria2c with 8 connections, `sha256sum --check`, and
-the same reader over the same kind of filesystem.
+The baseline is aria2c with 8 connections, `sha256sum --check`, and the same reader on the same kind
+of filesystem.
 """
 
 from __future__ import annotations
@@ -12,22 +12,22 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.performance.bench import Bench
-from tests.performance.contenders import Offer, aria2_command, timed
+from tests.performance.contenders import HubRepository, aria2_command, timed
 from tests.performance.rows import FIRST_READ, MeasuredRow
 from tests.performance.scenarios import ONE_FILE, served
-from tests.performance.site import OfferedModel, PluginProcess, site
+from tests.performance.testbed import PluginProcess, ServedModel, start_testbed
 
 
 def first_read(bench: Bench) -> list[MeasuredRow]:
-    """Deliver and read by both ways, in random order."""
+    """Measure the plugin and the baseline in random order."""
     if shutil.which("aria2c") is None:
-        bench.say("first read: not run, not installed: aria2c")
+        bench.log("first read: not run, not installed: aria2c")
         return []
-    with bench.scratch() as folder, site() as here:
-        model = served(here, ONE_FILE, folder / "source", bench.scale)
+    with bench.scratch() as folder, start_testbed() as testbed:
+        model = served(testbed, ONE_FILE, folder / "source", bench.scale)
         ways: dict[str, Callable[[], float]] = {
-            "ours": lambda: _ours(here.plugin, model),
-            "theirs": lambda: _theirs(model.offer, folder / "destination"),
+            "ours": lambda: _ours(testbed.plugin, model),
+            "theirs": lambda: _theirs(model.source, folder / "destination"),
         }
         seconds: dict[str, list[float]] = {way: [] for way in ways}
         for _ in bench.each("first read"):
@@ -36,27 +36,27 @@ def first_read(bench: Bench) -> list[MeasuredRow]:
     return [FIRST_READ.beside(seconds["ours"], seconds["theirs"])]
 
 
-def _ours(plugin: PluginProcess, model: OfferedModel) -> float:
+def _ours(plugin: PluginProcess, model: ServedModel) -> float:
     seconds = 0.0
 
     def read(target: Path) -> None:
         nonlocal seconds
-        seconds = _read(target, model.offer)
+        seconds = _read(target, model.source)
 
     return plugin.deliver(model, then=read).seconds + seconds
 
 
-def _theirs(offer: Offer, destination: Path) -> float:
+def _theirs(source: HubRepository, destination: Path) -> float:
     destination.mkdir()
-    seconds = timed(aria2_command(offer, destination, verify=False)).seconds
+    seconds = timed(aria2_command(source, destination, verify=False)).seconds
     sums = destination / "sums"
-    sums.write_text("".join(f"{sha}  {destination / n}\n" for n, (_, sha) in offer.files.items()))
+    sums.write_text("".join(f"{sha}  {destination / n}\n" for n, (_, sha) in source.files.items()))
     seconds += timed(["sha256sum", "--check", "--quiet", str(sums)]).seconds
-    seconds += _read(destination, offer)
+    seconds += _read(destination, source)
     shutil.rmtree(destination)
     return seconds
 
 
-def _read(folder: Path, offer: Offer) -> float:
+def _read(folder: Path, source: HubRepository) -> float:
     """Return the seconds that a process takes to read every file once."""
-    return timed(["cat", *(str(folder / name) for name in offer.files)]).seconds
+    return timed(["cat", *(str(folder / name) for name in source.files)]).seconds

@@ -1,4 +1,4 @@
-"""What a kill costs: bytes that the next plugin asks the hub for although the last one had them."""
+"""Bytes downloaded twice after the plugin is killed."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from spec_tests.waiting import eventually
 from tests.performance.bench import Bench
 from tests.performance.rows import RESUME, MeasuredRow
 from tests.performance.scenarios import ONE_FILE, served
-from tests.performance.site import MIB, OfferedModel, Site, site
+from tests.performance.testbed import MIB, ServedModel, Testbed, start_testbed
 
 _FOR_EACH_OPEN_FILE: Final = 64.0
 _RANGE: Final = re.compile(r"bytes=(\d+)-(\d+)")
 
 
 def after_kill(bench: Bench) -> list[MeasuredRow]:
-    """Kill the plugin anywhere in the middle of one large file, and let the next one go on."""
-    with bench.scratch() as folder, site() as here:
-        model = served(here, ONE_FILE, folder / "source", bench.scale)
-        again = [_asked_again(here, model) for _ in bench.each("resume")]
+    """Kill the plugin at a random point of a large download, and resume it."""
+    with bench.scratch() as folder, start_testbed() as testbed:
+        model = served(testbed, ONE_FILE, folder / "source", bench.scale)
+        again = [_asked_again(testbed, model) for _ in bench.each("resume")]
     return [RESUME.beside(again, [_FOR_EACH_OPEN_FILE] * len(again))]
 
 
-def _asked_again(here: Site, model: OfferedModel) -> float:
-    """Return the MiB that were asked for and had been sent before."""
-    plugin, log = here.plugin, here.world.hub.requests
-    ((size, _),) = model.offer.files.values()
+def _asked_again(testbed: Testbed, model: ServedModel) -> float:
+    """Return the MiB requested again after the restart."""
+    plugin, log = testbed.plugin, testbed.world.hub.requests
+    ((size, _),) = model.source.files.values()
     log.clear()
     plugin.start()
     call = plugin.call(model)

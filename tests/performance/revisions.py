@@ -1,4 +1,4 @@
-"""What a second revision costs on a node that has the first, when one small file has changed."""
+"""The cost of a second revision that differs from a cached one in one small file."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.performance.bench import Bench
 from tests.performance.fleet import deliver, measured
 from tests.performance.rows import REVISION, REVISION_SENT, MeasuredRow
 from tests.performance.scenarios import SHARDS, random_file
-from tests.performance.site import site
+from tests.performance.testbed import start_testbed
 
 _CHANGED = "chat_template.json"
 _CHANGED_BYTES = 8 << 10
@@ -18,7 +18,7 @@ _CHANGED_BYTES = 8 << 10
 def second(bench: Bench) -> list[MeasuredRow]:
     """Deliver both, one after the other, to an empty node."""
     seconds, sent = [], []
-    with bench.scratch() as folder, site() as here:
+    with bench.scratch() as folder, start_testbed() as testbed:
         weights = SHARDS.build(folder / "first", bench.scale)
         (folder / "second").mkdir()
         for name in weights:
@@ -26,14 +26,14 @@ def second(bench: Bench) -> list[MeasuredRow]:
         models = []
         for name in ("first", "second"):
             changed = (_CHANGED_BYTES, random_file(folder / name / _CHANGED, _CHANGED_BYTES))
-            models.append(here.model(name, folder / name, {**weights, _CHANGED: changed}))
+            models.append(testbed.model(name, folder / name, {**weights, _CHANGED: changed}))
         for _ in bench.each("revision"):
-            here.plugin.start()
+            testbed.plugin.start()
             first, again = (
-                measured(here, partial(deliver, [here.plugin], model)) for model in models
+                measured(testbed, partial(deliver, [testbed.plugin], model)) for model in models
             )
-            here.plugin.stop()
-            here.plugin.clear()
+            testbed.plugin.stop()
+            testbed.plugin.clear()
             seconds.append((again[0], first[0]))
             sent.append((again[1], first[1]))
     return [

@@ -1,7 +1,7 @@
-"""What the bench shows: every row as data, with the most or the least that it may be.
+"""The rows of the benchmark report, with their limits.
 
-A row sets our figure beside a peer's, in one unit. What is judged is their ratio, or our figure
-itself where nothing stands beside it. Rows without a limit are for the reader.
+A limit applies to the ratio of our value to the baseline (`peer`), or to our value if there is no
+baseline. Rows without a limit are informational.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import Any, Final
 
 @dataclass(frozen=True, slots=True)
 class MeasuredRow:
-    """A row with its figures.
+    """A row with its results.
 
     Args:
-        ours, theirs: medians over the rounds; `theirs` is None where nothing stands beside ours.
-        judged: the median of the paired ratios, or our figure alone.
+        ours, theirs: medians over the rounds; `theirs` is None without a baseline.
+        judged: the value that the limit applies to.
     """
 
     row: Row
@@ -29,13 +29,13 @@ class MeasuredRow:
 
     @property
     def missed(self) -> bool:
-        """Say whether the row's limit does not hold."""
+        """Return whether the limit is violated."""
         row = self.row
         over = row.at_most is not None and self.judged > row.at_most
         return over or (row.at_least is not None and self.judged < row.at_least)
 
     def to_wire(self) -> dict[str, Any]:
-        """Return the row and its figures for a program."""
+        """Return the row as JSON."""
         return {
             "row": self.row.name,
             "peer": self.row.peer,
@@ -55,10 +55,10 @@ class Row:
     """One comparison.
 
     Args:
-        name: what is measured.
-        unit: of both figures; a ratio has none.
-        peer: whom or what ours is divided by, "" when our figure stands alone.
-        at_most, at_least: what the ratio, or the figure that stands alone, may be.
+        name: the measured quantity.
+        unit: the unit of both values.
+        peer: the baseline's name, or "".
+        at_most, at_least: limits on the ratio, or on our value without a baseline.
     """
 
     name: str
@@ -68,17 +68,17 @@ class Row:
     at_least: float | None = None
 
     def beside(self, ours: Sequence[float], theirs: Sequence[float]) -> MeasuredRow:
-        """Judge paired rounds by the median of their ratios."""
+        """Summarize paired rounds by the median of their ratios."""
         ratio = median(our / other for our, other in zip(ours, theirs, strict=True))
         return MeasuredRow(self, median(ours), median(theirs), ratio, len(ours))
 
     def alone(self, figures: Sequence[float]) -> MeasuredRow:
-        """Judge our figures by their median."""
+        """Summarize values without a baseline by their median."""
         found = median(figures)
         return MeasuredRow(self, found, None, found, len(figures))
 
     def worst(self, figures: Sequence[float]) -> MeasuredRow:
-        """Judge our figures by the largest."""
+        """Summarize values without a baseline by their maximum."""
         found = max(figures)
         return MeasuredRow(self, found, None, found, len(figures))
 

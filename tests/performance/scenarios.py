@@ -1,4 +1,4 @@
-"""What is delivered beside which peers, and the most that our side may take of each one's time.
+"""Download scenarios and their limits relative to other clients.
 
 Every limit is a ratio of wall time; absolute figures depend on the machine and are only shown.
 """
@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.performance.rows import ARIA2, CURL, PIPELINE, SNAPSHOT
-from tests.performance.site import OfferedModel, Site
+from tests.performance.testbed import ServedModel, Testbed
 
 _PIECE: Final = 16 << 20
 _LARGE: Final = 1 << 20
@@ -37,7 +37,7 @@ class Scenario:
 
     @property
     def large(self) -> bool:
-        """Say whether its files are weights, rather than the small ones beside them."""
+        """Return whether the files are weights rather than small metadata files."""
         return self.size_bytes > _LARGE
 
     def build(self, folder: Path, scale: float) -> dict[str, tuple[int, str]]:
@@ -62,9 +62,9 @@ def random_file(path: Path, size_bytes: int) -> str:
     return digest.hexdigest()
 
 
-def served(here: Site, scenario: Scenario, folder: Path, scale: float = 1.0) -> OfferedModel:
-    """Build a scenario's files and have a site serve them; the folder's name is the model's."""
-    return here.model(folder.name, folder, scenario.build(folder, scale), tls=scenario.tls)
+def served(testbed: Testbed, scenario: Scenario, folder: Path, scale: float = 1.0) -> ServedModel:
+    """Write and serve a scenario's files, as a model named after the folder."""
+    return testbed.model(folder.name, folder, scenario.build(folder, scale), tls=scenario.tls)
 
 
 ONE_FILE: Final = Scenario(

@@ -1,4 +1,4 @@
-"""The same repository by `huggingface_hub.snapshot_download`, which verifies nothing.
+"""Times `huggingface_hub.snapshot_download`, which does not verify hashes.
 
     python -m tests.performance.snapshot REPOSITORY URL COMMIT DESTINATION
 
@@ -22,7 +22,7 @@ from huggingface_hub import snapshot_download
 
 
 def main(repository: str, url: str, commit: str, destination: str) -> None:
-    """Download one repository into a fresh cache and say what it took."""
+    """Download a repository into a new cache and print the times."""
     before = resource.getrusage(resource.RUSAGE_SELF)
     began = time.monotonic()
     snapshot_download(repository, revision=commit, endpoint=url, cache_dir=destination)

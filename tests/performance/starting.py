@@ -1,4 +1,4 @@
-"""From the start of the process to the first answer, over caches of many and of few trees."""
+"""Plugin startup time with many and with few cached trees."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from gpustack_delivery.node.trees import Trees
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from tests.performance.bench import Bench
 from tests.performance.rows import START, MeasuredRow
-from tests.performance.site import PluginProcess, site
+from tests.performance.testbed import PluginProcess, start_testbed
 
 _MANY: Final = 1000
 _FEW: Final = 10
@@ -23,19 +23,19 @@ _FILES: Final = 10
 
 
 def to_ready(bench: Bench) -> list[MeasuredRow]:
-    """Start over each cache in turn."""
+    """Measure startup with each cache size."""
     seconds: dict[int, list[float]] = {_MANY: [], _FEW: []}
-    with site() as here:
+    with start_testbed() as testbed:
         for _ in bench.each("start"):
             for trees in random.sample(list(seconds), k=len(seconds)):
-                _publish(here.plugin.node.cache_root, trees)
-                seconds[trees].append(_start(here.plugin))
-                here.plugin.clear()
+                _publish(testbed.plugin.node.cache_root, trees)
+                seconds[trees].append(_start(testbed.plugin))
+                testbed.plugin.clear()
     return [START.beside(seconds[_MANY], seconds[_FEW])]
 
 
 def _start(plugin: PluginProcess) -> float:
-    """Return the seconds from the process's first moment until it is ready."""
+    """Return the seconds from process start to readiness."""
     plugin.start()
     ready = time.clock_gettime(time.CLOCK_BOOTTIME)
     seconds = ready - plugin.started()
@@ -44,11 +44,11 @@ def _start(plugin: PluginProcess) -> float:
 
 
 def _publish(cache: Path, trees: int) -> None:
-    """Publish so many trees of small files as a download does."""
+    """Fill the cache with published trees of small files."""
     disk = KernelDisk()
     root = CacheRoot(cache, disk)
     root.open()
-    shelf = Trees(root, disk, SystemClock())
+    published = Trees(root, disk, SystemClock())
     for number in range(trees):
         workspace = root.partial / f"{number}"
         entries = []
@@ -61,5 +61,5 @@ def _publish(cache: Path, trees: int) -> None:
             entries.append(ManifestEntry(path.name, len(content), digest))
         manifest = Manifest.of(entries)
         marker = Marker(manifest.digest, manifest.size_bytes, manifest.file_count, 0.0)
-        shelf.publish(workspace, manifest, marker)
+        published.publish(workspace, manifest, marker)
     root.close()

@@ -1,4 +1,4 @@
-"""The worker's certificate, when its owner forgets to renew it."""
+"""Expiry of a user-provided worker certificate."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from emulator.clock import SystemClock
-from tests.cluster import guests
+from tests.cluster import side_effects
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, install, resolved
 from tests.cluster.config import ProgramFailed
 from tests.cluster.conftest import ROOT, images
@@ -25,7 +25,7 @@ _NUMBERS: Final = count(1)
 
 
 def _store(cluster: Cluster, valid_days: int) -> None:
-    """Put a certificate into the Secret that is good from ten days ago to so many days from now."""
+    """Store a certificate that is valid from ten days ago until `valid_days` from now."""
     key = ec.generate_private_key(ec.SECP256R1())
     now = datetime.fromtimestamp(SystemClock().now(), UTC)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "forgotten")])
@@ -48,8 +48,8 @@ def _store(cluster: Cluster, valid_days: int) -> None:
     cluster.apply({**kind, "metadata": metadata, "data": data})
 
 
-def _refusal(cluster: Cluster, namespace: str) -> str:
-    """Write another artifact, and return why that was refused, "" when it was not."""
+def _create_error(cluster: Cluster, namespace: str) -> str:
+    """Create an artifact and return the error, or "" on success."""
     try:
         resolved(cluster, namespace, f"model-{next(_NUMBERS)}", "demo/model")
     except ProgramFailed as error:
@@ -58,21 +58,21 @@ def _refusal(cluster: Cluster, namespace: str) -> str:
 
 
 def test_an_expired_certificate(cluster: Cluster) -> None:
-    """Writes of ours are refused with the reason, nobody else notices, and a new one cures it."""
+    """Artifact writes fail until the certificate is renewed; other workloads are unaffected."""
     namespace = cluster.namespace("written")
     _store(cluster, valid_days=1)
     install(cluster, ROOT, images(cluster.config), [f"worker.certificateSecret={_SECRET}"])
-    assert not _refusal(cluster, namespace)
+    assert not _create_error(cluster, namespace)
     try:
         _store(cluster, valid_days=-1)
-        # The API server keeps a connection that it uses, and asks for no certificate on it again.
+        # The API server checks the certificate only on new connections.
         cluster.kubectl("rollout", "restart", _WORKER, "-n", NAMESPACE)
         cluster.kubectl("rollout", "status", _WORKER, "-n", NAMESPACE, "--timeout=10m")
         assert "certificate has expired" in eventually(
-            lambda: _refusal(cluster, namespace), "a write is refused"
+            lambda: _create_error(cluster, namespace), "a write is refused"
         )
-        guests.work(cluster)
+        side_effects.check_all(cluster)
         _store(cluster, valid_days=1)
-        eventually(lambda: not _refusal(cluster, namespace), "writes are taken again")
+        eventually(lambda: not _create_error(cluster, namespace), "writes are taken again")
     finally:
         install(cluster, ROOT, images(cluster.config))

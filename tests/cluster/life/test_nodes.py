@@ -1,4 +1,4 @@
-"""What happens to nodes, plugins and releases in a cluster's life, while Pods have models."""
+"""Node and plugin disruptions while Pods use models."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from tests.cluster import nodes
 from tests.cluster.cluster import NAMESPACE, Cluster, resolved
-from tests.cluster.pods import hashes, pod, reads_on
+from tests.cluster.pods import hashes, pod, wait_for_more_reads
 from tests.cluster.waiting import eventually
 
 _PLUGINS = "daemonset/gpustack-delivery-model-manager"
@@ -23,8 +23,8 @@ def artifact(cluster: Cluster) -> dict[str, Any]:
     return resolved(cluster, cluster.namespace("life"), "model", "demo/model")
 
 
-def end_plugin(cluster: Cluster, node: int) -> None:
-    """Kill a node's plugin where it is."""
+def kill_plugin(cluster: Cluster, node: int) -> None:
+    """Kill a node's plugin with SIGKILL."""
     found = nodes.processes(cluster.config, node, "gpustack-delivery model-manager")
     assert found
     for process in found:
@@ -32,7 +32,7 @@ def end_plugin(cluster: Cluster, node: int) -> None:
 
 
 def test_a_node_reboots(cluster: Cluster, artifact: dict[str, Any]) -> None:
-    """After the plug was pulled the Pod runs again, and its model comes from the node's disk."""
+    """After a hard reboot the Pod restarts with the cached model."""
     namespace = artifact["metadata"]["namespace"]
     cluster.apply(pod("reader", artifact, "node-2", _READ))
     hashes(cluster, "reader", namespace)
@@ -44,31 +44,31 @@ def test_a_node_reboots(cluster: Cluster, artifact: dict[str, Any]) -> None:
         lambda: cluster.kubectl(*where) not in {"", "0"},
         "the Pod's container starts again",
     )
-    reads_on(cluster, "reader", namespace)
+    wait_for_more_reads(cluster, "reader", namespace)
     assert cluster.received("node-2").total() == 0
 
 
-def test_kubelet_and_plugin_end_under_a_mounted_model(
+def test_a_mount_survives_killing_kubelet_and_plugin(
     cluster: Cluster, artifact: dict[str, Any]
 ) -> None:
-    """The Pod reads on, and the next one mounts the model as soon as both are back."""
+    """The Pod keeps reading, and a new Pod mounts once both have restarted."""
     namespace = artifact["metadata"]["namespace"]
     cluster.apply(pod("reader", artifact, "node-1", _READ))
     hashes(cluster, "reader", namespace)
     (kubelet,) = nodes.processes(cluster.config, 1, "kubelet --v=2")
     os.kill(kubelet, signal.SIGKILL)
-    end_plugin(cluster, 1)
-    reads_on(cluster, "reader", namespace)
+    kill_plugin(cluster, 1)
+    wait_for_more_reads(cluster, "reader", namespace)
     cluster.apply(pod("next", artifact, "node-1", _READ))
     hashes(cluster, "next", namespace)
 
 
-def test_a_plugin_ends_during_a_download(cluster: Cluster) -> None:
-    """The download goes on where it was, and the Pod gets its model."""
+def test_a_download_survives_killing_the_plugin(cluster: Cluster) -> None:
+    """The download resumes, and the Pod gets its model."""
     namespace = cluster.namespace("interrupted")
     artifact = resolved(cluster, namespace, "large", "demo/large")
     size = artifact["status"]["resolved"]["sizeBytes"]
-    cluster.set("model-store-download-bandwidth", "20Mi")
+    cluster.set_setting("model-store-download-bandwidth", "20Mi")
     try:
         before = cluster.received("node-1")["hub"]
         cluster.apply(pod("reader", artifact, "node-1", _READ))
@@ -76,28 +76,26 @@ def test_a_plugin_ends_during_a_download(cluster: Cluster) -> None:
             lambda: cluster.received("node-1")["hub"] >= before + size // 3,
             "a third is there",
         )
-        end_plugin(cluster, 1)
+        kill_plugin(cluster, 1)
         hashes(cluster, "reader", namespace)
         assert cluster.received("node-1")["hub"] < size
     finally:
-        cluster.set("model-store-download-bandwidth", "0")
+        cluster.set_setting("model-store-download-bandwidth", "0")
 
 
-def test_plugins_are_replaced_under_a_mounted_model(
-    cluster: Cluster, artifact: dict[str, Any]
-) -> None:
-    """Through a rollout of the DaemonSet the Pod reads on, and can be deleted afterwards."""
+def test_a_mount_survives_a_plugin_rollout(cluster: Cluster, artifact: dict[str, Any]) -> None:
+    """The Pod keeps reading during a DaemonSet rollout, and can be deleted afterwards."""
     namespace = artifact["metadata"]["namespace"]
     cluster.apply(pod("reader", artifact, "node-1", _READ))
     hashes(cluster, "reader", namespace)
     cluster.kubectl("rollout", "restart", _PLUGINS, "-n", NAMESPACE)
     cluster.kubectl("rollout", "status", _PLUGINS, "-n", NAMESPACE, "--timeout=10m")
-    reads_on(cluster, "reader", namespace)
+    wait_for_more_reads(cluster, "reader", namespace)
     cluster.kubectl("delete", "pod", "reader", "-n", namespace, "--timeout=10m")
 
 
 def test_a_node_is_drained(cluster: Cluster, artifact: dict[str, Any]) -> None:
-    """Draining ends the Pod there and waits for a worker elsewhere; the plugin stays."""
+    """A drain evicts the Pod, while the plugin and a worker stay available."""
     namespace = artifact["metadata"]["namespace"]
     cluster.apply(pod("reader", artifact, "node-1", _READ))
     hashes(cluster, "reader", namespace)
@@ -112,7 +110,7 @@ def test_a_node_is_drained(cluster: Cluster, artifact: dict[str, Any]) -> None:
 
 
 def test_a_pod_is_deleted_by_force(cluster: Cluster, artifact: dict[str, Any]) -> None:
-    """Nothing of the Pod's mount stays on the node."""
+    """The Pod's volume is unmounted."""
     namespace = artifact["metadata"]["namespace"]
     cluster.apply(pod("reader", artifact, "node-1", _READ))
     hashes(cluster, "reader", namespace)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tests.cluster import guests
+from tests.cluster import side_effects
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, install, resolved
 from tests.cluster.conftest import ROOT
 from tests.cluster.images import build
-from tests.cluster.pods import hashes, pod, reads_on
+from tests.cluster.pods import hashes, pod, wait_for_more_reads
 from tests.cluster.releases import released
 from tests.cluster.waiting import eventually
 
@@ -18,7 +18,7 @@ _BLOCK = re.compile(r"^## Removing\n.*?^```sh\n(.*?)^```", re.MULTILINE | re.DOT
 
 
 def test_upgrade_and_rollback(empty_cluster: Cluster, tmp_path: Path) -> None:
-    """Objects and caches of the released version serve the new one, and the other way round."""
+    """Objects and caches survive an upgrade from the released version and a rollback."""
     cluster = empty_cluster
     old = released(ROOT, tmp_path)
     images = build(cluster.config, old)
@@ -33,23 +33,23 @@ def test_upgrade_and_rollback(empty_cluster: Cluster, tmp_path: Path) -> None:
     images = build(cluster.config, ROOT)
     cluster.load(images)
     install(cluster, ROOT, images)
-    reads_on(cluster, "before", "team")
+    wait_for_more_reads(cluster, "before", "team")
     cluster.apply(pod("after", artifact, "node-1", _READ))
     hashes(cluster, "after", "team")
     assert cluster.received("node-1").total() == 0
     kept = resolved(cluster, "team", "model", "demo/model")["status"]["resolved"]
     assert artifact["status"]["resolved"].items() <= kept.items()
-    guests.namespace_goes(cluster)
+    side_effects.check_namespace_deletion(cluster)
 
     cluster.helm("rollback", RELEASE, "-n", NAMESPACE, "--wait", "--timeout=10m")
-    reads_on(cluster, "before", "team")
+    wait_for_more_reads(cluster, "before", "team")
     cluster.apply(pod("back", artifact, "node-1", _READ))
     hashes(cluster, "back", "team")
     assert cluster.received("node-1").total() == 0
 
 
 def test_removal(cluster: Cluster) -> None:
-    """In the wrong order Pods wait for the plugin to come back; by the page nothing is left."""
+    """Reinstalling frees Pods stuck after an uninstall; the documented steps leave nothing."""
     namespace = cluster.namespace("removal")
     artifact = resolved(cluster, namespace, "model", "demo/model")
     cluster.apply(pod("reader", artifact, "node-1", _READ))
@@ -73,4 +73,4 @@ def test_removal(cluster: Cluster) -> None:
     assert left.split() == []
     for kind in ("csidriver", "clusterrole", "validatingwebhookconfiguration", "apiservice"):
         assert "gpustack" not in cluster.kubectl("get", kind, "-o", "name")
-    guests.namespace_goes(cluster)
+    side_effects.check_namespace_deletion(cluster)

@@ -2,12 +2,9 @@
 
     python -m tests.performance.scale [--nodes 5000] [--against 500] [--alone] [--json]
 
-The worker is the command as it is shipped, in a process of its own; the emulated cluster is in this
-one. The same story is told on two clusters, which differ in their nodes alone, and what it takes is
-measured from outside: requests at the API server, CPU and memory of the process, and the seconds
-that its own metrics count for a pass. Each stretch is printed as soon as it was measured. The exit
-status is 1 when a limit is missed. With `--alone` the larger cluster's story is told alone, in half
-the time or a piece of it that fits elsewhere, and nothing is said about growth.
+The worker runs as a subprocess against an emulated cluster. The same scenario runs at two cluster
+sizes, measuring API requests, CPU, memory and reconcile times. The exit status is 1 if a limit is
+missed. `--alone` skips the smaller cluster and the growth limits.
 """
 
 from __future__ import annotations
@@ -24,7 +21,7 @@ from rich.table import Table
 
 from gpustack_delivery.terminal import Parser, whole_number
 from tests.performance.scale.process import Cost, WorkerProcess
-from tests.performance.scale.stage import ARTIFACTS, NAMESPACES, POOLS, PREFETCHES, ScaledCluster
+from tests.performance.scale.workload import ARTIFACTS, NAMESPACES, POOLS, PREFETCHES, ScaledCluster
 
 CHANGES: Final = 50
 SETTING: Final = "a Setting"
@@ -32,8 +29,8 @@ HOUR: Final = "a steady hour"
 TOUCHED: Final = f"a change of {CHANGES} nodes"
 # Counts of nodes are written at most every thirty seconds.
 SETTLE_SECONDS: Final = 60.0
-LEAPS: Final = 6
-LEAP_SECONDS: Final = 600.0
+HOUR_STEPS: Final = 6
+STEP_SECONDS: Final = 600.0
 SHARE: Final = 0.99
 
 SETTING_SECONDS: Final = 60.0
@@ -43,8 +40,8 @@ NODE_GROWTH: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True)
-class Figures:
-    """What one cluster's story took."""
+class ScaleResult:
+    """The results for one cluster size."""
 
     nodes: int
     costs: dict[str, Cost]
@@ -54,7 +51,7 @@ class Figures:
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """One promise: what was measured, and the most it may be."""
+    """A measured value and its upper limit."""
 
     name: str
     measured: float
@@ -62,42 +59,45 @@ class Limit:
 
     @property
     def held(self) -> bool:
-        """Say whether it holds."""
+        """Return whether the value is within the limit."""
         return self.measured <= self.at_most
 
 
-def tell(nodes: int, console: Console) -> Figures:
-    """Tell the story on a cluster of so many nodes."""
+def run_scenario(nodes: int, console: Console) -> ScaleResult:
+    """Run the scenario on a cluster of the given size."""
     costs: dict[str, Cost] = {}
-    with ScaledCluster(nodes) as stage, WorkerProcess(stage.cluster, stage.hub.url) as worker:
+    with (
+        ScaledCluster(nodes) as workload,
+        WorkerProcess(workload.cluster, workload.hub.url) as worker,
+    ):
 
         def measure(name: str, act: Any, reached: Any) -> None:
             cost = costs[name] = worker.measure(act, reached, name)
             found = f"{cost.seconds:6.1f} s, {cost.total:6} requests, {cost.cpu_seconds:6.2f} s CPU"
             console.print(f"{nodes:5} nodes: {name:24} {found}")
 
-        measure("everything from nothing", stage.configure, stage.configured)
-        measure("a report of every node", stage.report, lambda: True)
-        measure("every prefetch", stage.warm, stage.warmed)
+        measure("everything from nothing", workload.configure, workload.configured)
+        measure("a report of every node", workload.report, lambda: True)
+        measure("every prefetch", workload.warm, workload.warmed)
 
         def settle() -> None:
-            worker.leap(SETTLE_SECONDS)
-            worker.rest()
+            worker.advance(SETTLE_SECONDS)
+            worker.wait_idle()
 
-        # What waits for its half minute would otherwise come due in whatever takes longer.
+        # Flush rate-limited status writes, so that they do not count towards a later phase.
         measure("what was put off", settle, lambda: True)
         step = nodes // CHANGES
 
         def touch() -> None:
             for number in range(CHANGES):
-                stage.touch(number * step)
+                workload.touch(number * step)
 
-        measure(SETTING, *stage.setting(3))
+        measure(SETTING, *workload.setting(3))
         settings = [costs[SETTING]]
         for value in (4, 5):
-            measure(f"{SETTING}, again", *stage.setting(value))
+            measure(f"{SETTING}, again", *workload.setting(value))
             settings.append(costs.pop(f"{SETTING}, again"))
-        # On a small cluster one is over so soon that chance would decide its share of the growth.
+        # Take the median, because a single run on a small cluster is too noisy.
         costs[SETTING] = sorted(settings, key=lambda cost: cost.cpu_seconds)[1]
         measure(TOUCHED, touch, lambda: True)
         pass_seconds = worker.pass_seconds(SHARE)
@@ -105,17 +105,17 @@ def tell(nodes: int, console: Console) -> Figures:
         measure("what the changes put off", settle, lambda: True)
 
         def hour() -> None:
-            stage.cluster.paper_nodes.heartbeat()
-            for _ in range(LEAPS):
-                worker.leap(LEAP_SECONDS)
-                worker.rest()
+            workload.cluster.paper_nodes.heartbeat()
+            for _ in range(HOUR_STEPS):
+                worker.advance(STEP_SECONDS)
+                worker.wait_idle()
 
         measure(HOUR, hour, lambda: True)
-        return Figures(nodes, costs, worker.peak_mib(), pass_seconds)
+        return ScaleResult(nodes, costs, worker.peak_mib(), pass_seconds)
 
 
-def judge(large: Figures) -> list[Limit]:
-    """Return what was promised of a large cluster."""
+def size_limits(large: ScaleResult) -> list[Limit]:
+    """Return the limits for the large cluster."""
     costs = large.costs
     return [
         Limit("seconds until a Setting is on every node", costs[SETTING].seconds, SETTING_SECONDS),
@@ -124,8 +124,8 @@ def judge(large: Figures) -> list[Limit]:
     ]
 
 
-def judge_growth(large: Figures, small: Figures) -> list[Limit]:
-    """Return what was promised of the growth from a small cluster to a large one."""
+def growth_limits(large: ScaleResult, small: ScaleResult) -> list[Limit]:
+    """Return the limits on growth from the small cluster to the large one."""
     scale = large.nodes / small.nodes
 
     def growth(name: str) -> float:
@@ -138,7 +138,7 @@ def judge_growth(large: Figures, small: Figures) -> list[Limit]:
     ]
 
 
-def show(large: Figures, small: Figures, console: Console) -> None:
+def show(large: ScaleResult, small: ScaleResult, console: Console) -> None:
     """Print every figure of both clusters."""
     title = (
         f"{large.nodes} nodes beside {small.nodes}: {ARTIFACTS} artifacts, "
@@ -160,7 +160,7 @@ def show(large: Figures, small: Figures, console: Console) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Tell the story twice, print the figures and return the exit status."""
+    """Run the scenario, print the results and return the exit status."""
     parser = Parser(prog="python -m tests.performance.scale", description="many nodes")
     parser.add_argument("--nodes", type=whole_number(1, 100_000), default=5000)
     parser.add_argument(
@@ -172,21 +172,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.nodes < POOLS or not (options.alone or POOLS <= options.against < options.nodes):
         parser.error(f"--against must be at least {POOLS}, and less than --nodes")
     console = Console(stderr=options.json)
-    small = None if options.alone else tell(options.against, console)
-    large = tell(options.nodes, console)
-    limits = judge(large)
+    small = None if options.alone else run_scenario(options.against, console)
+    large = run_scenario(options.nodes, console)
+    limits = size_limits(large)
     if small is not None:
         show(large, small, console)
-        limits += judge_growth(large, small)
+        limits += growth_limits(large, small)
     for limit in limits:
         word = "held" if limit.held else "[red]missed[/red]"
         console.print(f"{word}: {limit.name}: {limit.measured:.1f}, at most {limit.at_most:.0f}")
     console.print(f"load {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
     held = all(limit.held for limit in limits)
     if options.json:
-        said = {"ok": held, "limits": [asdict(limit) for limit in limits]}
+        report = {"ok": held, "limits": [asdict(limit) for limit in limits]}
         sys.stdout.write(
-            json.dumps(said | {"clusters": [asdict(each) for each in (small, large) if each]})
+            json.dumps(report | {"clusters": [asdict(each) for each in (small, large) if each]})
             + "\n"
         )
     return 0 if held else 1

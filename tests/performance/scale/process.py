@@ -27,13 +27,13 @@ from spec_tests.targets.loopback import free_port
 NAMESPACE: Final = "gpustack-system"
 RELEASE: Final = "gpustack-delivery"
 ACCOUNT: Final = f"system:serviceaccount:{NAMESPACE}:{RELEASE}-worker"
-PATIENCE_SECONDS: Final = 240.0
+TIMEOUT_SECONDS: Final = 240.0
 QUIET_SECONDS: Final = 3.0
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 
 
-class Census:
-    """Counts requests by verb and resource; an effect that changes nothing about them."""
+class RequestCounter:
+    """A pass-through API fault effect that counts requests by verb and resource."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -41,7 +41,7 @@ class Census:
         self.last_at = time.monotonic()
 
     def strike(self, route: Route, answer: Callable[[], Response], gate: Gate) -> Response:
-        """Count a request, and let it be answered. The worker's own Lease is no work."""
+        """Count a request, unless it is for a Lease, and pass it on."""
         resource = f"{route.plural}/{route.subresource}" if route.subresource else route.plural
         if route.plural != "leases":
             with self._lock:
@@ -50,14 +50,14 @@ class Census:
         return answer()
 
     def counts(self) -> Counter[str]:
-        """Return what was counted so far."""
+        """Return the counts so far."""
         with self._lock:
             return Counter(self._counts)
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """What one stretch of work took: until it was reached, and until the worker was quiet again."""
+    """One phase's time to reach its goal, and its CPU and requests until the worker is idle."""
 
     seconds: float = 0.0
     cpu_seconds: float = 0.0
@@ -76,25 +76,25 @@ class Cost:
 
 
 class WorkerProcess:
-    """One worker on a cluster, from `with` to its end."""
+    """A context manager that runs one worker."""
 
     def __init__(self, cluster: Cluster, hub_url: str) -> None:
         self._cluster = cluster
-        self._census = Census()
+        self._requests = RequestCounter()
         self._hub_url = hub_url
         self._port = free_port()
 
     def __enter__(self) -> Self:
         """Start it, and return when its webhooks answer."""
-        self._cluster.faults.add(self._census, user=ACCOUNT)
+        self._cluster.faults.add(self._requests, user=ACCOUNT)
         service = (NAMESPACE, f"{RELEASE}-worker")
         self._cluster.webhooks.routes[service] = ("127.0.0.1", self._port)
-        command = [sys.executable, "-m", "tests.performance.scale.leaping"]
+        command = [sys.executable, "-m", "tests.performance.scale.offset_clock"]
         command += ["--kubeconfig", str(self._cluster.kubeconfig(ACCOUNT))]
         command += ["--namespace", NAMESPACE, "--host", "127.0.0.1"]
         command += ["--model-manager-service-account", f"{RELEASE}-model-manager"]
         command += ["--webhook-port", str(self._port), "--webhook-configuration", RELEASE]
-        # An hour that passes in six leaps must not look like a leader that died.
+        # Advancing the clock must not expire the Lease.
         command += ["--lease-seconds", "3600", "--log-level", "error"]
         environment = os.environ | {
             "GPUSTACK_MODEL_ARTIFACT_HUGGINGFACE_ENDPOINT": self._hub_url,
@@ -112,37 +112,37 @@ class WorkerProcess:
         self._process.communicate()
 
     def measure(self, act: Callable[[], object], reached: Callable[[], bool], what: str) -> Cost:
-        """Do something and measure what it sets off, until the worker is quiet again."""
-        before, spent, began = self._census.counts(), self.cpu_seconds(), time.monotonic()
+        """Run `act` and measure the resulting work until the worker is idle."""
+        before, spent, began = self._requests.counts(), self.cpu_seconds(), time.monotonic()
         act()
         self.until(reached, what)
         seconds = time.monotonic() - began
-        self.rest()
-        done = self._census.counts() - before
+        self.wait_idle()
+        done = self._requests.counts() - before
         return Cost(seconds, self.cpu_seconds() - spent, dict(done))
 
-    def leap(self, seconds: float) -> None:
-        """Let time pass in the worker's process."""
+    def advance(self, seconds: float) -> None:
+        """Advance the worker's clock."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(f"{seconds}\n")
         self._process.stdin.flush()
         self._process.stdout.readline()
 
-    def rest(self) -> None:
-        """Return when the worker has asked for nothing for a while."""
+    def wait_idle(self) -> None:
+        """Wait until the worker has made no request for QUIET_SECONDS."""
         self.until(
-            lambda: time.monotonic() - self._census.last_at >= QUIET_SECONDS, "the worker's rest"
+            lambda: time.monotonic() - self._requests.last_at >= QUIET_SECONDS, "the worker is idle"
         )
 
     def until(self, condition: Callable[[], bool], what: str) -> None:
         """Wait for a condition. Raises RuntimeError when it does not come true."""
-        deadline, pause = time.monotonic() + PATIENCE_SECONDS, threading.Event()
+        deadline, pause = time.monotonic() + TIMEOUT_SECONDS, threading.Event()
         while not condition():
             if self._process.poll() is not None:
                 raise RuntimeError(f"the worker ended with status {self._process.returncode}")
             if time.monotonic() > deadline:
-                raise RuntimeError(f"not after {PATIENCE_SECONDS:.0f} s: {what}")
+                raise RuntimeError(f"not after {TIMEOUT_SECONDS:.0f} s: {what}")
             pause.wait(0.05)
 
     def cpu_seconds(self) -> float:
@@ -152,13 +152,13 @@ class WorkerProcess:
         return (int(fields[11]) + int(fields[12])) / _TICKS
 
     def peak_mib(self) -> float:
-        """Return the most memory that the process has had."""
+        """Return the process's peak resident memory."""
         text = Path(f"/proc/{self._process.pid}/status").read_text("ascii")
         (line,) = (line for line in text.splitlines() if line.startswith("VmHWM"))
         return int(line.split()[1]) / 1024
 
     def pass_seconds(self, share: float) -> dict[str, float]:
-        """Return by controller how long so many of its passes took at most, as buckets tell it."""
+        """Return each controller's reconcile time at a quantile, as a histogram bucket bound."""
         buckets: dict[str, list[tuple[float, float]]] = {}
         name = "gpustack_worker_reconcile_duration_seconds_bucket"
         for line in self._get("/metrics").decode().splitlines():

@@ -1,4 +1,4 @@
-"""Nobody else in the cluster notices the worker: well, gone, hanging or restarting."""
+"""A healthy, absent, hung or restarting worker does not disturb the rest of the cluster."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 
 import pytest
 
-from tests.cluster import control_plane, guests, nodes
+from tests.cluster import control_plane, nodes, side_effects
 from tests.cluster.cluster import NAMESPACE, Cluster
 from tests.cluster.config import CONTROL_PLANE
 
@@ -18,7 +18,7 @@ _WORKER = "deployment/gpustack-delivery-worker"
 
 @contextmanager
 def gone(cluster: Cluster) -> Iterator[None]:
-    """Run no worker."""
+    """Scale the worker to zero."""
     cluster.kubectl("scale", _WORKER, "-n", NAMESPACE, "--replicas=0")
     cluster.kubectl("wait", "--for=delete", "pod", "-n", NAMESPACE, "-l", _LABEL, "--timeout=10m")
     try:
@@ -29,7 +29,7 @@ def gone(cluster: Cluster) -> Iterator[None]:
 
 @contextmanager
 def hanging(cluster: Cluster) -> Iterator[None]:
-    """Stop the workers' processes where they are: connections are taken and nobody answers."""
+    """Suspend the workers, so that connections are accepted but get no response."""
     stopped = [
         process
         for node in cluster.nodes()
@@ -58,28 +58,28 @@ _State = Callable[[Cluster], AbstractContextManager[None]]
 
 
 def restart_controllers(cluster: Cluster) -> None:
-    """Start the controller manager anew, as every upgrade of a control plane does."""
-    cluster.config.end("controllers", CONTROL_PLANE)
+    """Restart the controller manager, as a control plane upgrade does."""
+    cluster.config.kill("controllers", CONTROL_PLANE)
     control_plane.start_controllers(cluster.config)
 
 
 @pytest.mark.every_version
 def test_with_a_healthy_worker(cluster: Cluster) -> None:
-    """Namespaces go, Deployments are collected, quotas count, and kubectl works."""
-    guests.work(cluster, namespaces=True)
+    """Namespace deletion, garbage collection, quotas and kubectl work."""
+    side_effects.check_all(cluster, namespaces=True)
     assert "FIELDS:" in cluster.kubectl("explain", "modelartifacts.spec")
     restart_controllers(cluster)
-    guests.work(cluster, namespaces=True)
+    side_effects.check_all(cluster, namespaces=True)
 
 
 @pytest.mark.every_version
 @pytest.mark.parametrize("state", [gone, hanging, restarting])
-def test_without_a_worker_that_answers(cluster: Cluster, state: _State) -> None:
-    """The same holds; a namespace may wait for the worker, and goes when it is back."""
+def test_with_an_unavailable_worker(cluster: Cluster, state: _State) -> None:
+    """Garbage collection, quotas and kubectl work; namespace deletion completes on recovery."""
     with state(cluster):
         namespace = cluster.namespace(state.__name__)
         cluster.kubectl("delete", "namespace", namespace, "--wait=false")
         restart_controllers(cluster)
-        guests.work(cluster)
+        side_effects.check_all(cluster)
     cluster.kubectl("rollout", "status", _WORKER, "-n", NAMESPACE, "--timeout=10m")
-    guests.is_gone(cluster, namespace)
+    side_effects.wait_deleted(cluster, namespace)

@@ -1,4 +1,4 @@
-"""What others do in a cluster, with nothing of ours in it: it works as if we were not there."""
+"""Checks that cluster features unrelated to the product keep working."""
 
 from __future__ import annotations
 
@@ -15,23 +15,28 @@ from tests.cluster.config import ProgramFailed
 from tests.cluster.waiting import eventually
 
 
-def work(cluster: Cluster, *, namespaces: bool = False) -> None:
-    """Do all of it at once, the deletion of a namespace only when told."""
-    checks = [deployment_goes, quota_counts, clients_work, *[namespace_goes] * namespaces]
+def check_all(cluster: Cluster, *, namespaces: bool = False) -> None:
+    """Run all checks concurrently, including namespace deletion if `namespaces` is set."""
+    checks = [
+        check_garbage_collection,
+        check_quota,
+        check_kubectl,
+        *[check_namespace_deletion] * namespaces,
+    ]
     with ThreadPoolExecutor() as pool:
         done = [pool.submit(check, cluster) for check in checks]
     for check in done:
         check.result()
 
 
-def namespace_goes(cluster: Cluster) -> None:
+def check_namespace_deletion(cluster: Cluster) -> None:
     """Make an empty namespace, delete it, and wait until it is gone."""
     name = cluster.namespace("empty")
     cluster.kubectl("delete", "namespace", name, "--wait=false")
-    is_gone(cluster, name)
+    wait_deleted(cluster, name)
 
 
-def is_gone(cluster: Cluster, namespace: str) -> None:
+def wait_deleted(cluster: Cluster, namespace: str) -> None:
     """Wait until a namespace that was deleted is gone."""
     eventually(
         lambda: not cluster.get("namespace", namespace),
@@ -40,7 +45,7 @@ def is_gone(cluster: Cluster, namespace: str) -> None:
     )
 
 
-def deployment_goes(cluster: Cluster) -> None:
+def check_garbage_collection(cluster: Cluster) -> None:
     """Delete a Deployment that has its Pod, and wait until ReplicaSet and Pod are collected."""
     namespace, name = cluster.namespace("deployment"), "short-lived"
     cluster.apply(deployment(name, namespace))
@@ -57,10 +62,10 @@ def deployment_goes(cluster: Cluster) -> None:
     )
 
 
-def quota_counts(cluster: Cluster) -> None:
-    """Make a namespace with a quota of one ConfigMap more than it has, and see it enforced."""
+def check_quota(cluster: Cluster) -> None:
+    """Check that a ResourceQuota is enforced and its usage is updated."""
     name = cluster.namespace("quota")
-    # Who creates something while its quota is new may not be counted until the next resync.
+    # An object created at the same time as the quota may not be counted until the next resync.
     eventually(
         lambda: cluster.get("configmap", "kube-root-ca.crt", name), f"{name} has its ConfigMap"
     )
@@ -81,8 +86,8 @@ def quota_counts(cluster: Cluster) -> None:
     )
 
 
-def clients_work(cluster: Cluster) -> None:
-    """Use kubectl on kinds that are not ours, by everything it asks the API server first."""
+def check_kubectl(cluster: Cluster) -> None:
+    """Check discovery, OpenAPI, and the kubectl commands that use them on built-in kinds."""
     namespace = cluster.namespace("clients")
     assert json.loads(cluster.kubectl("get", "--raw", "/openapi/v3"))["paths"]
     assert json.loads(cluster.kubectl("get", "--raw", "/openapi/v2"))["paths"]
@@ -113,6 +118,6 @@ def deployment(name: str, namespace: str) -> dict[str, Any]:
 
 
 def _conditions(namespace: dict[str, Any]) -> str:
-    """Return why a namespace stays, as the cluster says it."""
+    """Return the conditions that block a namespace's deletion."""
     conditions = (namespace.get("status") or {}).get("conditions") or ()
     return "; ".join(f"{one['type']}: {one['message']}" for one in conditions if one["message"])

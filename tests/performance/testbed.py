@@ -1,8 +1,7 @@
-"""Where the plugin is measured: a cluster with a hub, and plugins as processes on its nodes.
+"""The benchmark's testbed: an emulated cluster and hub, with plugins as subprocesses.
 
-The cluster and its hubs live in the bench's process, every plugin in one of its own: started by the
-conformance manifest, with the chart's rights, kernel mounts and a cache on a tmpfs. The bench plays
-kubelet over the CSI socket and reads from the kernel what a plugin has used.
+Plugins start from the conformance manifest, with the chart's RBAC, kernel mounts and a cache on a
+tmpfs. The benchmark calls their CSI sockets and reads their resource usage from the kernel.
 """
 
 from __future__ import annotations
@@ -31,26 +30,26 @@ from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, ProgramManifest, l
 from spec_tests.targets.processes import Processes
 from spec_tests.waiting import eventually, pause
 from spec_tests.worlds import WorldOptions
-from tests.performance.contenders import DeliveryRun, Offer
+from tests.performance.contenders import DeliveryRun, HubRepository
 
 MIB: Final = 1 << 20
 _MANIFEST: Final = Path(__file__).parents[2] / "conformance" / "gpustack-delivery.toml"
 _CACHE_BYTES: Final = 8 << 30
-_ASK_AGAIN_SECONDS: Final = 0.02
+_RETRY_SECONDS: Final = 0.02
 _STARTING: Final = "UNAVAILABLE"
 _CPU_CLOCK_OF_A_PROCESS: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
-class OfferedModel:
-    """A repository as peers see it, and the artifact by which our side asks for it."""
+class ServedModel:
+    """A model as an artifact for the plugin and as a repository for other clients."""
 
     artifact: Artifact
-    offer: Offer
+    source: HubRepository
 
 
 class PluginProcess:
-    """The plugin of one node: a process over a cache that outlives it."""
+    """One node's plugin process; its cache survives restarts."""
 
     def __init__(self, world: World, node: SpecNode, emulated: Any) -> None:
         self._seat = world.seat
@@ -67,21 +66,21 @@ class PluginProcess:
         return pid
 
     def start(self) -> None:
-        """Start it, and return when it answers mounts."""
+        """Start the plugin and wait until it is ready."""
         self._running = self._seat.start_plugin(self._emulated)
         ready = f"{self._running.metrics_url}/readyz"
         eventually(lambda: fetch(ready)[0] == 200, "the plugin is ready")
-        # With less than kubelet gives a call, none would wait for its download.
+        # Use kubelet's deadline: calls with a short one do not wait for the download.
         self._channel = CsiChannel(self._emulated.csi_socket, CALL_SECONDS)
 
     def stop(self) -> None:
-        """End it."""
-        self._leave()
+        """Stop the plugin."""
+        self._close_channel()
         self._running.stop()
 
     def kill(self) -> None:
-        """End it with SIGKILL."""
-        self._leave()
+        """Kill the plugin with SIGKILL."""
+        self._close_channel()
         self._running.kill()
 
     def clear(self) -> None:
@@ -89,8 +88,8 @@ class PluginProcess:
         for path in self.node.cache_root.iterdir():
             remove_folder(path) if path.is_dir() else path.unlink()
 
-    def call(self, model: OfferedModel, pod: str = "pod") -> PublishCall:
-        """Return kubelet's call for a Pod; the folder above its target is there."""
+    def call(self, model: ServedModel, pod: str = "pod") -> PublishCall:
+        """Return a Pod's publish call, and create its target's parent directory."""
         call = self.node.call(model.artifact, pod=pod)
         call.target.parent.mkdir(parents=True, exist_ok=True)
         return call
@@ -101,29 +100,29 @@ class PluginProcess:
             moment = time.monotonic()
             if self._answer(call) != _STARTING:
                 return moment
-            pause(_ASK_AGAIN_SECONDS)
+            pause(_RETRY_SECONDS)
 
-    def ask(self, call: PublishCall) -> bool:
-        """Call once; say whether it is mounted."""
+    def try_mount(self, call: PublishCall) -> bool:
+        """Publish once and return whether the volume is mounted."""
         return self._answer(call) == "OK"
 
     def mount(self, call: PublishCall) -> None:
-        """Ask until it is mounted."""
-        while not self.ask(call):
-            pause(_ASK_AGAIN_SECONDS)
+        """Publish until the volume is mounted."""
+        while not self.try_mount(call):
+            pause(_RETRY_SECONDS)
 
     def unmount(self, call: PublishCall) -> None:
-        """Take it off again."""
+        """Unpublish the volume."""
         assert self._channel is not None
         assert self._channel.unpublish(call.volume_id, call.target).ok
 
     def deliver(
-        self, model: OfferedModel, then: Callable[[Path], None] = lambda _: None
+        self, model: ServedModel, then: Callable[[Path], None] = lambda _: None
     ) -> DeliveryRun:
-        """Mount by a fresh plugin over an empty cache; time runs from call to mount.
+        """Measure the time from call to mount, with a new plugin and an empty cache.
 
         Args:
-            then: is given the target while it is mounted.
+            then: called with the target while it is mounted.
         """
         self.start()
         call = self.call(model)
@@ -138,29 +137,29 @@ class PluginProcess:
 
     @property
     def socket(self) -> Path:
-        """Return where it is called."""
+        """Return the path of the CSI socket."""
         socket: Path = self._emulated.csi_socket
         return socket
 
     def started(self) -> float:
-        """Return when the process began, on the clock that counts since the machine's boot."""
-        words = Path(f"/proc/{self.pid}/stat").read_text("ascii").rpartition(")")[2].split()
-        return int(words[19]) / os.sysconf("SC_CLK_TCK")
+        """Return the process's start time on CLOCK_BOOTTIME."""
+        fields = Path(f"/proc/{self.pid}/stat").read_text("ascii").rpartition(")")[2].split()
+        return int(fields[19]) / os.sysconf("SC_CLK_TCK")
 
     def cpu_seconds(self) -> float:
         """Return the CPU time of the process, ended threads included."""
         return time.clock_gettime(~self.pid << 3 | _CPU_CLOCK_OF_A_PROCESS)
 
     def peak_mib(self) -> float:
-        """Return the most memory that the process has held."""
+        """Return the process's peak resident memory."""
         lines = Path(f"/proc/{self.pid}/status").read_text("ascii").splitlines()
         return next(int(line.split()[1]) / 1024 for line in lines if line.startswith("VmHWM"))
 
     def _answer(self, call: PublishCall) -> str:
-        """Return the code that a call is answered with.
+        """Publish and return the gRPC status code.
 
         Raises:
-            RuntimeError: the answer is none of those that a download has.
+            RuntimeError: the status is unexpected for a download.
         """
         assert self._channel is not None
         answer = self._channel.publish(call)
@@ -169,13 +168,13 @@ class PluginProcess:
             raise RuntimeError(f"not delivered: {answer.code} {answer.message}")
         return answer.code
 
-    def _leave(self) -> None:
+    def _close_channel(self) -> None:
         if self._channel is not None:
             self._channel.close()
             self._channel = None
 
 
-class Site:
+class Testbed:
     """One cluster with plugins that are not started yet."""
 
     def __init__(self, world: World) -> None:
@@ -204,7 +203,7 @@ class Site:
         return hub
 
     def limit(self, bytes_per_second: int) -> None:
-        """Give the first node a bandwidth for its downloads; 0 is no limit."""
+        """Set the first node's download bandwidth; 0 is unlimited."""
         found = {"bytesPerSecond": bytes_per_second}
         self.world.stand_in.reconfigure(
             self.plugin.node.name, lambda spec: spec["download"].update(found)
@@ -212,7 +211,7 @@ class Site:
 
     def model(
         self, name: str, folder: Path, files: Mapping[str, tuple[int, str]], *, tls: bool = False
-    ) -> OfferedModel:
+    ) -> ServedModel:
         """Serve a folder and resolve an artifact of it, as the worker would."""
         hub = self.secure_hub() if tls else self.world.hub
         rule = LfsRule(patterns=("*.safetensors",), size_bytes=10 * MIB)
@@ -225,8 +224,8 @@ class Site:
         digest = _digest(f"bench/{name}", hub, head.id)
         artifact = self._artifact(name, digest)
         self.world.stand_in.resolve(artifact, head.id)
-        return OfferedModel(
-            artifact, Offer(f"bench/{name}", hub.url, head.id, ca_file, dict(files))
+        return ServedModel(
+            artifact, HubRepository(f"bench/{name}", hub.url, head.id, ca_file, dict(files))
         )
 
     def _artifact(self, name: str, digest: str) -> Artifact:
@@ -248,26 +247,28 @@ def _digest(repository: str, hub: HuggingFaceHub, commit: str) -> str:
 
 
 @contextmanager
-def site(*, nodes: int = 1, peer_port: int = 0, networks: Path | None = None) -> Iterator[Site]:
-    """Give a cluster with that many nodes, and take it down; needs the right to mount.
+def start_testbed(
+    *, nodes: int = 1, peer_port: int = 0, networks: Path | None = None
+) -> Iterator[Testbed]:
+    """Yield a testbed; needs permission to mount.
 
     Args:
-        networks: where `links` names the network of each node, if they have one.
+        networks: the folder of the network namespaces from `links`, if used.
     """
     names = tuple(f"node-{number}" for number in range(nodes))
     shape = WorldOptions(nodes=names, plugins=False, peer_port=peer_port)
     inside = () if networks is None else ("nsenter", f"--net={networks}/{{node}}")
     with Processes(_in_real_time(load(_MANIFEST), inside), 0.0).world(shape) as world:
-        yield Site(world)
+        yield Testbed(world)
 
 
 def _in_real_time(manifest: ProgramManifest, inside: Sequence[str]) -> ProgramManifest:
     """Return a manifest whose plugin follows the machine's clock, as on a real node.
 
     Args:
-        inside: what its command begins with.
+        inside: a prefix for the plugin's command.
     """
-    words = manifest.commands[MODEL_MANAGER]
-    plugin = (*inside, "gpustack-delivery", *words[words.index(MODEL_MANAGER) :])
+    args = manifest.commands[MODEL_MANAGER]
+    plugin = (*inside, "gpustack-delivery", *args[args.index(MODEL_MANAGER) :])
     features = tuple(feature for feature in manifest.features if feature != CLOCK)
     return replace(manifest, commands={MODEL_MANAGER: plugin}, features=features)

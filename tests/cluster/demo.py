@@ -1,4 +1,4 @@
-"""The main job on a real cluster, told on a terminal: one real model for Pods on two nodes."""
+"""The `make cluster` demo: delivers a real model to Pods on two nodes."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from tests.cluster.images import build
 from tests.cluster.pods import hashes, pod, warnings
 
 
-class Story:
-    """Builds, installs and delivers, and says what it sees."""
+class ClusterDemo:
+    """Starts the cluster, installs the chart and runs Pods, printing each step."""
 
     def __init__(self, cluster: Cluster, screen: Screen) -> None:
         self._cluster = cluster
         self._screen = screen
-        self._kept = True
+        self._passed = True
 
-    def tell(self, checkout: Path) -> bool:
-        """Do everything; return whether all that is promised was seen."""
+    def run(self, checkout: Path) -> bool:
+        """Run the demo and return whether all checks passed."""
         cluster, screen = self._cluster, self._screen
         screen.chapter("A Kubernetes of two nodes, in network namespaces of this machine")
         began = time.monotonic()
@@ -56,7 +56,7 @@ class Story:
         for name, node, why in (
             ("first", "node-1", "waits while its node downloads"),
             ("second", "node-1", "shares the tree"),
-            ("third", "node-2", "has a copy of its own node's"),
+            ("third", "node-2", "gets a copy on its own node"),
         ):
             screen.chapter(f"Pod {name} on {node} {why}")
             self._deliver(pod(name, artifact, node, f"sha256sum /model/{weights.name}"), wanted)
@@ -70,12 +70,12 @@ class Story:
         screen.chapter("The cluster stays until `make cluster-down`")
         screen.say(f"export KUBECONFIG={cluster.config.kubeconfig}")
         screen.say("kubectl get mart,nms,pods -A")
-        screen.say(f"the hub {url} has demo/model, and 600 MiB of nothing as demo/large")
-        return self._kept
+        screen.say(f"the hub {url} has demo/model, and 600 MiB of generated data as demo/large")
+        return self._passed
 
-    def _show(self, *words: str) -> None:
-        self._screen.say(f"$ kubectl {' '.join(words)}")
-        for line in self._cluster.kubectl(*words).splitlines():
+    def _show(self, *args: str) -> None:
+        self._screen.say(f"$ kubectl {' '.join(args)}")
+        for line in self._cluster.kubectl(*args).splitlines():
             self._screen.say(line)
 
     def _deliver(self, wanted: dict[str, Any], digest: str) -> None:
@@ -84,15 +84,15 @@ class Story:
         name, namespace = wanted["metadata"]["name"], wanted["metadata"]["namespace"]
         self._cluster.kubectl("delete", "pod", name, "-n", namespace, "--ignore-not-found")
         self._cluster.apply(wanted)
-        said = hashes(self._cluster, name, namespace)
+        output = hashes(self._cluster, name, namespace)
         for event in warnings(self._cluster, name, namespace):
             self._screen.say(event)
-        same = said[0] == digest
-        self._kept = self._kept and same
+        same = output[0] == digest
+        self._passed = self._passed and same
         self._screen.check(f"after {_since(began)} it reads the hub's weights", ok=same)
 
     def _received(self) -> list[str]:
-        """Return what each plugin counted as received, from the hub and from other nodes."""
+        """Return one line per node with its downloaded bytes by source."""
         found = []
         for node in map(nodes.name, self._cluster.nodes()):
             counts = self._cluster.received(node).items()

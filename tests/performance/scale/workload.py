@@ -1,10 +1,9 @@
-"""A cluster of so many nodes, and what its people do to it.
+"""A large emulated cluster and the workload applied to it.
 
-Nodes are paper: their objects and their configz are real, their kubelets are not. They lie in fifty
-pools with a ModelStore each; ten namespaces have fifty artifacts and twenty pinned prefetches each,
-every prefetch of one pool. Each node reports the content of its pool's prefetches as ready, so that
-nobody has to run Pods. Reports are written past the webhook that ties them to a plugin's Pod: of
-thousands of Pods there is none.
+Nodes have API objects and configz but no kubelets. They form fifty pools with a ModelStore each.
+Ten namespaces each have fifty artifacts and twenty pinned prefetches, which target one pool each.
+Nodes report their prefetched models as ready, so no warm-up Pods run. The NodeModelStore status
+webhook is removed, because there are no plugin Pods.
 """
 
 from __future__ import annotations
@@ -32,20 +31,22 @@ ARTIFACTS: Final = 500
 PREFETCHES: Final = 200
 SIZE_BYTES: Final = 64
 _RENEW_SECONDS: Final = 15.0
-_LEFT_OUT: Final = frozenset(("DaemonSet", "Deployment", "Service", "APIService", "NetworkPolicy"))
-_PAST: Final = "nodemodelstores-status.validate.worker.gpustack.ai"
+_OMITTED_KINDS: Final = frozenset(
+    ("DaemonSet", "Deployment", "Service", "APIService", "NetworkPolicy")
+)
+_STATUS_WEBHOOK: Final = "nodemodelstores-status.validate.worker.gpustack.ai"
 
 
 class ScaledCluster:
-    """The cluster, from `with` to its end."""
+    """A context manager that runs the cluster."""
 
     def __init__(self, nodes: int) -> None:
         self.nodes = nodes
         self.cluster = Cluster()
         self.specs: dict[str, Json] = {}
         self.resolved: dict[str, str] = {}
-        self._over = threading.Event()
-        self._kubelets = threading.Thread(target=self._live, name="kubelets", daemon=True)
+        self._stopped = threading.Event()
+        self._kubelets = threading.Thread(target=self._renew_leases, name="kubelets", daemon=True)
 
     def __enter__(self) -> Self:
         """Start the cluster, install the chart, add the nodes."""
@@ -69,15 +70,15 @@ class ScaledCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """End it."""
-        self._over.set()
+        """Stop the cluster."""
+        self._stopped.set()
         self._kubelets.join()
         for follower in self._followers:
             follower.stop()
         self.cluster.stop()
 
     def configure(self) -> None:
-        """Make pools, grants and artifacts, as administrators and tenants do."""
+        """Create the ModelStores, bindings and artifacts."""
         create = self.cluster.client.create
         for pool in range(POOLS):
             selector = {"matchLabels": {"pool": f"p{pool}"}}
@@ -95,16 +96,16 @@ class ScaledCluster:
             create(_object("ModelArtifact", name, {"source": source}, space))
 
     def configured(self) -> bool:
-        """Say whether every node has its object, in its pool, and every artifact its digest."""
+        """Return whether every node is in a pool and every artifact is resolved."""
         return len(self.resolved) == ARTIFACTS and self._all(lambda spec: "store" in spec)
 
     def report(self) -> None:
-        """Let every node report that it holds what its pool's prefetches name."""
+        """Report each pool's prefetched digests as ready on all its nodes."""
         for number in range(self.nodes):
             self.report_of(f"n{number}", self._wanted(number % POOLS))
 
     def report_of(self, node: str, digests: list[str]) -> None:
-        """Let one node report some digests."""
+        """Report digests as ready on one node."""
         models = [{"digest": d, "state": "Ready", "sizeBytes": SIZE_BYTES} for d in digests]
         capacity = {"totalBytes": 1 << 40, "storedBytes": 1 << 20, "usedPercent": 1}
         status = {"capacity": capacity, "models": models}
@@ -113,7 +114,7 @@ class ScaledCluster:
         client.patch(API, "NodeModelStore", node, patch, subresource="status")
 
     def touch(self, number: int) -> None:
-        """Let one node get a label that nobody asks for, and one digest more."""
+        """Add an unused label and one more digest to a node."""
         node, label = f"n{number}", {"metadata": {"labels": {"touched": "yes"}}}
         self.cluster.client.patch("v1", "Node", node, label)
         more = self.resolved[f"m{PREFETCHES + number % (ARTIFACTS - PREFETCHES)}"]
@@ -132,7 +133,7 @@ class ScaledCluster:
             self.cluster.client.create(_object("ModelPrefetch", name, spec, space))
 
     def warmed(self) -> bool:
-        """Say whether every node pins what its pool's prefetches want."""
+        """Return whether every node has its pool's pins."""
         wanted = {f"p{pool}": sorted(self._wanted(pool)) for pool in range(POOLS)}
         specs = dict(self.specs)
         return all(
@@ -141,7 +142,7 @@ class ScaledCluster:
         )
 
     def setting(self, value: int) -> tuple[Callable[[], object], Callable[[], bool]]:
-        """Return what changes one Setting, and what says whether it has reached every node."""
+        """Return a function that changes a Setting, and one that checks it on all nodes."""
         data = {"model-store-download-concurrency": base64.b64encode(b"%d" % value).decode()}
         secret = {"apiVersion": "v1", "kind": "Secret", "data": data}
         metadata = {"name": SECRET_NAME, "namespace": NAMESPACE}
@@ -158,9 +159,9 @@ class ScaledCluster:
         """Return the digests that a pool's prefetches name."""
         return [self.resolved[f"m{number}"] for number in range(pool, PREFETCHES, POOLS)]
 
-    def _live(self) -> None:
+    def _renew_leases(self) -> None:
         """Renew the kubelets' Leases, without which the nodes would be lost."""
-        while not self._over.wait(_RENEW_SECONDS):
+        while not self._stopped.wait(_RENEW_SECONDS):
             self.cluster.paper_nodes.renew()
 
     def _store_seen(self, kind: str, store: Json) -> None:
@@ -186,10 +187,12 @@ def _object(kind: str, name: str, spec: Json, namespace: str = "") -> Json:
 
 
 def _installed() -> Iterator[Json]:
-    """Yield what of the chart the worker needs."""
+    """Yield the chart objects that the worker needs."""
     yield {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}
     for found in render(CHART, release=RELEASE, namespace=NAMESPACE):
-        if found["kind"] not in _LEFT_OUT:
+        if found["kind"] not in _OMITTED_KINDS:
             if "webhooks" in found:
-                found["webhooks"] = [hook for hook in found["webhooks"] if hook["name"] != _PAST]
+                found["webhooks"] = [
+                    hook for hook in found["webhooks"] if hook["name"] != _STATUS_WEBHOOK
+                ]
             yield found

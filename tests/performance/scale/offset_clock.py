@@ -1,10 +1,9 @@
-"""`gpustack-delivery worker` as it is, on a clock that leaps when it is told to.
+"""Runs `gpustack-delivery worker` on a clock that can be advanced.
 
-    python -m tests.performance.scale.leaping WORKER-ARGUMENTS…
+    python -m tests.performance.scale.offset_clock WORKER-ARGUMENTS…
 
-Each line of standard input is a number of seconds, by which the clock is ahead from then on; the
-line is repeated on standard output when everybody who waits has been told. That is how an hour of a
-process takes no hour. The end of standard input is nobody's concern.
+Each line of standard input advances the clock by that many seconds, and is echoed once all waiting
+threads have been woken. EOF is ignored.
 """
 
 from __future__ import annotations
@@ -22,32 +21,32 @@ _ROUNDS = 3
 _ROUND_SECONDS = 0.1
 
 
-class LeapingClock(SystemClock):
-    """The machine's clock, and what it was told to be ahead of it."""
+class OffsetClock(SystemClock):
+    """The system clock plus an offset."""
 
     def __init__(self) -> None:
-        self._ahead = 0.0
+        self._offset = 0.0
         self._lock = threading.Lock()
         self._conditions: weakref.WeakSet[threading.Condition] = weakref.WeakSet()
 
     def now(self) -> float:
-        """Return seconds since the epoch, UTC, with every leap."""
-        return super().now() + self._ahead
+        """Return seconds since the epoch, plus the offset."""
+        return super().now() + self._offset
 
     def monotonic(self) -> float:
-        """Return seconds that never go back, with every leap."""
-        return super().monotonic() + self._ahead
+        """Return monotonic seconds, plus the offset."""
+        return super().monotonic() + self._offset
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
-        """Wait on a condition the caller holds, at most `seconds` when given, or until a leap."""
+        """Wait on a held condition, at most `seconds` or until the clock is advanced."""
         with self._lock:
             self._conditions.add(condition)
         super().wait(condition, seconds)
 
-    def leap(self, seconds: float) -> None:
-        """Be so far ahead, and wake everybody who waits."""
-        self._ahead += seconds
-        # Whoever worked out its wait just before the leap may begin it just after: once more.
+    def advance(self, seconds: float) -> None:
+        """Advance the clock and wake all waiting threads."""
+        self._offset += seconds
+        # Notify repeatedly: a thread may start a wait that it computed before the advance.
         pause = threading.Event()
         for _ in range(_ROUNDS):
             with self._lock:
@@ -60,17 +59,17 @@ class LeapingClock(SystemClock):
 
 def main() -> int:
     """Run the worker."""
-    clock = LeapingClock()
+    clock = OffsetClock()
     vars(process)["SystemClock"] = lambda: clock
 
     def listen() -> None:
         for line in sys.stdin:
-            clock.leap(float(line))
+            clock.advance(float(line))
             sys.stdout.write(line)
             sys.stdout.flush()
 
-    held = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # they are the worker's
-    threading.Thread(target=listen, name="leaps", daemon=True).start()
+    held = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # for the main thread
+    threading.Thread(target=listen, name="clock", daemon=True).start()
     signal.pthread_sigmask(signal.SIG_SETMASK, held)
     return program.main(["worker", *sys.argv[1:]])
 
