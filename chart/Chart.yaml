@@ -5,7 +5,7 @@ description: Model weights delivered once per node, verified while they arrive, 
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-# Node delivery needs what bound service-account tokens and inline CSI volumes are since this version.
+# The oldest version with the bound ServiceAccount token and inline CSI volume features that the plugin needs.
 kubeVersion: ">=1.29.0-0"
 home: https://github.com/gpustack/gpustack-delivery
 keywords: [models, csi, cache, huggingface]

@@ -1,149 +1,146 @@
-# The image of both processes; an empty tag means the chart's appVersion.
+# Image of the worker and the plugin. The tag defaults to the chart's appVersion.
 image:
   repository: docker.io/gpustack/gpustack-delivery
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The worker: resolves artifacts, owns every node's configuration, answers the webhooks.
+# The worker resolves artifacts, configures nodes and serves the webhooks.
 worker:
-  # Off leaves the worker, its webhooks and its rights out, for a cluster whose artifacts something else resolves.
+  # Install the worker, its webhooks and its RBAC. Disable if another controller resolves artifacts.
   enabled: true
-  # They share a Lease: one works, all answer webhooks and serve the public API.
+  # The leader runs the controllers. All replicas serve the webhooks and the public API.
   replicas: 2
   webhookPort: 9443
-  # A Secret with tls.crt, tls.key and ca.crt for the Services <release>-worker and <release>-public-api, such as
-  # cert-manager makes; empty means that the worker makes its own and keeps it in <release>-webhook. Either way it
-  # writes the CA bundles of the webhooks and of the APIServices.
+  # Secret with tls.crt, tls.key and ca.crt for the Services <release>-worker and <release>-public-api, for example from
+  # cert-manager. If empty, the worker generates one, <release>-webhook. In both cases it injects the CA into the
+  # webhook configurations and APIServices.
   certificateSecret: ""
-  # How ModelDeployments and Instances get their weights while the Setting model-artifact-delivery-mode has no value:
-  # Node mounts them from the node's cache, Engine leaves the download to the inference engine.
+  # Default for the Setting model-artifact-delivery-mode. Node: ModelDeployments mount weights from the node's cache.
+  # Engine: the inference engine downloads them.
   deliveryMode: Node
-  # More environment, such as what fills a Setting that nobody set yet: GPUSTACK_ and its name in upper snake case.
+  # Extra environment variables. GPUSTACK_<SETTING_NAME> provides the default for a Setting.
   env: []
-  # For control planes that reach nodes and no Pods: the worker then listens on its node's own address. Its Pods are
-  # no peers of a NetworkPolicy any more, so name the nodes in modelManager.networkPolicy.extraIngress.
+  # For control planes that cannot reach Pod IPs. NetworkPolicy selectors then no longer match the worker, so allow the
+  # nodes in modelManager.networkPolicy.extraIngress.
   hostNetwork: false
-  # The right `get nodes/proxy`, by which the worker reads kubelet's disk thresholds through the API server. Kubernetes has
-  # no smaller right for that way, and this one also lets its holder run commands in every container. Off, thresholds
-  # are read from kubelets alone that are of 1.33 or later and show a certificate by the cluster's authority. For other
-  # nodes kubelet's defaults are assumed: where one is set to evict earlier, a full cache may have Pods evicted.
+  # Grant `get nodes/proxy` to read kubelet's disk thresholds through the API server. No narrower permission does that,
+  # and this one also allows running commands in any container. If false, thresholds are read only from kubelets of 1.33
+  # or later with a certificate signed by the cluster CA. Other nodes are assumed to use the defaults; if they evict
+  # earlier, a full cache can cause evictions.
   nodesProxy: true
   extraArgs: []
-  # What the cluster's policies ask of every Pod.
+  # Extra labels and annotations for worker Pods.
   podLabels: {}
   podAnnotations: {}
-  # Likewise for the Pods that it makes in tenants' namespaces to warm nodes.
+  # Warm-up Pods, which prefetches run in tenant namespaces.
   warmUpPods:
     labels: {}
     annotations: {}
-    # Names of Secrets that are in each such namespace, for the image of the Setting model-prefetch-warmup-image.
+    # Names of pull Secrets for model-prefetch-warmup-image. They must exist in each tenant namespace.
     pullSecrets: []
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 512Mi}
-  # Blank for the cluster's default. Some clusters admit the two critical classes only where a ResourceQuota says so.
+  # If empty, the cluster default. Some clusters require a ResourceQuota for the critical classes.
   priorityClassName: system-cluster-critical
   nodeSelector:
     kubernetes.io/os: linux
   tolerations: []
   affinity: {}
 
-# worker.gpustack.ai/v1 and gpustack.ai/v1 for kubectl and other clients, behind the cluster's aggregator.
+# The aggregated APIs worker.gpustack.ai/v1 and gpustack.ai/v1.
 publicApi:
-  # Off leaves the APIServices out; the stored worker.gpustack.ai/v1alpha1 and the Settings' Secret serve without it.
-  # While it is on and no worker runs, discovery of both groups and the end of a namespace's deletion wait for one.
+  # If true, a worker outage blocks discovery of both groups and namespace deletion. If false, use
+  # worker.gpustack.ai/v1alpha1 and the Settings Secret directly.
   enabled: true
   port: 9444
 
-# The node plugin: downloads, verifies, publishes and mounts.
+# The CSI node plugin downloads, verifies and mounts models.
 modelManager:
-  # Off leaves the CSIDriver and the DaemonSet out; the worker then deletes every NodeModelStore.
+  # Install the CSIDriver and the DaemonSet. If false, the worker deletes all NodeModelStores.
   enabled: true
-  # Where the cache lives on every node; its filesystem is what the watermarks measure.
+  # Cache directory on each node. The watermarks apply to its filesystem.
   rootPath: /var/lib/gpustack/models
   # kubelet's --root-dir: /var/lib/k0s/kubelet for k0s, /var/snap/microk8s/common/var/lib/kubelet for MicroK8s.
   kubeletDir: /var/lib/kubelet
-  # Write large files past the page cache: a delivery pushes nothing out of the node's memory, and the first Pod reads
-  # from the disk. Off, they are in memory when the first Pod reads them.
+  # Write large files with O_DIRECT. Downloads then evict nothing from the page cache, but the first Pod reads from
+  # disk.
   directWrites: false
-  # HTTPS: metrics, health and running downloads.
+  # HTTPS port for metrics, probes and download progress.
   securePort: 32444
-  # Node-to-node sync: where published trees are served to other nodes. 0 switches it off, and with it the plugin's
-  # rights to review tokens and to list its fellow Pods.
+  # Peer sync port. 0 disables peer sync and removes the plugin's permissions to review tokens and list Pods.
   port: 32445
   peerSync:
-    # File answers that a node gives at once; further requests wait their turn.
+    # Concurrent file requests that a node serves; further ones are queued.
     maxServingStreams: 8
-    # Requests that a node has open against one peer.
+    # Concurrent requests to one peer.
     streamsPerSource: 4
-  # More environment for the plugin, such as HTTP_PROXY for http hubs; an https proxy is a Setting.
+  # Extra environment variables, such as HTTP_PROXY for HTTP hubs. The HTTPS proxy is a Setting.
   env: []
   extraArgs: []
   podLabels: {}
   podAnnotations: {}
-  # How many nodes an upgrade takes at once. Mounts stay meanwhile, and new ones wait; downloads go on where they were.
+  # Nodes upgraded at a time. Existing mounts stay, new mounts wait, and downloads resume.
   maxUnavailable: 10%
   resources:
     requests: {cpu: 100m, memory: 256Mi}
   priorityClassName: system-node-critical
   nodeSelector:
     kubernetes.io/os: linux
-  # A cache is wanted wherever Pods may mount from it, tainted accelerator nodes first of all.
+  # Run on all nodes, including tainted accelerator nodes.
   tolerations:
     - operator: Exists
-  # Such as a nodeAffinity that leaves out nodes without a kubelet of their own, which the toleration above lets in.
+  # For example, a nodeAffinity that excludes virtual nodes.
   affinity: {}
-  # The key of a taint that new nodes come with, such as model.csi.gpustack.ai/agent-not-ready: the worker takes it away
-  # when the node can mount models, and is given the right to patch Nodes for it. The plugin tolerates it, whatever
-  # the tolerations above are. Empty is off.
+  # Key of a taint on new nodes, such as model.csi.gpustack.ai/agent-not-ready. If set, the worker may patch Nodes and
+  # removes the taint once a node can mount models. The plugin always tolerates it.
   startupTaint: ""
   registrar:
-    # Another csi-node-driver-registrar; empty is the image above, which does its work too.
+    # A csi-node-driver-registrar image. If empty, the main image registers the plugin.
     image: ""
     resources:
       requests: {cpu: 10m, memory: 16Mi}
       limits: {cpu: 100m, memory: 64Mi}
   networkPolicy:
-    # Lets the worker, and the scrapers named here, reach the plugin's secure port, plugins each other's peer port, and
-    # nobody else anything.
+    # Admit only the worker and scrapers to securePort, and only plugins to the peer port.
     enabled: true
     # NetworkPolicy peers, such as {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}.
     scrapers: []
-    # Whole ingress rules, as they are.
+    # Extra ingress rules.
     extraIngress: []
 
-# The kinds that use artifacts and that name nodes. Off where the full operator is installed: the kinds are its own
-# there, and their objects are only read.
+# ModelDeployment, Instance and InstanceType. Disable if the full operator is installed; the worker then only reads
+# these kinds.
 consumers:
   enabled: true
 
-# A mutating webhook for hand-written Pods: an inline volume that names its artifact alone gets the artifact's UID, its
-# digest and its Secret. Pods without such a volume are never sent to it, Pods whose volume is complete neither.
+# A mutating webhook that adds the UID, digest and Secret to inline volumes that name only their artifact. It is not
+# called for other Pods.
 volumeWebhook:
-  # While it is on and no worker answers, Pods with such a volume are refused; without it no node would mount them.
+  # If true, Pods with such volumes are rejected during a worker outage, since they could never mount.
   enabled: false
-  # The namespaces it works in, by a label selector's fields; kube-system and the release's namespace never belong.
+  # Label selector for namespaces. kube-system and the release namespace are always excluded.
   namespaceSelector: {}
 
-# For a cluster with the Prometheus operator, and for a Grafana that collects dashboards from ConfigMaps.
+# Integration with the Prometheus Operator and Grafana's dashboard sidecar.
 monitoring:
-  # Has every worker and plugin scraped. The plugins' NetworkPolicy then lets the operator's Prometheus in.
+  # Scrape workers and plugins, and admit Prometheus in the plugins' NetworkPolicy.
   podMonitor:
     enabled: false
-    # Such as 30s; empty is Prometheus' own.
+    # Such as 30s. If empty, the Prometheus default.
     interval: ""
-    # What your Prometheus chooses monitors by, such as release: kube-prometheus-stack.
+    # Labels for your Prometheus' PodMonitor selector, such as release: kube-prometheus-stack.
     labels: {}
-  # The alerts of monitoring/alerts.yaml.
+  # A PrometheusRule with the alerts in monitoring/alerts.yaml.
   rules:
     enabled: false
     labels: {}
-    # Where a copy of docs/alerts.md stands that people on call can reach; empty is the published page.
+    # URL of your copy of docs/alerts.md. If empty, the published page.
     runbook: ""
   dashboard:
     enabled: false
-    # What your Grafana's sidecar chooses ConfigMaps by.
+    # Labels for the Grafana sidecar's selector.
     labels:
       grafana_dashboard: "1"
     annotations: {}

@@ -1,9 +1,9 @@
-# Prometheus' alerts, for the chart's PrometheusRule or as a rule file of its own.
-# They want the labels `job: gpustack-delivery`, `node` and `pod`; docs/metrics.md has a scrape configuration.
+# Alerting rules, used by the chart's PrometheusRule or as a standalone rule file. They need the labels `job:
+# gpustack-delivery`, `node` and `pod`; see docs/metrics.md.
 groups:
   - name: gpustack-delivery
     rules:
-      # A model that fails again and again is tried once an hour in the end, and may then take a while to fail.
+      # The window covers the maximum backoff of one hour, plus the time an attempt takes to fail.
       - alert: GpustackDeliveryFails
         expr: sum by (node, result) (increase(gpustack_model_manager_materializations_total{result!~"published|Canceled|InsufficientCapacity"}[90m])) > 0
         labels: {severity: warning}
@@ -52,7 +52,7 @@ groups:
         annotations:
           summary: The plugin on {{ $labels.node }} does not answer, so no Pod with a model starts or ends there
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackplugindown
-      # Measured by kube-state-metrics: a node without a plugin's Pod has nothing to scrape. An upgrade that moves on is none.
+      # Uses kube-state-metrics, because a missing Pod has no scrape target. Suppressed while a rollout progresses.
       - alert: GpustackPluginMissing
         expr: |
           kube_daemonset_status_desired_number_scheduled{daemonset=~".+-model-manager"} - kube_daemonset_status_number_ready > 0
@@ -62,7 +62,7 @@ groups:
         annotations:
           summary: 'Nodes without a ready plugin: {{ $value }}; no Pod with a model starts or ends there'
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackpluginmissing
-  # Left out with the worker.
+  # Omitted when the worker is disabled.
   - name: gpustack-delivery-worker
     rules:
       - alert: GpustackHubUnavailable
@@ -86,7 +86,7 @@ groups:
         annotations:
           summary: The worker's controller {{ $labels.controller }} has failed for half an hour
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackworkerfails
-      # Measured by the API server itself.
+      # Uses an API server metric.
       - alert: GpustackPublicApiUnavailable
         expr: max by (name) (aggregator_unavailable_apiservice{name=~"v1\\.(worker\\.)?gpustack\\.ai"}) == 1
         for: 5m

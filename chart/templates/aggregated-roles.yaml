@@ -1,5 +1,4 @@
-# What the cluster's own roles view, edit and admin add for whoever has them in a namespace. Grants are read there and
-# written by administrators; a status is nobody's to write.
+# Extends the built-in view, edit and admin roles. Bindings and statuses are read-only for all three.
 {{- if .Values.worker.enabled }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -1,4 +1,4 @@
-# One Pod with models among its volumes. Where the full operator is installed the kind is its own, and this stays off.
+# A single Pod with model volumes. Disable if the full operator, which owns this CRD, is installed.
 {{- if .Values.consumers.enabled }}
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

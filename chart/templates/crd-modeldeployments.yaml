@@ -1,4 +1,4 @@
-# Pods that serve one model. Where the full operator is installed the kind is its own, and this stays off.
+# Pods that serve one model. Disable if the full operator, which owns this CRD, is installed.
 {{- if .Values.consumers.enabled }}
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

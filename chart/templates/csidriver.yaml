@@ -6,13 +6,13 @@ metadata:
   name: model.csi.gpustack.ai
   labels:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
-    # OpenShift takes an inline driver without this word for one that only privileged namespaces may use.
+    # Without this label, OpenShift allows the driver only in privileged namespaces.
     security.openshift.io/csi-ephemeral-volume-profile: restricted
 spec:
   attachRequired: false
-  # The Pod's namespace, as kubelet states it, is what a mount is judged in.
+  # Mount authorization needs the Pod's namespace from kubelet.
   podInfoOnMount: true
   volumeLifecycleModes: [Ephemeral]
-  # The tree is shared and read-only: no Pod's fsGroup may rewrite its ownership.
+  # Trees are shared and read-only, so fsGroup must not change their ownership.
   fsGroupPolicy: None
 {{- end }}

@@ -1,4 +1,4 @@
-# What the plugin may do, and no more: no Secrets (kubelet brings each mount's credential) and no nodes/proxy.
+# The plugin has no access to Secrets (kubelet passes each mount's credential) or to nodes/proxy.
 # Rules: NS-OWN-08, PS-SRV-02, PS-OFF-01.
 {{- if .Values.modelManager.enabled }}
 apiVersion: rbac.authorization.k8s.io/v1
@@ -11,16 +11,16 @@ rules:
   - apiGroups: [worker.gpustack.ai]
     resources: [modelartifacts]
     verbs: [list, watch]
-  # Its own, to report on, and for a peer to pull from the others'.
+  # To read its own configuration and to discover peers.
   - apiGroups: [worker.gpustack.ai]
     resources: [nodemodelstores]
     verbs: [get, list, watch]
-  # The status webhook narrows this to the node the plugin's Pod runs on.
+  # The status webhook restricts this to the plugin's own node.
   - apiGroups: [worker.gpustack.ai]
     resources: [nodemodelstores/status]
     verbs: [update]
   {{- if .Values.modelManager.port }}
-  # Who asks for a tree is judged by the API server.
+  # To authenticate peers.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
     verbs: [create]
@@ -49,12 +49,12 @@ metadata:
   labels:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
 rules:
-  # spec.hub.caBundleConfigMap names one of them, and a Setting may name another tomorrow.
+  # For spec.hub.caBundleConfigMap, whose name can change at runtime.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [list, watch]
   {{- if .Values.modelManager.port }}
-  # Where the other plugins are.
+  # To find the addresses of peers.
   - apiGroups: [""]
     resources: [pods]
     verbs: [list]

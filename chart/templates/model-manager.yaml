@@ -16,7 +16,7 @@ spec:
     type: RollingUpdate
     rollingUpdate:
       maxUnavailable: {{ .Values.modelManager.maxUnavailable }}
-      # Two plugins would fight over one socket and one cache.
+      # Two plugins cannot share a node's socket and cache.
       maxSurge: 0
   template:
     metadata:
@@ -35,7 +35,7 @@ spec:
       {{- with .Values.modelManager.priorityClassName }}
       priorityClassName: {{ . | quote }}
       {{- end }}
-      # An attempt in flight leaves a checkpoint and continues in the next Pod.
+      # Running downloads are checkpointed and resume in the next Pod.
       terminationGracePeriodSeconds: 30
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
@@ -51,7 +51,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
         {{- with .Values.modelManager.startupTaint }}
-        # It goes only when the plugin runs, so the plugin must run in spite of it.
+        # The startup taint is removed only after the plugin has started.
         - key: {{ . | quote }}
           operator: Exists
         {{- end }}
@@ -94,7 +94,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            # For commands that people run in this container, such as doctor and gc.
+            # For commands run with kubectl exec, such as doctor and gc.
             - name: MODEL_MANAGER_KUBELET_DIR
               value: {{ .Values.modelManager.kubeletDir | quote }}
             - name: MODEL_MANAGER_CACHE_ROOT
@@ -106,16 +106,16 @@ spec:
             - name: https
               containerPort: {{ .Values.modelManager.securePort }}
             {{- if .Values.modelManager.port }}
-            # Other plugins find this one by the port's name.
+            # Peers look up this port by name.
             - name: peer-sync
               containerPort: {{ .Values.modelManager.port }}
             {{- end }}
           securityContext:
-            # Bind mounts that must appear on the host need it; there is no smaller capability set that propagates.
+            # Bidirectional mount propagation requires a privileged container.
             privileged: true
             runAsUser: 0
             readOnlyRootFilesystem: true
-          # Five minutes: a killed plugin first deletes what its last life left half written.
+          # Allows five minutes for cleaning up after a crash.
           startupProbe:
             httpGet: {path: /readyz, port: https, scheme: HTTPS}
             periodSeconds: 5
@@ -136,7 +136,7 @@ spec:
             {{- toYaml . | nindent 12 }}
           {{- end }}
           volumeMounts:
-            # The whole directory, not its pods alone: whether the cache shares kubelet's filesystem is read here.
+            # The whole directory, not only pods/, to detect whether the cache shares kubelet's filesystem.
             - name: kubelet
               mountPath: {{ .Values.modelManager.kubeletDir }}
               mountPropagation: Bidirectional
@@ -164,7 +164,7 @@ spec:
             - --registration-path={{ .Values.modelManager.kubeletDir }}/plugins/model.csi.gpustack.ai/csi.sock
           {{- end }}
           securityContext:
-            # SELinux keeps ordinary containers from the socket that a privileged one made.
+            # SELinux denies ordinary containers access to a privileged container's socket.
             seLinuxOptions:
               type: spc_t
             runAsUser: 0
@@ -201,7 +201,7 @@ spec:
         - name: tmp
           emptyDir: {}
         {{- if .Values.modelManager.port }}
-        # What this plugin shows to the others; good for nothing but reading published trees.
+        # Authenticates this plugin to its peers; not valid at the API server.
         - name: peer-token
           projected:
             sources:

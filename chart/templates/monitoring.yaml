@@ -16,7 +16,7 @@ spec:
   jobLabel: app.kubernetes.io/name
   podMetricsEndpoints:
     {{- range list "https" "webhook" }}
-    # Certificates of their own, and nothing secret behind them.
+    # The certificates are self-generated, and the metrics contain no secrets.
     - port: {{ . }}
       scheme: https
       tlsConfig:

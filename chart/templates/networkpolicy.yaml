@@ -15,13 +15,13 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from:
-        # Live progress is read from the plugins.
+        # The worker reads download progress from the plugins.
         - podSelector:
             matchLabels:
               {{- include "gpustack-delivery.selector" . | nindent 14 }}
               app.kubernetes.io/component: worker
         {{- if .Values.monitoring.podMonitor.enabled }}
-        # As the Prometheus operator labels what it runs, in whichever namespace.
+        # Prometheus Pods of the Prometheus Operator, in any namespace.
         - namespaceSelector: {}
           podSelector:
             matchExpressions:

@@ -1,4 +1,4 @@
-# worker.gpustack.ai/v1 and gpustack.ai/v1, served by the worker behind the cluster's aggregator.
+# The aggregated APIs worker.gpustack.ai/v1 and gpustack.ai/v1, served by the worker.
 # Rules: VW-RES-01, VW-AUT-01, OP-SET-01.
 {{- if and .Values.worker.enabled .Values.publicApi.enabled }}
 apiVersion: v1
@@ -17,8 +17,7 @@ spec:
       port: 443
       targetPort: public-api
 ---
-# The CA bundles are the worker's to write, as in the webhook configurations. A higher versionPriority than the
-# stored v1alpha1 has makes a bare `kubectl get modelartifacts` ask here.
+# The worker injects caBundle. versionPriority is above that of v1alpha1, so kubectl prefers this version.
 apiVersion: apiregistration.k8s.io/v1
 kind: APIService
 metadata:
@@ -58,15 +57,15 @@ metadata:
   labels:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
 rules:
-  # May whoever asked do this? Asked before every request.
+  # To authorize each request.
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
     verbs: [create]
-  # Allowed requests are sent on to the stored version; reading and deleting NodeModelStores the worker may anyway.
+  # To forward requests to the storage version. worker-rbac.yaml already covers NodeModelStores.
   - apiGroups: [worker.gpustack.ai]
     resources: [modelartifacts, modelstores, modelstorebindings, modelprefetches]
     verbs: [get, list, watch, create, update, patch, delete]
-  # Node delivery is no Setting for a cluster without the driver.
+  # To reject the delivery mode Node when the driver is not installed.
   - apiGroups: [storage.k8s.io]
     resources: [csidrivers]
     resourceNames: [model.csi.gpustack.ai]
@@ -91,7 +90,7 @@ subjects:
     name: {{ .Release.Name }}-worker
     namespace: {{ .Release.Namespace | quote }}
 ---
-# Who the front proxy is stands in a ConfigMap of kube-system, which the cluster has a Role for.
+# To read the front proxy's CA and names from kube-system, using the built-in Role.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
@@ -116,7 +115,7 @@ metadata:
   labels:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
 rules:
-  # The Settings' Secret; a creation cannot be limited to a name.
+  # For the Settings Secret. RBAC cannot restrict create by name.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]

@@ -1,6 +1,6 @@
 {{- if .Values.worker.enabled }}
-{{- /* After an uninstall nobody takes the worker's finalizer from artifacts, and no namespace that has one would end.
-So Helm does, as its last step; `--no-hooks` does without. */}}
+{{- /* A post-delete hook removes the worker's finalizer from artifacts, which would otherwise block namespace deletion.
+`--no-hooks` skips it. */}}
 {{- range $kind := list "ServiceAccount" "ClusterRole" "ClusterRoleBinding" }}
 apiVersion: {{ ternary "v1" "rbac.authorization.k8s.io/v1" (eq $kind "ServiceAccount") }}
 kind: {{ $kind }}
@@ -46,7 +46,7 @@ metadata:
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 3
-  # Nodes that ran the worker have the image. Where it never could be pulled, there is nothing to free either.
+  # Nodes that ran the worker have the image. If it was never pulled, there are no finalizers to remove.
   activeDeadlineSeconds: 90
   template:
     metadata:
@@ -56,7 +56,7 @@ spec:
         {{- with .Values.worker.podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      # A mesh's sidecar would run on for ever beside work that ends.
+      # A service mesh sidecar would keep the Job from completing.
       annotations:
         {{- merge (dict) (default (dict) .Values.worker.podAnnotations) (dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled") | toYaml | nindent 8 }}
     spec:

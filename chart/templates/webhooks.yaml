@@ -1,5 +1,5 @@
-# The CA bundles are the worker's to write: it makes its own certificate and keeps both configurations current.
-# Until it has, and while it is down, these writes are refused; mounts of what is published never pass here.
+# The worker injects caBundle into both configurations. Until then, and while it is down, matching writes are rejected.
+# Mounts of cached models are unaffected.
 # Rules: NS-OWN-12.
 {{- if .Values.worker.enabled }}
 apiVersion: admissionregistration.k8s.io/v1
@@ -21,7 +21,7 @@ webhooks:
     matchPolicy: Equivalent
     sideEffects: None
     timeoutSeconds: 10
-    # Labels and finalizers are nothing to judge: deletions and other controllers do not wait for a worker that is down.
+    # Skip label and finalizer changes, so that a worker outage does not block deletions or other controllers.
     matchConditions:
       - name: the-spec-is-new
         expression: request.operation == 'CREATE' || object.spec != oldObject.spec
@@ -32,8 +32,8 @@ webhooks:
         resources: [modelartifacts]
         scope: Namespaced
   {{- if .Values.volumeWebhook.enabled }}
-  # The condition keeps every other Pod away from here, the worker's own among them: a worker that is down blocks none.
-  # A completed Pod no longer fulfils it, so that another webhook's change does not bring it back.
+  # Matches only Pods with incomplete model volumes, so a worker outage blocks no others, including its own. A completed
+  # Pod no longer matches and is not reinvoked.
   - name: volumes.mutate.worker.gpustack.ai
     admissionReviewVersions: [v1]
     clientConfig:
@@ -91,7 +91,7 @@ webhooks:
         port: 443
     failurePolicy: Fail
     matchPolicy: Equivalent
-    # A prefetch that is let pass is remembered for seconds; a dry run is not.
+    # Admitted prefetches are remembered briefly for the budget check, except in dry runs.
     sideEffects: NoneOnDryRun
     timeoutSeconds: 10
     matchConditions:
@@ -103,7 +103,7 @@ webhooks:
         operations: [CREATE, UPDATE]
         resources: [modelartifacts, modelstorebindings, modelprefetches]
         scope: Namespaced
-  # Only warns, by the names of the Pods that still mount a deleted model, and so delays nobody who does not read it.
+  # Never denies; only warns about Pods that still mount the deleted artifact.
   - name: modelartifacts-deletion.validate.worker.gpustack.ai
     admissionReviewVersions: [v1]
     clientConfig:
@@ -127,7 +127,7 @@ webhooks:
         operations: [DELETE]
         resources: [modelartifacts]
         scope: Namespaced
-  # The two guards of the statuses that mounts trust stand apart, so that each can be seen and reasoned about.
+  # Mounts trust these two statuses, so each has its own webhook.
   - name: modelartifacts-status.validate.worker.gpustack.ai
     admissionReviewVersions: [v1]
     clientConfig:

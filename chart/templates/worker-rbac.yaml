@@ -1,4 +1,4 @@
-# What the worker may do.
+# The worker's permissions.
 # Rules: NS-OWN-08.
 {{- if .Values.worker.enabled }}
 apiVersion: rbac.authorization.k8s.io/v1
@@ -8,18 +8,18 @@ metadata:
   labels:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
 rules:
-  # An artifact's spec is its author's; the worker adds and removes its finalizer.
+  # Write access is for the finalizer only.
   - apiGroups: [worker.gpustack.ai]
     resources: [modelartifacts]
     verbs: [get, list, watch, patch]
   - apiGroups: [worker.gpustack.ai]
     resources: [modelartifacts/status]
     verbs: [update]
-  # The whole object but its status, which is the plugin's.
+  # The plugin writes the status.
   - apiGroups: [worker.gpustack.ai]
     resources: [nodemodelstores]
     verbs: [get, list, watch, create, patch, delete]
-  # Policies, grants and prefetches are other people's; how they stand is the worker's to say.
+  # The worker writes only the status of these kinds.
   - apiGroups: [worker.gpustack.ai]
     resources: [modelstores, modelstorebindings]
     verbs: [get, list, watch]
@@ -29,17 +29,17 @@ rules:
   - apiGroups: [worker.gpustack.ai]
     resources: [modelstores/status, modelstorebindings/status, modelprefetches/status]
     verbs: [patch]
-  # A controlling owner must be one's own to finalize, where the cluster guards that.
+  # Owner references need this under OwnerReferencesPermissionEnforcement.
   - apiGroups: [worker.gpustack.ai]
     resources: [modelprefetches/finalizers]
     verbs: [update]
   {{- if .Values.consumers.enabled }}
-  # Likewise for the Pods of these, which are the worker's to run here.
+  # Likewise, for the Pods of ModelDeployments and Instances.
   - apiGroups: [worker.gpustack.ai]
     resources: [modeldeployments/finalizers, instances/finalizers]
     verbs: [update]
   {{- end }}
-  # One Pod warms one node for one prefetch, in the prefetch's namespace.
+  # Warm-up Pods run in the prefetch's namespace.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, create, delete]
@@ -50,12 +50,12 @@ rules:
     resources: [nodes]
     verbs: [list, watch]
   {{- if .Values.modelManager.startupTaint }}
-  # To take the startup taint away.
+  # To remove the startup taint.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get, patch]
   {{- end }}
-  # kubelet's thresholds are in its configz, which is served nowhere else. The plugin never gets this.
+  # kubelet exposes its disk thresholds only through configz.
   - apiGroups: [""]
     resources: [nodes/configz]
     verbs: [get]
@@ -64,23 +64,22 @@ rules:
     resources: [nodes/proxy]
     verbs: [get]
   {{- end }}
-  # An artifact names a Secret or a claim in its own namespace, any namespace, and hears when either changes: a change
-  # of the Secret revalidates, its deletion revokes at once (AR-REV-01, AR-REV-04). Asking by name alone would be late
-  # by the pause between two readings, for every artifact of a quiet cluster.
+  # Artifacts in any namespace reference Secrets and claims. A changed or deleted Secret must take effect immediately
+  # (AR-REV-01, AR-REV-04), which needs a watch; see docs/decisions/0008-the-worker-watches-secrets.md.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, list, watch]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [list, watch]
-  # A referenced artifact stays until its last consumer is gone, and a prefetch may follow its consumers.
+  # For the artifact finalizer and for prefetch placement.
   - apiGroups: [worker.gpustack.ai]
     resources: [modeldeployments, instances, instancetypes]
     verbs: [list, watch]
   - apiGroups: [""]
     resources: [events]
     verbs: [create, patch]
-  # Where the API server serves no SelfSubjectReview, the worker asks who its own token is.
+  # To find the worker's own identity if SelfSubjectReview is unavailable.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
     verbs: [create]
@@ -113,7 +112,7 @@ metadata:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
 rules:
   {{- if not .Values.worker.certificateSecret }}
-  # The worker's own certificate, made anew when more is served than it names; a creation cannot be limited to a name.
+  # To create and reissue the serving certificate. RBAC cannot restrict create by name.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
@@ -122,7 +121,7 @@ rules:
     resourceNames: [{{ .Release.Name }}-webhook]
     verbs: [update]
   {{- end }}
-  # The status guard looks at the Pod that a plugin's token is bound to.
+  # The status webhook reads the Pod that a plugin's token is bound to.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get]

@@ -50,8 +50,8 @@ spec:
       affinity:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      # A lost node or a drain should not take every replica. Only those of one version are counted: during an upgrade
-      # the old ones would push both new ones to the same node.
+      # Spread replicas to survive a node failure or drain. Count per revision, or old Pods would push both new ones
+      # onto one node during an upgrade.
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -131,7 +131,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          # API servers hear late that an endpoint is going: it answers until they have.
+          # Keep serving until the API servers have seen the endpoint's removal.
           lifecycle:
             preStop:
               exec:
@@ -146,8 +146,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
-          # While a worker takes connections and answers none, a controller manager that starts waits for its API: quotas
-          # and garbage collection stand still until it is replaced.
+          # Restart a hung worker quickly: it blocks quotas and garbage collection in a starting controller manager.
           livenessProbe:
             httpGet: {path: /livez, port: webhook, scheme: HTTPS}
             periodSeconds: 5

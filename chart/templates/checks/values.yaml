@@ -1,5 +1,5 @@
-{{- /* What would render and could not run: said here in one sentence, before anything is installed. Helm renders the
-deepest folder first. The schema requires nothing, so that editors can hold a values file of a few lines to it. */}}
+{{- /* Rejects values that would render but not run. Helm renders the deepest directory first, so these errors come first.
+The schema has no required keys, so that editors can validate partial values files. */}}
 {{- define "gpustack-delivery.needs" }}
 {{- $place := index . 0 }}
 {{- $values := index . 1 }}
