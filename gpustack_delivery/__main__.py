@@ -1,4 +1,4 @@
-"""The command line: one program, one command for each job.
+"""The entry point: dispatches to a subcommand and maps its errors to exit statuses.
 
 A `ConfigurationFault` that leaves a command becomes one line on standard error and exit status 2.
 """
@@ -37,7 +37,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
-        # Whoever read our output has seen enough; the interpreter must not try to flush the rest.
+        # The reader closed the pipe; keep the interpreter from flushing to it at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 141
 

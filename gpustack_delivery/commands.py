@@ -60,17 +60,17 @@ COMMANDS: Final = {
 
 
 class Command(Protocol):
-    """What a command's module offers."""
+    """The interface of a command's module."""
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
         """Declare the flags."""
 
     def run(self, args: argparse.Namespace) -> int:
-        """Do the job and return the exit status."""
+        """Run the command and return its exit status."""
 
 
 def import_command(module: str) -> Command:
-    """Return a module of a command.
+    """Import a command's module.
 
     Raises:
         ConfigurationFault: a package that it needs is not installed.

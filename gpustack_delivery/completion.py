@@ -1,6 +1,6 @@
-"""`gpustack-delivery completion SHELL`: a script by which a shell completes our command lines.
+"""`gpustack-delivery completion SHELL`: prints a shell completion script.
 
-It is made from the commands' own flags. zsh runs bash's script.
+It is generated from the commands' parsers. zsh runs the bash script.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def run(args: argparse.Namespace) -> int:
     """Print the script."""
     flags: dict[str, list[_Flag]] = {name: [] for name in COMMANDS}
     for name in COMMANDS:
-        with suppress(ConfigurationFault):  # its packages are not installed: its name is completed
+        with suppress(ConfigurationFault):  # packages are missing: complete only its name
             flags[name] = list(_flags_of(load(name)[1]))
     sys.stdout.write(_SCRIPTS[args.shell](flags))
     return 0

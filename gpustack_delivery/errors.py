@@ -1,6 +1,4 @@
-"""What can go wrong, split by what happens next.
-
-Two families, and nothing else leaves a package:
+"""The exception hierarchy; no other exception leaves a package.
 
     DeliveryError
     ├── ExpectedError           a negative response; nothing is broken
@@ -58,7 +56,7 @@ class ResolutionReason(StrEnum):
 
 
 class DeliveryError(Exception):
-    """Root of both families.
+    """The base class of all errors.
 
     Args:
         message: one line for a person; no tenant, no URL, no secret.
@@ -71,15 +69,15 @@ class DeliveryError(Exception):
 
 
 class ExpectedError(DeliveryError):
-    """A negative response that is no failure; it goes to the caller and is not retried here."""
+    """A negative response, not a failure; it goes to the caller and is not retried here."""
 
 
 class Malformed(ExpectedError):
-    """The request lacks what the CSI specification demands of every request."""
+    """The request lacks a field that the CSI specification requires."""
 
 
 class Refused(ExpectedError):
-    """A rule says no, and the message names it."""
+    """The request violates a rule, which the message names."""
 
 
 class Pending(ExpectedError):
@@ -87,18 +85,18 @@ class Pending(ExpectedError):
 
 
 class NotReady(ExpectedError):
-    """Not now: the plugin is starting, or the digest is backing off."""
+    """The plugin is starting, or the digest is backing off."""
 
 
 class Fault(DeliveryError):
-    """Something outside failed."""
+    """An external dependency failed."""
 
 
 class AttemptFault(Fault):
     """A download attempt ended without publishing.
 
-    `str(error)` is the tenant-free detail that follows the reason's meaning, such as `HTTP 503`; it
-    may be empty. For `pause_seconds` the source wants no further request.
+    `str(error)` is an optional detail that names no tenant, such as `HTTP 503`. `pause_seconds` is
+    how long the source asks clients to wait before the next request.
     """
 
     def __init__(
@@ -119,7 +117,7 @@ class DiskFault(AttemptFault):
 
 
 class HubFault(Fault):
-    """A hub refused, failed or described something that cannot be a manifest.
+    """A hub denied access, failed, or returned an invalid listing.
 
     Args:
         answered: False after a timeout, a connection error or a 5xx response.
@@ -150,11 +148,11 @@ class ConfigurationFault(Fault):
 
 
 class ApiFault(Fault):
-    """The Kubernetes API said no.
+    """A Kubernetes API request failed.
 
     Args:
         code: the HTTP status, 0 when there was none.
-        reason: the Status reason, such as `NotFound`; empty when the answer was no Status.
+        reason: the Status reason, such as `NotFound`; empty if the body was not a Status.
         retry_after_seconds: the server's Retry-After, 0.0 without one.
     """
 
@@ -198,7 +196,7 @@ class Invalid(ApiFault):
 
 
 class Unreachable(ApiFault):
-    """No answer, 429 or 5xx: try again later."""
+    """No response, 429 or 5xx: retry later."""
 
 
 class ReadTimeout(Unreachable):

@@ -19,13 +19,13 @@ from gpustack_delivery.vocabulary.resources import Json, Resource
 
 
 class Clock(Protocol):
-    """Time, and the only way to wait for it."""
+    """The source of time and timeouts; tests replace it."""
 
     def now(self) -> float:
         """Return seconds since the epoch, UTC."""
 
     def monotonic(self) -> float:
-        """Return seconds that never go back; only differences mean anything."""
+        """Return monotonic seconds."""
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
         """Wait on a held condition until it is notified or `seconds` have passed on this clock.
@@ -37,7 +37,7 @@ class Clock(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ListSelection:
-    """Which objects of a kind; an empty namespace means all of them, an empty selector any."""
+    """The scope of a list or watch; an empty namespace or selector matches everything."""
 
     resource: Resource
     namespace: str = ""
@@ -86,7 +86,7 @@ class Kube(Protocol):
     def apply(
         self, resource: Resource, body: Json, *, field_manager: str, subresource: str = ""
     ) -> Json:
-        """Apply a partial object by server-side apply, forcing conflicts: its fields are ours."""
+        """Server-side apply a partial object with `force=true`."""
 
     def merge_patch(
         self,
@@ -100,7 +100,7 @@ class Kube(Protocol):
         """Patch an object by JSON merge patch."""
 
     def delete(self, resource: Resource, name: str, namespace: str = "", *, uid: str = "") -> None:
-        """Delete an object; with `uid`, only that very one."""
+        """Delete an object; `uid` is an optional precondition."""
 
     def get_raw(self, path: str, *, timeout_seconds: float, server: str = "") -> bytes:
         """Return the body of a path outside the resources, such as a node's proxied configz.
@@ -118,7 +118,7 @@ class Watch(Protocol):
         """Yield changes.
 
         Raises:
-            Gone: an ERROR event, or an answer, said that the version is too old.
+            Gone: the resourceVersion has expired.
             Unreachable: the connection broke.
         """
 
@@ -128,7 +128,7 @@ class Watch(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ForwardedRequest:
-    """A request to the Kubernetes API as it goes over the wire: the target has path and query."""
+    """A raw Kubernetes API request; `target` is the path and query."""
 
     method: str
     target: str
@@ -139,7 +139,7 @@ class ForwardedRequest:
 
 
 class ForwardedReply(Protocol):
-    """The answer to a forwarded request; read it whole or line by line, or close it."""
+    """The response to a forwarded request; read it whole or line by line, or close it."""
 
     status: int
 
@@ -147,7 +147,7 @@ class ForwardedReply(Protocol):
         """Return a header's value, empty when there is none."""
 
     def read(self) -> bytes:
-        """Return the whole body and end the exchange."""
+        """Return the whole body and release the connection."""
 
     def lines(self) -> Iterator[bytes]:
         """Yield the body's lines as they come; `close` from another thread ends it.
@@ -158,7 +158,7 @@ class ForwardedReply(Protocol):
         """
 
     def close(self) -> None:
-        """End the exchange; thread-safe and idempotent."""
+        """Close the response; thread-safe and idempotent."""
 
 
 class ApiForwarder(Protocol):
@@ -171,7 +171,7 @@ class ApiForwarder(Protocol):
             timeout_seconds: the read timeout.
 
         Raises:
-            ApiFault: there is no answer, or our own identity was refused.
+            ApiFault: there was no response, or our own credentials were rejected.
         """
 
 
@@ -182,7 +182,7 @@ class PluginDownloads(Protocol):
         """Return the JSON of one plugin's running downloads.
 
         Raises:
-            HostFault: there was no good answer in time.
+            HostFault: the request failed or timed out.
         """
 
 
@@ -204,7 +204,7 @@ class Hub(Protocol):
         """Check that the credential still reads the repository at a commit; follow no redirect."""
 
     def accepts(self, token: Token) -> bool:
-        """Say whether the hub takes the token at all."""
+        """Return whether the token is valid, regardless of any repository."""
 
     def file_url(self, repository: str, commit: str, path: str) -> str:
         """Return the URL a file is downloaded from, every segment escaped once."""
@@ -230,12 +230,12 @@ class Mounts(Protocol):
         """Bind a directory read-only, nosuid and nodev; on failure nothing stays mounted."""
 
     def unmount(self, target: Path) -> None:
-        """Take the topmost mount off a target; one that is not mounted is no error."""
+        """Unmount the topmost mount of a target; do nothing if there is none."""
 
 
 @dataclass(frozen=True, slots=True)
 class FilesystemUsage:
-    """A filesystem's size and what is taken of it; blocks reserved for root count as used."""
+    """A filesystem's size and usage; blocks reserved for root count as used."""
 
     total_bytes: int
     used_bytes: int
@@ -249,7 +249,7 @@ class Disk(Protocol):
 
     @property
     def direct_writes(self) -> bool:
-        """Say whether large files are to be written past the page cache, where that is possible."""
+        """Whether large files bypass the page cache where the filesystem allows it."""
 
     def usage(self, path: Path) -> FilesystemUsage:
         """Return the usage of the filesystem that holds a path."""

@@ -4,8 +4,8 @@ A `Token` cannot be printed by accident: `str`, `repr`, `format` and pickling al
 only `reveal()` gives it out, at the one place that writes an Authorization header. `redacted_url`
 is the only way a URL enters a message or a log line.
 
-Libraries raise and log what they like. So everything that a program of ours writes to standard
-error, log lines and tracebacks included, passes `withhold` on its way out (see `terminal`).
+Libraries may put secrets into exceptions and logs, so `terminal.guard_streams` also filters all of
+standard error through `withhold`.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from weakref import WeakValueDictionary
 
 WITHHELD: Final = "(withheld)"
 _AROUND: Final = " \t\r\n\v\f'\"`\xa0\ufeff\u200b"
-# A shorter one is found in too many innocent words; by its surroundings it is still recognized.
+# Shorter tokens would match ordinary words, so only the patterns below redact them.
 _SHORTEST_VALUE: Final = 8
 _QUOTED: Final = re.compile(r"""['"].*""", re.DOTALL)
 _PATTERNS: Final = (
     # The user and password of a URL. What follows host and port may hold an @, as NAME@REVISION.
     (re.compile(r"://(?:[^\s/'\"]*|[^\s/:'\"]+:(?!\d+[/?#\s])[^\s'\"]*)@"), f"://{WITHHELD}@"),
-    # The query of a URL, which is where a signature stands.
+    # The query of a URL, which may hold a signature.
     (re.compile(r"(?<=[^\s])\?[\w.%~-]+=[^\s'\"<>)]*"), f"?{WITHHELD}"),
     (re.compile(r"\b(Bearer|Basic) +[^\s'\"\\]+"), rf"\1 {WITHHELD}"),
-    # Tokens of Hugging Face, and those of Kubernetes and other issuers of signed ones.
+    # Hugging Face tokens and JWTs.
     (re.compile(r"\bhf_\w+|\beyJ[\w-]+\.[\w-]+\.[\w-]*"), WITHHELD),
-    # A flag that we do not have, or not with this value.
+    # A secret passed as a flag, which argparse quotes in its error.
     (re.compile(r"(--(?:[\w-]+-)?(?:token|password|secret)[ =])[^\s;]+"), rf"\1{WITHHELD}"),
 )
 
@@ -48,7 +48,7 @@ class Token:
 
     @classmethod
     def of_text(cls, text: str) -> Self:
-        """Return a text's token without what editors, shells and `.env` files put around it."""
+        """Return a token, stripped of surrounding whitespace, quotes and byte order marks."""
         return cls(text.strip(_AROUND))
 
     def reveal(self) -> str:
@@ -84,7 +84,7 @@ def redacted_url(url: str) -> str:
 
 
 def withhold(text: str) -> str:
-    """Return a text without secrets: every Token in use, and whatever looks like a credential."""
+    """Redact the value of every live Token, and anything that looks like a credential."""
     for pattern, instead in _PATTERNS:
         text = pattern.sub(instead, text)
     for value in {token.reveal().strip() for token in list(_in_use.values())}:

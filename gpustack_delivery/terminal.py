@@ -1,9 +1,8 @@
-"""What every command of ours says on a terminal: one line about what is wrong, and plain text.
+"""Argument parsing and terminal output shared by all commands.
 
-A text that somebody wrote, a flag, a path, a name in a folder, may hold anything a terminal would
-obey. It is shown with its own letters, whatever language they belong to, and with everything else
-escaped. A terminal that lacks a letter gets it escaped too, rather than an error. No secret passes
-standard error, whoever writes there: a library, a log, a traceback.
+Untrusted text such as flags and file names may contain control sequences, so unprintable characters
+are escaped, as are those that the terminal cannot encode. Everything written to standard error is
+redacted, including library logs and tracebacks.
 """
 
 from __future__ import annotations
@@ -25,18 +24,18 @@ _LONGEST_LINE: Final = 1000
 
 
 class Parser(argparse.ArgumentParser):
-    """An argument parser that complains in one line and takes no abbreviated flag."""
+    """An argument parser with one-line errors and no abbreviated flags."""
 
     def __init__(self, *args: object, **options: object) -> None:
         super().__init__(*args, **{"allow_abbrev": False} | options)  # type: ignore[arg-type]  # passed on as they are
 
     def error(self, message: str) -> NoReturn:
-        """Say what is wrong and end with status 2."""
+        """Print the error and exit with status 2."""
         self.exit(2, f"{self.prog}: {one_line(message)}; see --help\n")
 
 
 def whole_number(least: int, most: int) -> Callable[[str], int]:
-    """Return the `type` of a flag that takes a whole number within bounds."""
+    """Return an argparse `type` for an integer within inclusive bounds."""
 
     def read(text: str) -> int:
         number = int(text) if text.isascii() and text.isdigit() and len(text) <= 18 else -1
@@ -50,7 +49,7 @@ def whole_number(least: int, most: int) -> Callable[[str], int]:
 
 
 def number(least: float, most: float) -> Callable[[str], float]:
-    """Return the `type` of a flag that takes any number within bounds."""
+    """Return an argparse `type` for a number within inclusive bounds."""
 
     def read(text: str) -> float:
         with suppress(ValueError):
@@ -62,12 +61,12 @@ def number(least: float, most: float) -> Callable[[str], float]:
 
 
 def add_output_argument(parser: argparse.ArgumentParser) -> None:
-    """Declare the flag by which programs get data in place of text."""
+    """Add `--output`."""
     parser.add_argument("-o", "--output", choices=("json", "yaml"), help="print data for programs")
 
 
 def add_log_argument(parser: argparse.ArgumentParser) -> None:
-    """Declare the flag by which a process says more or less in its log."""
+    """Add `--log-level`."""
     levels = ("debug", "info", "warning", "error")
     parser.add_argument("--log-level", choices=levels, default="info", help="default: info")
 
@@ -79,7 +78,7 @@ def start_log(level: str) -> None:
 
 
 def say(line: str) -> None:
-    """Print a line at once: somebody may be waiting for it."""
+    """Print a line and flush it."""
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
 
@@ -93,7 +92,7 @@ def write_data(data: object, form: str) -> None:
 
 
 class Progress:
-    """One line on standard error about long work, where a person watches; it goes when it ends."""
+    """A progress line on standard error, shown only on a terminal and erased on exit."""
 
     def __init__(self, label: str) -> None:
         self._label = label
@@ -106,7 +105,7 @@ class Progress:
         self._write("")
 
     def show(self, done_bytes: int, total_bytes: int) -> None:
-        """Say how far the work is."""
+        """Update the line."""
         percent = 100 * done_bytes / total_bytes if total_bytes else 100.0
         self._write(f"{self._label} {percent:.1f} % of {total_bytes / 2**30:.1f} GiB")
 
@@ -118,21 +117,21 @@ class Progress:
 
 
 def filled(text: str) -> str:
-    """Return a flag's text as it is; the `type` of a flag that an unset variable must not empty."""
+    """An argparse `type` that rejects blank text, such as an unset shell variable."""
     if not text.strip():
         raise argparse.ArgumentTypeError("must not be empty")
     return text
 
 
 def absolute(text: str) -> str:
-    """Return an absolute path as it is; the `type` of a flag that takes no other."""
+    """An argparse `type` that accepts only absolute paths."""
     if not text.startswith("/"):
         raise argparse.ArgumentTypeError(f"must be an absolute path: {text!r}")
     return text
 
 
 def plain(text: str) -> str:
-    """Return a text for one line: what does not print is escaped, all letters stay."""
+    """Escape unprintable characters, keeping the letters of every script."""
     return "".join(
         character if character.isprintable() else character.encode("unicode_escape").decode("ascii")
         for character in text
@@ -140,7 +139,7 @@ def plain(text: str) -> str:
 
 
 def one_line(message: str) -> str:
-    """Return a complaint as one line that a person reads: plain, its middle cut if it is huge."""
+    """Escape a message to one line and shorten it in the middle if it is too long."""
     text = plain(message)
     if len(text) <= _LONGEST_LINE:
         return text
@@ -148,18 +147,18 @@ def one_line(message: str) -> str:
 
 
 class _Guarded:
-    """Standard error without secrets; everything but writing is the stream's own."""
+    """Wraps a text stream and redacts what is written to it."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
 
     def write(self, text: str) -> int:
-        """Write a text, its secrets withheld."""
+        """Write redacted text."""
         self._stream.write(withhold(text))
         return len(text)
 
     def writelines(self, lines: Iterable[str]) -> None:
-        """Write some texts likewise."""
+        """Write redacted lines."""
         for line in lines:
             self.write(line)
 
@@ -168,9 +167,9 @@ class _Guarded:
 
 
 def guard_streams() -> None:
-    """Make the standard streams escape what their encoding lacks, and standard error keep secrets.
+    """Escape unencodable characters on both standard streams, and redact standard error.
 
-    It stays so until the process ends: the interpreter writes its last traceback there.
+    It is never undone, so that it also covers the interpreter's final traceback.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):

@@ -33,7 +33,7 @@ class ClockEvent:
         return self._set
 
     def set(self) -> None:
-        """End every wait, now and from now on."""
+        """Set the event and wake all waiters."""
         with self._changed:
             self._set = True
             self._changed.notify_all()

@@ -1,1 +1,1 @@
-"""The real world behind our ports: one module per third-party client, one for the host."""
+"""The real implementations of `ports`: host, HTTP, hubs and Kubernetes."""

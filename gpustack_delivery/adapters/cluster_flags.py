@@ -1,4 +1,4 @@
-"""The flags by which a command finds its cluster: those of kubectl, with its defaults."""
+"""kubectl's `--kubeconfig`, `--context` and `--namespace` flags, with the same defaults."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from gpustack_delivery.errors import ConfigurationFault
 def add_cluster_arguments(
     parser: argparse.ArgumentParser, namespace: str = "the context's, then `default`"
 ) -> None:
-    """Declare them; `namespace` says which one the command takes when none is given."""
+    """Add the three flags; `namespace` describes the default namespace in the help."""
     add = parser.add_argument
     add("-n", "--namespace", default=None, help=f"default: {namespace}")
     add("--context", default="", metavar="NAME", help="default: the kubeconfig's current context")
@@ -22,7 +22,7 @@ def add_cluster_arguments(
 
 
 def add_kubeconfig_argument(parser: argparse.ArgumentParser) -> None:
-    """Declare the one that says where the cluster is; `kubeconfig_of` reads it."""
+    """Add `--kubeconfig`, which `kubeconfig_of` reads."""
     parser.add_argument(
         "--kubeconfig",
         default="",
@@ -47,7 +47,7 @@ def open_cluster(args: argparse.Namespace) -> tuple[KubeClient, str]:
 
 
 def kubeconfig_of(args: argparse.Namespace) -> str:
-    """Return the file, kubectl's usual one if none is named; "" in a Pod, or without any."""
+    """Return the kubeconfig's path; "" means the Pod's service account."""
     if named := args.kubeconfig or os.environ.get("KUBECONFIG", ""):
         return named
     home = Path.home() / ".kube" / "config"

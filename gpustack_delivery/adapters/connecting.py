@@ -1,9 +1,8 @@
-"""Connects to a host by whichever of its addresses answers first, as browsers do (RFC 8305).
+"""TCP connections by Happy Eyeballs (RFC 8305).
 
-A name often has an address that leads nowhere, such as IPv6 on a node without a route for it. The
-next address is therefore tried after a quarter of a second, while the first may still answer, and
-all of them share the time of the call. An address that was overtaken or failed is tried last from
-then on; the others keep the resolver's order, which spreads the load of hosts with many.
+A host often has an unreachable address, such as IPv6 on a node without an IPv6 route. So a further
+address is tried in parallel every 250 ms, all within one timeout. Addresses that failed or lost the
+race are tried last next time; the others keep the resolver's order, which spreads the load.
 """
 
 from __future__ import annotations
@@ -44,11 +43,11 @@ def connected(
 
     Args:
         address: host and port.
-        seconds: how long it may take, all of the host's addresses together.
-        options: what `setsockopt` gets first.
+        seconds: the timeout for all of the host's addresses together.
+        options: `setsockopt` arguments, applied before connecting.
 
     Raises:
-        OSError: none could be reached, or the request was aborted.
+        OSError: no address could be reached, or the request was aborted.
     """
     host, port = address[0].strip("[]"), address[1]
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -83,7 +82,7 @@ class _Race:
         """Return the attempt that connected first.
 
         Raises:
-            OSError: there is none in time.
+            OSError: all attempts failed or timed out.
         """
         due = inf if seconds is None else _clock.monotonic() + seconds
         waiting = list(addresses)
@@ -100,7 +99,7 @@ class _Race:
         raise self._failure or OSError("the name has no address")
 
     def close(self) -> None:
-        """Give up every attempt that has not won."""
+        """Close the attempts that are still pending."""
         for connection, _ in self._running.values():
             connection.close()
 
@@ -122,7 +121,7 @@ class _Race:
             self._lost(number, begun)
 
     def _wait(self, seconds: float) -> _Attempt | None:
-        """Wait until an attempt ends, or for so long; return the one that connected."""
+        """Wait until an attempt ends or the timeout passes; return the one that connected."""
         ended = self._poll.poll(None if seconds == inf else seconds * 1000)
         for number, _ in ended:
             connection, address = self._running[number]
@@ -145,7 +144,7 @@ class _Race:
         self._failure = OSError(code, os.strerror(code))
 
     def _track(self, *connections: socket.socket) -> None:
-        """Let an abort of the request reach what is waited for.
+        """Register the sockets with the `OpenRequest`, so that it can abort them.
 
         Raises:
             OSError: the request was aborted.
@@ -154,25 +153,25 @@ class _Race:
             return
         self._open_request.wait_on(*connections)
         if self._open_request.aborted:
-            # Not the kernel's own word, a reset: urllib3 would go on to read an earlier answer.
+            # Not ECONNRESET, which urllib3 ignores to read the response anyway.
             raise OSError(errno.ECANCELED, "the request was aborted")
 
 
 class _Unreliable:
-    """Addresses that failed or were overtaken when they were last tried."""
+    """Addresses whose last attempt failed or lost the race."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._failed: dict[Any, None] = {}
 
     def last(self, addresses: Iterable[_Address]) -> list[_Address]:
-        """Return addresses in their order, but these at the end, the latest to fail last."""
+        """Move the failed addresses to the end, the most recent failure last."""
         with self._lock:
             failed = {sockaddr: number for number, sockaddr in enumerate(self._failed, 1)}
         return sorted(addresses, key=lambda address: failed.get(address.sockaddr, 0))
 
     def add(self, *sockaddrs: Any) -> None:
-        """Remember some, and forget the oldest beyond a number."""
+        """Record failures, keeping only the most recent ones."""
         with self._lock:
             for sockaddr in sockaddrs:
                 self._failed.pop(sockaddr, None)
@@ -181,7 +180,7 @@ class _Unreliable:
                 del self._failed[oldest]
 
     def discard(self, sockaddr: Any) -> None:
-        """Forget one: it has answered."""
+        """Forget the failure of an address that has connected."""
         with self._lock:
             self._failed.pop(sockaddr, None)
 
@@ -190,7 +189,7 @@ _unreliable: Final = _Unreliable()
 
 
 def _alternating(addresses: Sequence[_Address]) -> list[_Address]:
-    """Return addresses with their families in turns, the first one's first."""
+    """Interleave the address families, starting with that of the first address."""
     first = [each for each in addresses if each.family == addresses[0].family]
     others = [each for each in addresses if each.family != addresses[0].family]
     return [each for pair in zip_longest(first, others) for each in pair if each is not None]

@@ -1,8 +1,4 @@
-"""urllib3's connections, made so that another thread can abort them and a deadline ends them.
-
-`http` makes its requests to hubs and peers over them, `kube` those to the Kubernetes API. What
-urllib3 would say of its own retries is left out: whoever made the request says what came of it.
-"""
+"""urllib3 connections that honor a deadline and can be aborted from another thread."""
 
 from __future__ import annotations
 
@@ -23,16 +19,16 @@ from gpustack_delivery.adapters.tls import accept_usual
 
 
 def use_tracked_connections(manager: urllib3.PoolManager) -> urllib3.PoolManager:
-    """Let a pool manager make our connections from now on, and return it."""
-    # At DEBUG urllib3 logs request targets, and the query of a signed URL is a secret; at WARNING
-    # it tells, with the address of an object in it, what a line of ours tells as well.
+    """Make a pool manager use these connections, and return it."""
+    # At DEBUG urllib3 logs request targets, and the query of a signed URL is a secret. Its warnings
+    # about retries duplicate our own.
     logging.getLogger("urllib3").setLevel(logging.ERROR)
     manager.pool_classes_by_scheme = _POOL_CLASSES
     return manager
 
 
 class _TrackedConnection:
-    """A connection whose `OpenRequest` knows its socket before it waits for anything."""
+    """A mixin that registers the socket with the thread's `OpenRequest` before blocking."""
 
     sock: Any
     response_class: Any = DeadlineResponse
@@ -47,14 +43,14 @@ class _TrackedConnection:
 
     def connect(self) -> None:
         with self._distrusted_on_timeout():
-            super().connect()  # type: ignore[misc]  # the connection class beside this one
+            super().connect()  # type: ignore[misc]  # a mixin
 
     def getresponse(self) -> Any:
         open_request = current_request()
         if open_request is not None:
             open_request.wait_on(self.sock)
         with self._distrusted_on_timeout():
-            return super().getresponse()  # type: ignore[misc]  # as above
+            return super().getresponse()  # type: ignore[misc]  # a mixin
 
     @contextmanager
     def _distrusted_on_timeout(self) -> Iterator[None]:
@@ -78,7 +74,7 @@ class _TlsConnection(_TrackedConnection, HTTPSConnection):
         self.is_verified = True
 
     def _own_context(self) -> ssl.SSLContext:
-        """Return urllib3's own context, but for sockets that can be aborted in the handshake."""
+        """Return urllib3's default context, with an abortable handshake."""
         context = accept_usual(create_urllib3_context(cert_reqs=resolve_cert_reqs(self.cert_reqs)))
         context.sslsocket_class = TlsSocket
         if not (self.ca_certs or self.ca_cert_dir or self.ca_cert_data):

@@ -1,11 +1,8 @@
-"""When an answer has to be whole, however it comes in, and that its head is.
+"""An overall deadline for HTTP responses, and detection of truncated headers.
 
-A socket's timeout counts the silence between two bytes, and a byte now and then is enough to get
-past it: with headers, interim answers, trailers or compressed nothing that never end. So each read
-of an answer looks at the time that is left for all of it.
-
-`http` sets the time of a call, which holds for everything its thread reads meanwhile, a proxy's own
-answer included; `plugin_port` the time of a question.
+A socket timeout limits only the gap between two bytes. A server can evade it with endless headers,
+1xx responses, trailers or empty compressed blocks, so every read also checks the deadline. It
+applies to everything the thread reads, including a proxy's response to CONNECT.
 """
 
 from __future__ import annotations
@@ -26,9 +23,9 @@ _clock: Final = SystemClock()
 
 @contextmanager
 def due_in(seconds: float) -> Iterator[None]:
-    """Give everything that this thread reads of answers meanwhile so much time together.
+    """Set one deadline for all responses that this thread reads in the block.
 
-    A read that begins later raises TimeoutError; one that has begun ends by the socket's timeout.
+    A later read raises TimeoutError; one in progress is limited by the socket timeout.
     """
     entered = _DUE.set(_clock.monotonic() + seconds)
     try:
@@ -38,7 +35,7 @@ def due_in(seconds: float) -> Iterator[None]:
 
 
 def time_left(seconds: float | None) -> float | None:
-    """Return how long this thread may wait, at most so many seconds; None for ever."""
+    """Cap a timeout at this thread's deadline; None is unlimited."""
     due = _DUE.get()
     if due is None:
         return seconds
@@ -47,7 +44,7 @@ def time_left(seconds: float | None) -> float | None:
 
 
 class DeadlineResponse(HTTPResponse):
-    """An answer that is read in its thread's time, if it has one, and whose head is whole."""
+    """A response that honors its thread's deadline and rejects truncated headers."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -56,11 +53,11 @@ class DeadlineResponse(HTTPResponse):
             self.fp = io.BufferedReader(_DeadlineReader(self.fp.detach(), due))
 
     def begin(self) -> None:
-        """Read the head, and before it those of interim answers, of which `http.client` knows one.
+        """Read the status line and headers, skipping 1xx responses (`http.client` skips only 100).
 
         Raises:
-            RemoteDisconnected: the connection ended in it. `http.client` takes the end for the
-                head's, and half a number, a redirect or an error code for a whole one.
+            RemoteDisconnected: the connection ended within the headers. `http.client` would accept
+                a truncated length, Location or error code.
         """
         if self.headers is not None:
             return
@@ -81,7 +78,7 @@ class DeadlineResponse(HTTPResponse):
 
 
 class _LineReader:
-    """Reads lines, and knows the last one."""
+    """Wraps a reader and remembers the last line read."""
 
     def __init__(self, reader: Any) -> None:
         self._reader = reader
@@ -94,7 +91,7 @@ class _LineReader:
 
 
 class _DeadlineReader(io.RawIOBase):
-    """A socket's bytes until a time."""
+    """A raw stream that raises TimeoutError after a deadline."""
 
     def __init__(self, raw: io.RawIOBase, due: float) -> None:
         self._raw = raw

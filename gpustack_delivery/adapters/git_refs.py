@@ -1,11 +1,10 @@
-"""Which commit git advertises for a branch or tag, asked over HTTP without a git program.
+"""Resolves a branch or tag by git's smart HTTP protocol, to cross-check ModelScope's API.
 
-A repository's first answer to a clone is a list of its refs in packet lines: four hex digits of
-length, then `<commit> <ref>`, the first one with capabilities behind a NUL. An annotated tag has a
-second, peeled line (`<ref>^{}`) with the commit that the tag object points at. `HEAD` is never
-looked at: it would answer for the default branch in place of an unknown one.
+The ref advertisement consists of pkt-lines: four hex digits of length, then `<commit> <ref>`, the
+first with capabilities after a NUL. An annotated tag has a second, peeled line (`<ref>^{}`) with
+its commit. `HEAD` is ignored, so an unknown revision never resolves to the default branch.
 
-`modelscope` checks the hub's word against it. Rules: AR-MS-01.
+Rules: AR-MS-01.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ def advertised_commit(http: Http, repository: str, revision: str, token: Token |
     """Return the commit of a branch or tag; a tag comes first, peeled when it is annotated.
 
     Raises:
-        HubFault: `SourceUnavailable` for every failure, also a refusal: the hub has just answered
-            for this revision, so a git side that does not agree is a hub in trouble.
+        HubFault: always `SourceUnavailable`, even for a denial, because the hub's API has just
+            resolved this revision.
     """
     headers = {"User-Agent": "git/2.39", "Accept": _MEDIA_TYPE}
     if token:
-        # git's own way to carry a token; on redirects `Http` treats it as it treats a bearer.
+        # git uses basic authentication; on redirects `Http` drops it like a bearer token.
         credentials = b64encode(f"oauth2:{token.reveal()}".encode()).decode()
         headers["Authorization"] = f"Basic {credentials}"
     url = f"{repository}/info/refs?service=git-upload-pack"

@@ -1,8 +1,7 @@
-"""Two C libraries whose hashes keep their whole state in a flat structure: libcrypto and libnettle.
+"""ctypes bindings of libcrypto and libnettle, whose hash state can be saved and restored.
 
-The structures are copied out to a `HashState` and in again. Both libraries hash outside the
-interpreter lock and use the processor's own instructions. `find` takes the first one that loads
-and proves right, restored states included, against `hashlib`; `hashing` calls it.
+Both keep the state in a flat structure, use the CPU's SHA instructions and run without the GIL.
+`find` picks the first that loads and passes a self-test against `hashlib`.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ log = logging.getLogger(__name__)
 
 Open: TypeAlias = Callable[[str], ctypes.CDLL]
 _DIGEST_BYTES: Final = {"sha256": 32, "sha1": 20}
-# Room for a library whose structure is longer, so that it cannot write past ours.
+# Padding, in case a library's structure is larger than ours.
 _SPARE: Final = ("spare", ctypes.c_ubyte * 128)
 
 
 class ResumableHash(Protocol):
-    """A hash in a library's structure; see `hashing.Hasher`."""
+    """A `hashing.Hasher` that can always be saved."""
 
     def update(self, data: bytes | memoryview) -> None:
         """Add bytes."""
@@ -37,10 +36,10 @@ class ResumableHash(Protocol):
 
 
 class HashFactory(Protocol):
-    """Begins a hash, at a saved state if one is given."""
+    """Creates a hash, optionally from a saved state."""
 
     def __call__(self, algorithm: str, state: HashState | None = None) -> ResumableHash:
-        """Return it; `algorithm` is sha256 or sha1."""
+        """Return a `sha256` or `sha1` hash."""
 
 
 def _crypto_context(words: int, after_block: tuple[str, ...]) -> type[ctypes.Structure]:
@@ -71,7 +70,7 @@ def _nettle_context(words: int) -> type[ctypes.Structure]:
 
 
 class Libcrypto:
-    """OpenSSL's older functions, which libcrypto has kept."""
+    """OpenSSL's low-level SHA functions."""
 
     NAMES: ClassVar = ("libcrypto.so.3", "libcrypto.so.4", "libcrypto.so.1.1", "libcrypto.so")
     _CONTEXTS: ClassVar = {
@@ -111,9 +110,9 @@ class Libcrypto:
 
 
 class Libnettle:
-    """Nettle 3: its functions answer nothing, and a digest's length is an argument."""
+    """Nettle 3's SHA functions, which return no status."""
 
-    # Only by the number of that interface: the next one's digest functions take other arguments.
+    # Versioned names only: the digest functions of Nettle 4 take different arguments.
     NAMES: ClassVar = ("libnettle.so.8", "libnettle.so.7")
     _CONTEXTS: ClassVar = {name: _nettle_context(words) for name, words in WORDS.items()}
 
@@ -147,7 +146,7 @@ class Libnettle:
 
 
 def find(open_library: Open) -> HashFactory | None:
-    """Return the first library's hashes that prove right, None where there is none."""
+    """Return a factory for the first library that passes the self-test, or None."""
     for kind in (Libcrypto, Libnettle):
         for name in kind.NAMES:
             try:
@@ -180,7 +179,7 @@ def _proves_right(make: HashFactory, algorithm: str) -> bool:
 
 
 def _memory(data: bytes | memoryview) -> tuple[Any, ctypes.c_size_t]:
-    """Return what a C function needs to read bytes; a writable view is not copied."""
+    """Return a pointer and a length; a writable view is not copied."""
     if isinstance(data, memoryview) and (data.readonly or not data.nbytes):
         data = bytes(data)
     if isinstance(data, bytes):

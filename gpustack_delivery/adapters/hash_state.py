@@ -1,6 +1,4 @@
-"""A hash half done, as the download engine's checkpoints keep it: the same on every machine and in
-every library. `hashing` makes and reads them.
-"""
+"""The intermediate state of a hash, as download checkpoints store it."""
 
 from __future__ import annotations
 
@@ -10,21 +8,21 @@ from typing import Any, Final, Self
 
 BLOCK_BYTES: Final = 64
 WORDS: Final = {"sha256": 8, "sha1": 5}
-"""How many words of 32 bits an algorithm's chaining state has."""
+"""The number of 32-bit words in each algorithm's chaining state."""
 
 
 @dataclass(frozen=True, slots=True)
 class HashState:
-    """A hash half done, in no library's own form.
+    """A hash's state, independent of machine and library.
 
     Args:
         algorithm: `sha256` or `sha1`.
         words: the chaining state, 8 or 5 words of 32 bits.
-        byte_count: how many bytes went in, git's blob header among them.
+        byte_count: the bytes hashed so far, including git's blob header.
         tail: the last `byte_count % 64` bytes, which do not fill a block yet.
 
     Raises:
-        ValueError: the parts do not fit together.
+        ValueError: the fields are inconsistent.
     """
 
     algorithm: str
@@ -54,7 +52,7 @@ class HashState:
         """Read the JSON form.
 
         Raises:
-            ValueError: it is not one.
+            ValueError: it is malformed.
         """
         try:
             words = binascii.unhexlify(wire["words"])

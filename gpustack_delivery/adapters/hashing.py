@@ -1,16 +1,10 @@
-"""File hashes that can be put down and picked up again: SHA-256 and git's blob SHA-1.
+"""Resumable file hashes: SHA-256 and git's blob SHA-1.
 
-`hashlib` objects cannot be saved, so a download that resumes after a restart would have to read
-back what it already holds. The libraries of `hash_libraries` keep their whole state in a flat
-structure. What is kept is not that structure but a neutral `HashState`: the state words, the bytes
-hashed so far and the tail that does not fill a block yet; it means the same on every machine and
-library, so a node that loses one of them goes on with the other.
+`hashlib` objects cannot be saved, so a resumed download would have to read its partial file again.
+`hash_libraries` can export a portable `HashState` instead. If neither library is usable, `hashlib`
+is the fallback: `save` returns None, and a file interrupted by a restart starts over.
 
-`Hashing` looks for a library and proves it against `hashlib` when it is built. Where there is none,
-hashes come from `hashlib`, `save` returns None, and a file whose download was interrupted by a
-restart starts over.
-
-The download engine and the `verify` command call it. Rules: NS-DL-16, NS-DL-17, NS-DL-18.
+Rules: NS-DL-16, NS-DL-17, NS-DL-18.
 """
 
 from __future__ import annotations
@@ -28,16 +22,16 @@ log = logging.getLogger(__name__)
 
 
 class Hasher(Protocol):
-    """One file's hash while its bytes arrive in order. Not for two threads at once."""
+    """The incremental hash of one file; not thread-safe."""
 
     def update(self, data: bytes | memoryview) -> None:
-        """Add bytes; a writable, contiguous view is read in place, outside the interpreter lock."""
+        """Add bytes; a writable, contiguous view is read in place, without the GIL."""
 
     def hexdigest(self) -> str:
         """Return the lowercase hex digest; nothing may be added afterwards."""
 
     def save(self) -> HashState | None:
-        """Return the state at this byte, or None where states cannot be saved."""
+        """Return the current state, or None if it cannot be saved."""
 
 
 class _PlainHasher:
@@ -57,10 +51,10 @@ class _PlainHasher:
 
 
 class Hashing:
-    """The node's way to hash files; build one at start.
+    """Creates file hashers; the constructor picks the library, so create it once.
 
     Args:
-        open_library: how a shared library is loaded; raises OSError for one that is not there.
+        open_library: loads a shared library, or raises OSError.
     """
 
     def __init__(self, open_library: Open = ctypes.CDLL) -> None:
@@ -73,7 +67,7 @@ class Hashing:
 
     @property
     def resumable(self) -> bool:
-        """Say whether states can be saved and restored here."""
+        """Return whether states can be saved and restored here."""
         return self._make is not None
 
     def start(self, algorithm: str, size_bytes: int) -> Hasher:
@@ -85,7 +79,7 @@ class Hashing:
     def resume(
         self, state: HashState, algorithm: str, size_bytes: int, offset: int
     ) -> Hasher | None:
-        """Continue `offset` bytes into a file; None where the state is not of that very place."""
+        """Continue at `offset`; None if the state does not match it or cannot be restored."""
         plain = "sha1" if algorithm == "gitsha1" else algorithm
         expected = offset + len(_header(algorithm, size_bytes))
         if self._make is None or state.algorithm != plain or state.byte_count != expected:

@@ -1,10 +1,9 @@
-"""The node itself: its time, its filesystems and its mount table.
+"""The Linux implementations of `ports.Clock`, `ports.Disk` and `ports.Mounts`.
 
-This is the only module of the implementation that reads the time or sleeps. Its three classes
-stand behind the ports Clock, Disk and Mounts; the kernel's refusals leave as `HostFault` with the
-OSError as their cause, so that a caller who must tell a full disk from a broken one can.
+An OSError is raised as a `HostFault` and kept as its cause, so that a caller can tell a full disk
+from a broken one.
 
-The plugin and the worker build these at start. Rules: NS-MNT-05.
+Rules: NS-MNT-05.
 """
 
 from __future__ import annotations
@@ -38,10 +37,10 @@ class SystemClock:
 
     def now(self) -> float:
         """Return seconds since the epoch, UTC."""
-        return time.time()  # noqa: TID251 - this is the clock everyone else asks
+        return time.time()  # noqa: TID251 - this is the Clock
 
     def monotonic(self) -> float:
-        """Return seconds that never go back."""
+        """Return monotonic seconds."""
         return time.monotonic()
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
@@ -50,10 +49,10 @@ class SystemClock:
 
 
 class KernelDisk:
-    """Facts of real filesystems, and the calls that make bytes outlive a power cut.
+    """Usage, device numbers and fsync of real filesystems.
 
     Args:
-        direct_writes: whether large files are to be written past the page cache.
+        direct_writes: whether large files bypass the page cache.
     """
 
     direct_writes = False
@@ -62,7 +61,7 @@ class KernelDisk:
         self.direct_writes = direct_writes
 
     def usage(self, path: Path) -> FilesystemUsage:
-        """Return size and use; what only root may still fill counts as used."""
+        """Return size and usage; blocks reserved for root count as used."""
         with _host_fault("read the usage of the filesystem", path):
             facts = os.statvfs(path)
         total = facts.f_blocks * facts.f_frsize
@@ -73,7 +72,7 @@ class KernelDisk:
     def device(self, path: Path) -> str:
         """Return `major:minor` of the filesystem that holds a path, as in the mount table.
 
-        stat() has other numbers where a filesystem has subvolumes, as btrfs does.
+        `st_dev` differs from it on filesystems with subvolumes, such as btrfs.
         """
         with _host_fault("read the device of the filesystem", path):
             return _device_of(*_mount_of(path))
@@ -91,7 +90,7 @@ class KernelMounts:
     """The mount table of this process's mount namespace; changing it needs CAP_SYS_ADMIN.
 
     Args:
-        table_file: where the kernel shows the table.
+        table_file: the mountinfo file.
     """
 
     def __init__(self, table_file: Path = Path("/proc/self/mountinfo")) -> None:
@@ -101,9 +100,8 @@ class KernelMounts:
     def table(self) -> tuple[Mount, ...]:
         """Return every live mount in mount order.
 
-        The kernel hands the table out in pieces that may not fit together while mounts change. It
-        tells who polls the file of a change since it was opened or last polled; a reading without
-        one is a consistent table.
+        The file takes several reads, which are inconsistent if mounts change in between. The kernel
+        signals a change with POLLPRI, and the file is then read again.
         """
         with (
             self._serialized(),
@@ -120,13 +118,13 @@ class KernelMounts:
         raise HostFault("the mount table keeps changing while it is read; it will be read again")
 
     def is_shared(self, path: Path) -> bool:
-        """Say whether other mount namespaces, such as a Pod's, see what is mounted below a path."""
+        """Return whether mounts below a path propagate to other mount namespaces."""
         with _host_fault("read the mount that holds the folder", path):
             fields = _mount_line(_mount_of(path)[0])
         return any(field.startswith(b"shared:") for field in fields[6:-4])
 
     def bind_read_only(self, source: Path, target: Path) -> None:
-        """Bind a directory read-only, nosuid and nodev; either all of it holds or nothing stays."""
+        """Bind a directory read-only, nosuid and nodev; on failure nothing stays mounted."""
         with self._serialized(), _host_fault("mount the model read-only", target):
             try:
                 kernel.attach_read_only(source, target)
@@ -142,7 +140,7 @@ class KernelMounts:
             )
 
     def unmount(self, target: Path) -> None:
-        """Take the topmost mount off a target; one that is not mounted is no error."""
+        """Unmount the topmost mount of a target; do nothing if there is none."""
         with self._serialized(), _host_fault("unmount the target", target):
             try:
                 kernel.unmount(target)
@@ -152,10 +150,10 @@ class KernelMounts:
 
     @contextmanager
     def _serialized(self) -> Iterator[None]:
-        """Keep our own changes and readings apart, unless somebody takes unusually long.
+        """Serialize our own mounts, unmounts and table reads, on a best-effort basis.
 
-        Without it eight mounts at a time leave no reading whole, however often it is made again.
-        Nothing else depends on it, so nobody waits for a call that hangs on a dead filesystem.
+        Otherwise eight concurrent mounts exhaust the retries of `table`. Correctness does not
+        depend on the lock, so it times out in case its holder hangs on a dead filesystem.
         """
         ours = self._steady.acquire(timeout=PATIENCE_SECONDS)
         try:
@@ -166,7 +164,7 @@ class KernelMounts:
 
 
 def _mount_of(path: Path) -> tuple[bytes, int]:
-    """Return the id of the mount that holds a path, and the device number that stat() says."""
+    """Return the mount ID and `st_dev` of a path."""
     descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
     try:
         number = os.fstat(descriptor).st_dev
@@ -177,29 +175,29 @@ def _mount_of(path: Path) -> tuple[bytes, int]:
 
 
 def _mount_line(mount: bytes) -> list[bytes]:
-    """Return the fields of a mount's line by its id, none if it is not in the table."""
+    """Return the mountinfo fields of a mount ID, or an empty list."""
     lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
     return next((line.split(b" ") for line in lines if line.startswith(mount + b" ")), [])
 
 
-@lru_cache(16)  # the number tells a mount that got the id of an earlier one
+@lru_cache(16)  # mount IDs are reused, so `st_dev` is part of the key
 def _device_of(mount: bytes, number: int) -> str:
-    """Return the device of a mount by its id; `number` is what stat() says."""
+    """Return `major:minor` of a mount ID, falling back to `st_dev`."""
     if fields := _mount_line(mount):
         return fields[2].decode()
     return f"{os.major(number)}:{os.minor(number)}"
 
 
 def _is_harmless(target: Path) -> bool:
-    """Say whether a mount is read-only, nosuid and nodev; one that does not answer is not."""
+    """Return whether a mount is read-only, nosuid and nodev; False if statvfs fails."""
     with suppress(OSError):
         return os.statvfs(target).f_flag & _HARMLESS == _HARMLESS
     return False
 
 
-@lru_cache(_REMEMBERED_LINES)  # a mount call reads the table a few times, and most lines are old
+@lru_cache(_REMEMBERED_LINES)  # most lines are unchanged between reads
 def _parse_line(line: bytes) -> Mount:
-    """Read one line: id, parent, device, root, target, options, and more that is not needed."""
+    """Parse the first six fields of a mountinfo line."""
     _, _, device, root, target, options = line.split(b" ")[:6]
     return Mount(
         target=Path(_unescape(target)),

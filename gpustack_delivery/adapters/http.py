@@ -1,13 +1,10 @@
-"""HTTP to hubs and peers: pools, proxies, certificates and the credential rule in one place.
+"""The HTTP client for hubs and peers: pools, proxies, TLS and redirects.
 
-An `Http` carries out one configuration (`spec.hub`): which proxy, which targets go without it, and
-which CA certificates are trusted beside the system's. It makes two kinds of request. `call` is for
-answers that fit in memory, such as listings, and goes through `requests`. `stream` is for file
-content and goes through urllib3, reading straight into the caller's buffers. An `OpenRequest` lets
-another thread end either at any moment, even while it waits for the first byte.
+`call` is for responses that fit in memory, such as listings, and uses `requests`. `stream` is for
+file content and uses urllib3, reading directly into the caller's buffers. Another thread can abort
+either at any time through an `OpenRequest`.
 
-This is the only importer of `requests`; `huggingface`, `modelscope` and the download
-engine call it. Rules: NS-DL-11, NS-DL-22, NS-DL-23, NS-FR-01, NS-FR-08.
+Rules: NS-DL-11, NS-DL-22, NS-DL-23, NS-FR-01, NS-FR-08.
 """
 
 from __future__ import annotations
@@ -63,14 +60,14 @@ _DRAINED_BYTES: Final = 64 << 10
 
 
 class ResponseStream:
-    """An answer whose body is read piece by piece, by one thread.
+    """A streamed response; not thread-safe.
 
     Attributes:
         status: the HTTP status.
-        headers: its headers, names looked up in any case.
-        url: where the answer came from, after all redirects; it may be signed, so never say it.
-        declared_bytes: how long the body says it is; None when it does not say.
-        delimited: whether the end of the body shows; without it an early end looks like the end.
+        headers: the headers, with case-insensitive names.
+        url: the final URL after redirects; it may be signed, so never log it.
+        declared_bytes: the Content-Length, or None.
+        delimited: whether truncation is detectable, by a length or by chunked encoding.
     """
 
     def __init__(
@@ -92,7 +89,7 @@ class ResponseStream:
         """Read what has arrived, at most a view's length; 0 means that the body has ended.
 
         Raises:
-            TransportFault: the connection broke, stayed silent, or ended before the body did.
+            TransportFault: the connection broke, timed out, or ended before the body did.
         """
         with _failures():
             if self._response.chunked:
@@ -110,7 +107,7 @@ class ResponseStream:
         return count
 
     def close(self) -> None:
-        """Give the connection back when the body was read to its declared end; else close it."""
+        """Return the connection to the pool if the body was fully read; else close it."""
         if self._open_request is not None:
             self._open_request.release()
         if self._remaining == 0 and not self._response.chunked:
@@ -120,16 +117,16 @@ class ResponseStream:
 
 
 class Http:
-    """Requests under one configuration; safe for any number of threads.
+    """A client for one configuration (`spec.hub`); thread-safe.
 
     Args:
         proxy: the proxy of https targets; "" leaves the choice to the process environment.
-        no_proxy: the targets that go without it, as Go programs read such a list.
+        no_proxy: the hosts that bypass it, in Go's syntax.
         ca_pem: CA certificates that are trusted beside the system's.
-        verify: False for peers, whose self-signed certificates prove nothing: their content must.
-        environment: stands for the process environment.
-        timeout_seconds: how long a call may take, and a stream's other end be silent.
-        rate_limits: when servers may be asked again; without it the caller sees to that.
+        verify: False for peers: their certificates are self-signed, and their content is verified.
+        environment: replaces `os.environ`.
+        timeout_seconds: the deadline of a call, and the read timeout of a stream.
+        rate_limits: the shared rate limit state; without it, rate limits are not tracked.
 
     Raises:
         ConfigurationFault: the proxy or the certificates cannot be used.
@@ -173,13 +170,13 @@ class Http:
         follow: bool = True,
         limit_bytes: int = BODY_LIMIT_BYTES,
     ) -> HttpResponse:
-        """Make a small request and return its whole answer, whatever its status.
+        """Send a request and return the buffered response, whatever its status.
 
         `open_requests.tracked_by` lets another thread abort it. With a limit of 0 the body is not
         read, and may be of any size.
 
         Raises:
-            TransportFault: no answer, one that took over 30 seconds, or a body over the limit.
+            TransportFault: no response, a timeout, or a body over the limit.
         """
         chain = RedirectChain(url, token)
         with _failures(), released(), due_in(self._timeout):
@@ -210,10 +207,10 @@ class Http:
         headers: Mapping[str, str] | None = None,
         open_request: OpenRequest | None = None,
     ) -> ResponseStream:
-        """Ask for content and return its answer, whatever its status, with the body still to read.
+        """Send a GET and return the response with its body unread, whatever its status.
 
         Raises:
-            TransportFault: no answer came, or the request was aborted.
+            TransportFault: no response, or the request was aborted.
         """
         chain = RedirectChain(url, token)
         with tracked_by(open_request), _failures():
@@ -235,7 +232,7 @@ class Http:
                     return ResponseStream(response, chain.url, open_request)
 
     def _check_rate_limit(self, chain: RedirectChain) -> None:
-        """Send nothing to a server that wants no request now."""
+        """Raise RateLimited while the server's rate limit is exhausted."""
         limits = self._rate_limits
         if limits is not None and (seconds := limits.left(chain.url, chain.token)):
             raise RateLimited(seconds)
@@ -262,8 +259,7 @@ class Http:
 
 
 class _Session(requests.Session):
-    """A session that leaves redirects to `RedirectChain`; left to itself it reads their bodies
-    first."""
+    """Leaves redirects to `RedirectChain`; `requests` would read their whole bodies."""
 
     def get_redirect_target(self, resp: Any) -> None:
         return None
@@ -299,7 +295,7 @@ def _pool_manager(proxy: str, context: ssl.SSLContext) -> urllib3.PoolManager:
 
 
 def _follows(chain: RedirectChain, response: urllib3.HTTPResponse) -> bool:
-    """Take a redirect, keeping its connection where what is left of its body is small."""
+    """Follow a redirect, if it is one; a small body is drained to reuse the connection."""
     if not chain.follow(response.status, response.headers.get("Location")):
         return False
     if response.length_remaining is not None and response.length_remaining <= _DRAINED_BYTES:
@@ -321,7 +317,7 @@ def _read_body(raw: Any, limit_bytes: int) -> bytes:
 
 @contextmanager
 def _failures() -> Iterator[None]:
-    """Turn every way a transfer can fail into a `TransportFault`.
+    """Convert transport errors to `TransportFault`.
 
     The causes are not chained: their texts hold URLs, and those may be signed.
     """
@@ -330,4 +326,4 @@ def _failures() -> Iterator[None]:
     except RedirectRefused as refusal:
         raise TransportFault(str(refusal)) from None
     except (HTTPError, http.client.HTTPException, OSError, ValueError) as error:
-        raise transport_fault(error) from None  # what `requests` raises is an OSError
+        raise transport_fault(error) from None  # the errors of `requests` are OSErrors

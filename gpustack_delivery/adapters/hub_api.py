@@ -1,7 +1,8 @@
-"""What the hubs' adapters share: one request, its failures as verdicts, and the shape of answers.
+"""Requests, response decoding and errors shared by the hub clients.
 
-`huggingface` and `modelscope` build on it. Nothing is retried here: whoever asked decides when to
-ask again. Rules: NS-FR-01, NS-FR-02, NS-FR-03.
+Nothing is retried here; the caller decides when to retry.
+
+Rules: NS-FR-01, NS-FR-02, NS-FR-03.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ def checked_endpoint(endpoint: str) -> str:
     """Return a hub's endpoint without a trailing slash.
 
     Raises:
-        ConfigurationFault: it is no http or https URL with a host, or it carries more than that.
+        ConfigurationFault: it is not an http(s) URL with a host, or has credentials, a query or a
+            fragment.
     """
     try:
         parts = urlsplit(endpoint)
@@ -61,8 +63,8 @@ def call(
     """Make one request of a hub's API.
 
     Raises:
-        HubFault: `SourceUnavailable` when no usable answer came, `AccessDenied` when the credential
-            cannot even be sent.
+        HubFault: `SourceUnavailable` for a transport error, `AccessDenied` for a token that is not
+            a valid header value.
     """
     with _as_verdicts():
         return http.call(method, url, token=token, follow=follow, headers=headers)
@@ -81,21 +83,19 @@ def _as_verdicts() -> Iterator[None]:
 
 
 def ask_for_head(http: Http, url: str, token: Token | None) -> HttpResponse:
-    """Ask for a file's head without following a redirect.
-
-    Where it may be the call that is unknown, and no refusal, one byte is asked for instead.
+    """Send a HEAD without following redirects; if HEAD is unsupported, GET the first byte.
 
     Raises:
         HubFault: as `call`.
     """
-    plain = {"Accept-Encoding": "identity"}  # its length is the file's
+    plain = {"Accept-Encoding": "identity"}  # so that Content-Length is the file's size
     answer = call(http, "HEAD", url, token, follow=False, headers=plain)
     if answer.status not in _NO_HEAD or "X-Error-Code" in answer.headers:
         return answer
     first = {"Range": "bytes=0-0", **plain}
     with _as_verdicts():
         answer = http.call("GET", url, token=token, follow=False, headers=first, limit_bytes=0)
-    # 416: an empty file has no first byte, but whoever may not read it hears that before.
+    # 416 is an empty file; the hub checks access before the range.
     return replace(answer, status=200) if answer.status in {206, 416} else answer
 
 
@@ -115,7 +115,7 @@ def decode(answer: HttpResponse, shape: type) -> Any:
 
 
 def is_commit(text: object) -> bool:
-    """Say whether a value is a full commit: 40 lowercase hex digits."""
+    """Return whether a value is a full commit: 40 lowercase hex digits."""
     return isinstance(text, str) and _COMMIT.fullmatch(text) is not None
 
 
@@ -127,7 +127,7 @@ def escaped_repository(repository: str) -> str:
 def unavailable(
     message: str, *, detail: str = "", answered: bool = True, pause_seconds: float = 0.0
 ) -> HubFault:
-    """Return the fault of a hub from which nothing usable came."""
+    """Return a `SourceUnavailable` fault."""
     return HubFault(
         ResolutionReason.SOURCE_UNAVAILABLE,
         message,
@@ -138,7 +138,7 @@ def unavailable(
 
 
 def unexpected_response(answer: HttpResponse, said: str) -> HubFault:
-    """Return the fault of an answer that is neither success nor refusal.
+    """Return the fault for a response that is neither a success nor a denial.
 
     Args:
         said: the status, and the hub's own code if it has one.
@@ -151,12 +151,12 @@ def unexpected_response(answer: HttpResponse, said: str) -> HubFault:
 
 
 def invalid(message: str) -> HubFault:
-    """Return the fault of a listing that cannot be a manifest."""
+    """Return an `InvalidManifest` fault."""
     return HubFault(ResolutionReason.INVALID_MANIFEST, message)
 
 
 def too_large() -> HubFault:
-    """Return the fault of a listing over the cap."""
+    """Return a `ManifestTooLarge` fault."""
     return HubFault(
         ResolutionReason.MANIFEST_TOO_LARGE, f"the repository has over {MAX_ENTRIES} entries"
     )

@@ -1,12 +1,8 @@
-"""A time limit for everything that one question to a hub takes, and an end for all at once.
+"""An overall timeout for hub operations, and their cancellation.
 
-Each request has a limit of its own, but a listing makes as many as the repository has pages or
-directories. Five minutes are enough for any of them; what takes longer is a hub in trouble, and it
-holds a thread of the worker that other artifacts wait for, or a Pod of the node that hears no
-reason. When the worker's term ends, so does every question to a hub, in the middle of a request
-if need be.
-
-The worker's `artifact_sources` and the node's attempts use it.
+Each request has its own timeout, but a listing makes one request per page or directory. Without an
+overall limit, a slow hub would block a worker thread or leave a Pod waiting without a reason. The
+worker also cancels all operations when it loses its lease.
 """
 
 from __future__ import annotations
@@ -27,7 +23,7 @@ TOO_LONG: Final = f"the hub did not answer in full within {HUB_CALL_SECONDS / 60
 
 
 class HubTimeouts:
-    """Limits questions to hubs; safe from any thread."""
+    """Aborts hub operations on timeout or on `end`; thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -37,7 +33,7 @@ class HubTimeouts:
 
     @property
     def over(self) -> bool:
-        """Say whether `end` was called."""
+        """Return whether `end` was called."""
         return self._over
 
     @contextmanager
@@ -45,7 +41,7 @@ class HubTimeouts:
         """Abort this thread's requests when five minutes have passed.
 
         Raises:
-            HostFault: there is no thread left to watch the time.
+            HostFault: the timer thread cannot be started.
         """
         open_request = OpenRequest()
         until = self._clock.monotonic() + HUB_CALL_SECONDS
@@ -70,7 +66,7 @@ class HubTimeouts:
             watcher.join()
 
     def end(self) -> None:
-        """Abort every question that is under way, and each that begins from now on."""
+        """Abort all current and future operations."""
         with self._changed:
             self._over = True
             self._changed.notify_all()

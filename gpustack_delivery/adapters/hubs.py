@@ -1,4 +1,4 @@
-"""Makes the client of a hub; the one place that knows which class speaks to which."""
+"""The factory of hub clients."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from gpustack_delivery.vocabulary.node_store import HubAccess
 
 
 def hub_client(kind: HubKind, access: HubAccess, http: Http) -> Hub:
-    """Return the client of a hub at the endpoint that an access names.
+    """Return the client of a hub at its configured endpoint.
 
     Raises:
-        ConfigurationFault: it names none, or one that cannot be used.
+        ConfigurationFault: the endpoint is missing or invalid.
     """
     endpoint = access.endpoint(kind)
     match kind:

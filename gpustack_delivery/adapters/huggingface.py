@@ -1,4 +1,4 @@
-"""The Hugging Face hub's API, as far as artifacts need it: revisions, trees, access and file URLs.
+"""The Hugging Face client: revisions, trees, access checks and file URLs.
 
 Errors become a `ResolutionReason` from the status and the hub's own error code alone; bodies and
 headers are never repeated, because a proxy may have put anything there.
@@ -8,12 +8,10 @@ headers are never repeated, because a proxy may have put anything there.
     401, 403, any other 404                       AccessDenied: missing and private look the same
     everything else, and no answer                SourceUnavailable
 
-Mirrors know half of this API. Where one lacks the revision, the details of the repository or the
-head of a file tell its commit; where it lacks the listing, the details of the revision are read,
-and the heads of the files if these only name them; where it lacks HEAD, one byte is asked for. A
-missing call is not taken for a refusal.
+Mirrors often implement only part of the API, and a missing endpoint does not count as a denial.
+Without `revision`, the commit comes from the repository's details or a file's headers. Without
+`tree`, files come from the revision's details, or from a HEAD per file if those have no digests.
 
-The worker resolves and revalidates through it, the node plugin lists and downloads.
 Rules: AR-HF-01, AR-HF-02, AR-HF-03, NS-DL-03, NS-DL-10, NS-FR-02.
 """
 
@@ -55,14 +53,14 @@ _DEFAULT: Final = "main"
 
 
 class HuggingFace:
-    """One endpoint's hub; safe for any number of threads.
+    """`ports.Hub` for Hugging Face; thread-safe.
 
     Args:
         endpoint: an http or https URL with a host; a path prefix is kept.
-        http: how requests are made.
+        http: the HTTP client.
 
     Raises:
-        ConfigurationFault: the endpoint is no such URL.
+        ConfigurationFault: the endpoint is invalid.
     """
 
     def __init__(self, endpoint: str, http: Http) -> None:
@@ -106,14 +104,14 @@ class HuggingFace:
         return tuple(tree.files)
 
     def probe(self, repository: str, commit: str, token: Token | None) -> None:
-        """Ask for the head of one file: what a download would meet, without following it."""
+        """Check download access with a HEAD of one file, following no redirect."""
         url = self.file_url(repository, commit, self._any_path(repository, commit, token))
         answer = ask_for_head(self._http, url, token)
         if not 200 <= answer.status < 400:
             raise _refusal(answer)
 
     def accepts(self, token: Token) -> bool:
-        """Say whether the hub knows the token."""
+        """Return whether the token is valid."""
         try:
             answer = self._call("GET", f"{self._endpoint}/api/whoami-v2", token)
         except HubFault as fault:
@@ -127,7 +125,7 @@ class HuggingFace:
         return True
 
     def file_url(self, repository: str, commit: str, path: str) -> str:
-        """Return where a file is downloaded, each segment of its path escaped once."""
+        """Return a file's download URL, each path segment escaped once."""
         where = f"{escaped_repository(repository)}/resolve/{commit}/{_escaped(path)}"
         return f"{self._endpoint}/{where}"
 
@@ -140,19 +138,19 @@ class HuggingFace:
         return f"{url}/{_escaped(folder)}" if folder else url
 
     def _list_folder(self, tree: Tree, url: str, folder: str, token: Token | None) -> None:
-        """Add what is below a folder, from all pages.
+        """Add the entries below a folder, from all pages.
 
         Raises:
-            _CallMissing: the hub does not know the call.
+            _CallMissing: the hub has no `tree` endpoint.
         """
         url, read = f"{url}?recursive=true", set[str]()
         before, repeated = b"", 0
-        while url and repeated < _MOST_EMPTY:  # some hubs name a next page for ever
+        while url and repeated < _MOST_EMPTY:  # some hubs link to empty pages forever
             answer = self._call("GET", url, token) if read else self._ask(url, token)
             if not read and _lacks_call(answer, b"["):
                 raise _CallMissing(f"HTTP {answer.status}")
             if answer.status != 200 and (read or folder):
-                # The credential has just been good for this repository.
+                # Not a denial: an earlier request with this credential succeeded.
                 raise unexpected_response(
                     answer, f"HTTP {answer.status} for a later part of the list of files"
                 )
@@ -170,7 +168,7 @@ class HuggingFace:
     def _list_by_revision(
         self, repository: str, commit: str, token: Token | None, why: str
     ) -> tuple[ManifestEntry, ...]:
-        """Return every file by the details of a revision, for hubs that lack the listing."""
+        """List files from the revision's details, for hubs without `tree`."""
         url = self._api(repository, "revision", commit) + "?blobs=true"
         details = decode(_successful(self._ask(url, token)), dict)
         files = {name: read_sibling(item) for name, item in siblings(details)}
@@ -185,7 +183,7 @@ class HuggingFace:
     def _file_of_head(
         self, repository: str, commit: str, path: str, token: Token | None
     ) -> ManifestEntry:
-        """Return a file by its head, for hubs whose details of a revision have names alone."""
+        """Read a file's size and digest with a HEAD request."""
         answer = ask_for_head(self._http, self.file_url(repository, commit, path), token)
         if answer.status in {401, 403}:
             raise _refusal(answer)
@@ -198,10 +196,9 @@ class HuggingFace:
         return entry
 
     def _compare(self, commit: str, files: list[ManifestEntry]) -> None:
-        """Refuse a listing that is only a part of the names that came with the revision.
+        """Reject a listing that is a proper subset of the files that `resolve` saw.
 
-        A proxy that drops the `Link` header leaves out all pages but the first. Names that are not
-        the listing's at all say nothing about it.
+        That happens when a proxy drops the `Link` header, leaving only the first page.
         """
         named_at, names = self._named
         listed = {entry.path for entry in files}
@@ -215,7 +212,7 @@ class HuggingFace:
     def _commit_of_file(
         self, repository: str, revision: str, path: str, token: Token | None
     ) -> str:
-        """Return the commit that comes with a file of a revision, for hubs that tell it there."""
+        """Resolve a revision by the `X-Repo-Commit` header of one of its files."""
         if is_commit(revision):
             return revision
         if path:
@@ -243,7 +240,7 @@ class HuggingFace:
         return min(paths)
 
     def _ask(self, url: str, token: Token | None) -> HttpResponse:
-        """Get a URL, once more without its parameters where these may be what the hub lacks."""
+        """GET a URL; after a 400 or 422, retry without the query."""
         answer = self._call("GET", url, token)
         if answer.status in _BAD_REQUEST:
             answer = self._call("GET", url.partition("?")[0], token)
@@ -254,7 +251,7 @@ class HuggingFace:
 
 
 class _CallMissing(Exception):
-    """The hub does not know a call."""
+    """The hub does not implement an endpoint."""
 
 
 def _escaped(path: str) -> str:
@@ -263,14 +260,14 @@ def _escaped(path: str) -> str:
 
 
 def _lacks_call(answer: HttpResponse, begins: bytes) -> bool:
-    """Say whether nobody may have looked for what was asked: the hub itself gives a code.
+    """Return whether the endpoint seems unimplemented; real errors have `X-Error-Code`.
 
     Args:
-        begins: the first byte of the JSON that the call is answered with.
+        begins: the first byte of the expected JSON.
     """
     if "X-Error-Code" in answer.headers:
         return False
-    # Some servers answer every path that they do not know with their start page, or with nothing.
+    # Some servers answer unknown paths with 200 and their home page or an empty body.
     other = answer.status == 200 and not answer.body.lstrip(_SPACE).startswith(begins)
     return other or answer.status in _UNKNOWN_CALL
 

@@ -1,7 +1,8 @@
-"""Reads files as the Hugging Face hub tells of them: in a tree, in a revision, in a file's head.
+"""Parses Hugging Face file entries from a tree, a revision's details or a file's headers.
 
-All three have a file's size and digest; the manifest that comes of them is the same.
-`adapters/huggingface.py` asks for them. Rules: AR-HF-01, AR-HF-02.
+All three yield the same manifest.
+
+Rules: AR-HF-01, AR-HF-02.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ _ETAG: Final = re.compile(r'(?:W/)?"?([0-9a-f]{40}|[0-9a-f]{64})"?')
 
 
 def siblings(details: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield a revision's files, each with its name, as far as its details hold them."""
+    """Yield the name and entry of each well-formed item of a revision's `siblings`."""
     listed = details.get("siblings")
     for item in listed if isinstance(listed, list) else ():
         if isinstance(item, dict) and isinstance(name := item.get("rfilename"), str):
@@ -28,7 +29,7 @@ def siblings(details: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def read_sibling(item: Mapping[str, Any]) -> ManifestEntry | None:
-    """Return a file of a revision's details; None where they do not have its digest."""
+    """Parse an item of `siblings`; None if it lacks size or digest."""
     try:
         file = {
             "type": "file",
@@ -44,9 +45,9 @@ def read_sibling(item: Mapping[str, Any]) -> ManifestEntry | None:
 
 
 def read_head(path: str, headers: Mapping[str, str]) -> ManifestEntry | None:
-    """Return a file by its head, in which an LFS file's own digest and size are the linked ones."""
+    """Parse a file's headers, `X-Linked-*` for LFS; None if they lack size or digest."""
     etag = _ETAG.fullmatch(headers.get("X-Linked-Etag") or headers.get("ETag", ""))
-    # Where HEAD is unknown, this is the head of the first byte alone.
+    # Content-Range is present if a one-byte GET replaced the HEAD.
     whole = headers.get("Content-Range", "").rpartition("/")[2] or headers.get("Content-Length", "")
     size = headers.get("X-Linked-Size") or whole
     if etag is None or not size.isdecimal():

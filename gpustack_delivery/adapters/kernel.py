@@ -1,12 +1,9 @@
-"""The few Linux calls that Python does not offer, typed and with their errors raised as OSError.
+"""Linux system calls that Python lacks; failures raise OSError.
 
-Mounts are made by the mount API of Linux 5.12 where the kernel has it: a detached clone of the
-source gets its flags before it appears anywhere. `mount(2)` binds first and sets the flags by a
-remount, which no other mount namespace hears of: what kubelet's received by propagation would stay
-writable for good. So on older kernels a mount gets its flags where nobody looks, and a bind of it,
-which inherits them, is what the target shows.
-
-Only `adapters/host.py` calls this.
+On Linux 5.12 and later, a mount is a detached clone that gets its flags before it is attached.
+`mount(2)` sets flags by a remount, which does not propagate, so kubelet's copy would stay writable.
+On older kernels the remount therefore happens in a temporary directory, and the target is a bind of
+that, which inherits the flags.
 """
 
 from __future__ import annotations
@@ -52,10 +49,10 @@ class _MountAttributes(ctypes.Structure):
 
 
 def attach_read_only(source: Path, target: Path) -> None:
-    """Show a directory at a target, read-only, nosuid and nodev from its first moment.
+    """Bind a directory atomically as read-only, nosuid and nodev.
 
     Raises:
-        OSError: ENOSYS on a kernel before 5.12; otherwise what the kernel refused.
+        OSError: the mount failed; ENOSYS on a kernel before 5.12.
     """
     tree = _syscall(
         _SYS_OPEN_TREE,
@@ -86,10 +83,10 @@ def attach_read_only(source: Path, target: Path) -> None:
 
 
 def attach_by_stages(source: Path, target: Path) -> None:
-    """Do the same as every kernel can: bind and remount on a stage, then bind that at the target.
+    """Do what `attach_read_only` does with `mount(2)`, by way of a temporary mount.
 
     Raises:
-        OSError: what the kernel refused; the target shows nothing then.
+        OSError: the mount failed; nothing is mounted at the target.
     """
     kept = os.statvfs(source).f_flag & _KEPT_FLAGS
     stage = Path(tempfile.mkdtemp(prefix="gpustack-mount-"))
@@ -102,11 +99,11 @@ def attach_by_stages(source: Path, target: Path) -> None:
         finally:
             unmount(stage, detach=True)
     finally:
-        stage.rmdir()  # one empty directory, and never what might still be mounted there
+        stage.rmdir()  # not recursive, in case the source is still mounted there
 
 
 def unmount(target: Path, *, detach: bool = False) -> None:
-    """Take the topmost mount off a target, never through a symlink.
+    """Unmount the topmost mount of a target, without following a symlink.
 
     Raises:
         OSError: EINVAL when nothing is mounted there; EBUSY while it is in use, unless `detach`.
@@ -116,9 +113,9 @@ def unmount(target: Path, *, detach: bool = False) -> None:
 
 
 def allocate(descriptor: int, offset: int, size: int) -> None:
-    """Set blocks of a file aside, and let it grow over them.
+    """Allocate a range of a file with `fallocate(2)`, extending the file if needed.
 
-    `os.posix_fallocate` writes into every block where the filesystem cannot do it.
+    `os.posix_fallocate` would write to every block on a filesystem without support.
 
     Raises:
         OSError: EOPNOTSUPP on such a filesystem, ENOSPC on a full one.
@@ -133,7 +130,7 @@ def allocate(descriptor: int, offset: int, size: int) -> None:
 def start_writeback(descriptor: int, offset: int, size: int) -> None:
     """Ask the kernel to begin writing a range of a file, without waiting for it.
 
-    A hint: what cannot be written shows when the file is synced, so nothing is raised.
+    Errors are ignored, since fsync reports them later.
     """
     call = getattr(_libc, "sync_file_range", None)
     if call is not None:

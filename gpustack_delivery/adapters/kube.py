@@ -1,9 +1,7 @@
-"""The Kubernetes API over HTTPS: the real `ports.Kube`, as an identity of `kube_identity`.
+"""The Kubernetes API client: `ports.Kube` over HTTPS, with plain JSON objects.
 
-Requests and answers are plain JSON, encoded and decoded here, so no generated model stands between
-the wire and our records. Promises that the library does not make: a 401 makes a kubeconfig be read
-again, once; no redirect is followed, so the token goes nowhere else; and a program that is told to
-stop hangs up, whatever it waits for. Every failure leaves as a class of `errors.ApiFault`.
+A 401 reloads the kubeconfig and is retried once. Redirects are not followed, so the token goes
+nowhere else. Pending requests can be aborted at shutdown. Every failure is an `errors.ApiFault`.
 """
 
 from __future__ import annotations
@@ -39,11 +37,11 @@ if TYPE_CHECKING:
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 PAGE_SIZE: Final = 500
 REQUEST_SECONDS: Final = 30.0
-# A server sends a bookmark about once a minute, but one as old as 1.32 only of a kind that has
-# changed since it started. A connection that stays silent for longer is dead, or its kind at rest.
+# A server sends a bookmark about once a minute, but 1.32 does so only for kinds that changed since
+# it started. After a longer silence the connection may be dead, so the watch is reopened.
 WATCH_SILENCE_SECONDS: Final = 150.0
-# Once more at once, for a connection that the server had just closed. Retry-After is left to the
-# caller: urllib3 would sleep that long, and nothing could wake it.
+# One immediate retry, for a connection that the server has just closed. Retry-After is left to the
+# caller, because urllib3's sleep cannot be interrupted.
 _AGAIN: Final = urllib3.util.Retry(1, redirect=False, respect_retry_after_header=False)
 
 
@@ -54,18 +52,18 @@ def connect(
     account: Path = SERVICE_ACCOUNT,
     environment: Mapping[str, str] = os.environ,
 ) -> KubeClient:
-    """Return a client of the cluster that a kubeconfig names, or of the one we run in without one.
+    """Return a client for a kubeconfig, or an in-cluster client without one.
 
     Args:
         kubeconfig: one path, or several with colons between them.
-        context: which of its contexts, the current one unless given.
-        account: where a Pod finds its ServiceAccount.
-        environment: where a Pod finds the API server.
+        context: defaults to the current context.
+        account: the directory of the Pod's ServiceAccount files.
+        environment: holds the API server's address in a Pod.
 
     Raises:
         ConfigurationFault: the kubeconfig or the service account cannot be used.
     """
-    # The library behind it takes longer to import than all else that a command's --help needs.
+    # Imported late: `kubernetes` is slow to import, and --help does not need it.
     identity = importlib.import_module("gpustack_delivery.adapters.kube_identity")
     if kubeconfig:
         return KubeClient(identity.Kubeconfig(kubeconfig, context))
@@ -85,7 +83,7 @@ class _Call:
 
 
 class KubeClient:
-    """The Kubernetes API as one identity; `ports.Kube` says what each call means. Thread-safe."""
+    """Implements `ports.Kube` and `ports.ApiForwarder`; thread-safe."""
 
     def __init__(
         self,
@@ -99,7 +97,7 @@ class KubeClient:
         self._adopt()
 
     def within(self, seconds: float) -> KubeClient:
-        """Return a client of the same connections that gives silence up sooner, watches apart."""
+        """Return a client that shares the connections, with another timeout except for watches."""
         return KubeClient(self._identity, seconds, self._open_requests)
 
     @property
@@ -112,9 +110,9 @@ class KubeClient:
         self._pool = self._identity.pool
 
     def abort_requests(self) -> None:
-        """End every request that waits, and all that follow, as Unreachable; watches go on.
+        """Fail all pending and future requests with Unreachable; open watches continue.
 
-        What an aborted request was to change may be changed or not.
+        An aborted write may or may not have been applied.
         """
         self._open_requests.abort_all()
 
@@ -158,7 +156,7 @@ class KubeClient:
             return WatchStream(self._send(call, seconds=WATCH_SILENCE_SECONDS))
 
     def create(self, resource: Resource, body: Json, namespace: str = "") -> Json:
-        """Create an object, or ask a review."""
+        """Create an object, or submit a review."""
         namespace = namespace or (body.get("metadata") or {}).get("namespace", "")
         return self._object(_Call("POST", resource.path(namespace), body=body))
 
@@ -207,10 +205,10 @@ class KubeClient:
             return drain(self._send(call, seconds=timeout_seconds))
 
     def forward(self, forwarded: ForwardedRequest, *, timeout_seconds: float) -> ForwardedReply:
-        """Send a request as it is; its answer, good or bad, is the caller's to read and close."""
+        """Send a request unchanged; the caller must read or close the response."""
         with self._abortable():
             response = self._authorized(forwarded, timeout_seconds)
-        if response.status == 401:  # ours is the identity that was refused, not the caller's
+        if response.status == 401:  # our credentials were rejected, not the caller's
             raise _fault(response)
         return ForwardedResponse(response)
 
@@ -230,7 +228,7 @@ class KubeClient:
         return body
 
     def _send(self, call: _Call, *, seconds: float) -> Any:
-        """Send a call; return its open answer, which is good."""
+        """Send a request and return the unread response; raise for an error status."""
         headers = {"Accept": "application/json", "User-Agent": "gpustack-delivery"}
         if call.body is not None:
             headers["Content-Type"] = call.content_type
@@ -243,7 +241,7 @@ class KubeClient:
         return response
 
     def _authorized(self, forwarded: ForwardedRequest, seconds: float) -> Any:
-        """Send a request as ourselves, once more with a kubeconfig read again after a 401."""
+        """Send a request with our credentials; after a 401, reload them and retry once."""
         response = self._try(forwarded, seconds)
         if response.status == 401 and self._identity.reload():
             drain(response)

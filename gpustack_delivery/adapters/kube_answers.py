@@ -1,8 +1,7 @@
-"""What the Kubernetes API's answers mean: JSON objects, watch events, and the fault that a Status
-stands for.
+"""Decodes Kubernetes API responses: objects, watch events and errors.
 
-A Status's own message may name namespaces and objects, so it goes into a fault's `detail`, for the
-log; the text of the fault is the status code and reason alone. `kube` is the caller.
+A Status message may name namespaces and objects, so it goes only into a fault's `detail`. The
+fault's text is the status code and reason.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from gpustack_delivery.ports import WatchEvent
 from gpustack_delivery.vocabulary.resources import Json
 
 LONGEST_RETRY_AFTER_SECONDS: Final = 60.0
-"""A server may ask for a longer pause; it gets this one and then the next request."""
+"""The cap on a server's Retry-After."""
 
 _BY_CODE: Final[Mapping[int, type[ApiFault]]] = {
     401: Forbidden,
@@ -37,7 +36,7 @@ _BY_CODE: Final[Mapping[int, type[ApiFault]]] = {
 
 
 def decode(raw: bytes) -> Json | None:
-    """Return a JSON object, or None for bytes that are none."""
+    """Decode a JSON object; None for anything else."""
     try:
         body = msgspec.json.decode(raw)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -49,9 +48,9 @@ def read_change(line: bytes) -> WatchEvent:
     """Read one line of a watch.
 
     Raises:
-        Gone: the server forgot the version that the watch started from.
+        Gone: the watch's resourceVersion has expired.
         ApiFault: the event is another error.
-        Unreachable: the line is no event.
+        Unreachable: the line is not an event.
     """
     event = decode(line)
     if event is None or not isinstance(event.get("object"), dict):
@@ -62,7 +61,7 @@ def read_change(line: bytes) -> WatchEvent:
 
 
 def fault_of(code: int, body: bytes, *, retry_after: str = "") -> ApiFault:
-    """Return the fault that an answer stands for; its body need not be a Status."""
+    """Return the fault for an error response; its body need not be a Status."""
     status = decode(body) or {"message": body[:500].decode("utf-8", "replace")}
     fault = _from_status(code, status)
     if retry_after.isdecimal():

@@ -1,8 +1,7 @@
-"""Who we are to the Kubernetes API and how it is reached; the only importer of `kubernetes`.
+"""The API server's address and our credentials, from a kubeconfig or a service account.
 
-The library finds and reads the configuration: a kubeconfig with everything that can stand in one,
-or the service account of the Pod we run in. A Pod's bearer token is read again for every request,
-so a rotation is never noticed by a failure.
+This is the only module that imports `kubernetes`. A service account token is read for every
+request, so its rotation never causes a failure.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _log = logging.getLogger(__name__)
 
 
 class Kubeconfig:
-    """A kubeconfig file; credential plugins and expiry are the library's."""
+    """A kubeconfig; the library handles credential plugins and token expiry."""
 
     def __init__(self, path: str, context: str = "") -> None:
         self._path = path
@@ -38,20 +37,20 @@ class Kubeconfig:
         self.namespace = context_namespace(path, context)
 
     def reload(self) -> bool:
-        """Read the file again, for a token that was replaced in it or behind it."""
+        """Reload the file to pick up a rotated token; return whether that succeeded."""
         try:
             self._load()
-        except ConfigurationFault as fault:  # somebody is at it: what was read before still counts
+        except ConfigurationFault as fault:  # perhaps half written: keep the old configuration
             _log.error("%s", fault)
             return False
         return True
 
     def _load(self) -> None:
         settings = client.Configuration()
-        settings.host = ""  # the library's own default would hide that none is named
+        settings.host = ""  # the library's default would hide a missing server
         try:
             with _captured_log() as said:
-                config.load_kube_config(  # type: ignore[no-untyped-call]  # the library's gap
+                config.load_kube_config(  # type: ignore[no-untyped-call]  # the library is untyped
                     self._path,
                     context=self._context or None,
                     client_configuration=settings,
@@ -79,7 +78,7 @@ class Kubeconfig:
     def authorization(self) -> Token:
         """Return the Authorization header's value; empty for client certificates."""
         value = _header(self.settings)
-        if value is None:  # it was good when it was first read
+        if value is None:  # a refresh returned an invalid token
             raise Unreachable("the kubeconfig's new token is one that no header can carry")
         return Token(value)
 
@@ -91,7 +90,7 @@ class ServiceAccount:
         self._token = directory / "token"
         self._namespace = directory / "namespace"
         self.settings = client.Configuration()
-        loader = InClusterConfigLoader(  # type: ignore[no-untyped-call]  # the library's gap
+        loader = InClusterConfigLoader(  # type: ignore[no-untyped-call]  # the library is untyped
             token_filename=str(self._token),
             cert_filename=str(directory / "ca.crt"),
             try_refresh_token=False,
@@ -105,7 +104,7 @@ class ServiceAccount:
                 "or name a kubeconfig",
                 detail=str(error),
             ) from None
-        # What the environment names is the way to the hubs; the cluster is reached directly.
+        # The environment's proxy is meant for the hubs.
         self.settings.proxy = None
         self.pool = _pool(self.settings)
 
@@ -134,7 +133,7 @@ class ServiceAccount:
 
 @contextmanager
 def _captured_log() -> Iterator[list[str]]:
-    """Collect what the library says of a credential plugin, which it tells the root logger."""
+    """Capture the credential plugin errors that the library sends to the root logger."""
     said: list[str] = []
 
     def keep(record: logging.LogRecord) -> bool:
@@ -152,10 +151,10 @@ def _captured_log() -> Iterator[list[str]]:
 
 
 def _header(settings: client.Configuration) -> str | None:
-    """Return the Authorization header's value, None if no header can carry it.
+    """Return the Authorization header's value, or None if it is invalid.
 
-    An HTTP library prints a header that it refuses, so a bad one must not reach it. A token's file
-    may end in a newline, as for kubectl.
+    HTTP libraries quote an invalid header in their errors, so it must not reach them. Like kubectl,
+    this allows a trailing newline in a token file.
     """
     value = (settings.get_api_key_with_prefix("BearerToken", "authorization") or "").strip()
     return value if _fits(value) else None
@@ -167,6 +166,6 @@ def _fits(value: str) -> bool:
 
 def _pool(settings: client.Configuration) -> Any:
     settings.connection_pool_maxsize = _CONNECTIONS
-    # A watch on a connection that died is followed again after half a minute.
+    # Detects the dead connection of a watch within 30 seconds.
     settings.socket_options = tcp_keepalive_socket_options(idle=15, interval=5, count=3)
     return use_tracked_connections(rest.RESTClientObject(settings).pool_manager)

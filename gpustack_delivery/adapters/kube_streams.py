@@ -1,7 +1,4 @@
-"""Answers of the Kubernetes API as they come in: whole, line by line, or piece by piece.
-
-`kube` opens them. What a socket does when it is closed under its reader is understood here, once.
-"""
+"""Reads the bodies of Kubernetes API responses, whole or line by line."""
 
 from __future__ import annotations
 
@@ -24,7 +21,7 @@ _CHUNK_BYTES: Final = 1 << 16
 
 
 class WatchStream:
-    """An open watch: one JSON object a line; silence past the read timeout ends it."""
+    """An open watch: one JSON event per line, until it is closed or a read times out."""
 
     def __init__(self, response: Any) -> None:
         self._response = response
@@ -56,7 +53,7 @@ class WatchStream:
 
 
 class ForwardedResponse:
-    """The answer to a request that was passed on; satisfies `ports.ForwardedReply`."""
+    """Implements `ports.ForwardedReply`."""
 
     def __init__(self, response: Any) -> None:
         self._response = response
@@ -69,7 +66,7 @@ class ForwardedResponse:
         return str(self._response.headers.get(name, ""))
 
     def read(self) -> bytes:
-        """Return the whole body and end the exchange."""
+        """Return the whole body and release the connection."""
         return drain(self._response)
 
     def lines(self) -> Iterator[bytes]:
@@ -87,16 +84,16 @@ class ForwardedResponse:
             self._response.close()
 
     def close(self) -> None:
-        """End the exchange; a reader in another thread wakes and closes the connection."""
+        """Close the response; a reader in another thread wakes and closes the connection."""
         self._closed = True
-        with suppress(ValueError, RuntimeError, OSError):  # it had ended by itself
+        with suppress(ValueError, RuntimeError, OSError):  # closed already
             self._response.shutdown()
         if not self._reading:
             self._response.close()
 
 
 def drain(response: Any) -> bytes:
-    """Return a response's body and give its connection back."""
+    """Return a response's body and release its connection."""
     try:
         raw: bytes = response.read()
     except TRANSPORT_ERRORS as error:
@@ -106,7 +103,7 @@ def drain(response: Any) -> bytes:
 
 
 def unreachable(error: Exception, address: str = "") -> Unreachable:
-    """Return the fault that a transport's error is; `address` is the host and port asked."""
+    """Convert a transport error; `address` is the server's host and port."""
     who = f"the Kubernetes API at {address}" if address else "the Kubernetes API"
     why = _reason(error)
     return Unreachable(
@@ -116,7 +113,7 @@ def unreachable(error: Exception, address: str = "") -> Unreachable:
 
 
 def _reason(error: BaseException) -> str:
-    """Return the system's own words for a transport's error, "" if it has none."""
+    """Return the root cause of a transport error as text, or ""."""
     seen: list[BaseException] = []
     found: BaseException | None = error
     while found is not None and found not in seen:
@@ -127,7 +124,7 @@ def _reason(error: BaseException) -> str:
             return found.strerror
         inside = (getattr(found, "reason", None), *found.args)
         found = next((e for e in inside if isinstance(e, BaseException)), found.__cause__)
-    # Asked last: a refused connection is one of this class too.
+    # Checked last: urllib3's error for a refused connection is a subclass of its timeout.
     timed_out = any(isinstance(one, TransportTimeout) for one in seen)
     return "no answer in time" if timed_out else ""
 

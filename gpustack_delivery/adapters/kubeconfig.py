@@ -1,8 +1,7 @@
-"""What is wrong with a kubeconfig that could not be used: the file, the place in it, what to do.
+"""Diagnoses a kubeconfig that cannot be loaded: which file, which field, and what to do.
 
-The library that reads kubeconfigs lets its parsers' errors through, and its own texts may repeat a
-whole user entry with its token. So nothing of its errors is shown: `kube` asks here instead, and
-the files are read again with nothing else in mind.
+The library's errors may quote a user entry with its token, so they are never shown. This module
+parses the files again only to explain the failure.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ _DATA: Final = tuple(f"{name}-data" for name in _FILES[:3])
 
 
 class _KubeconfigError(Exception):
-    """Something found; the text follows the words `the kubeconfig`."""
+    """A problem, worded to follow `the kubeconfig`."""
 
 
 def kubeconfig_fault(named: str, context: str = "") -> str:
-    """Say what keeps kubeconfig files from being used, in words that follow `the kubeconfig`.
+    """Return why a kubeconfig is unusable, worded to follow `the kubeconfig`.
 
     Args:
         named: one path, or several with colons between them, as in $KUBECONFIG.
@@ -50,28 +49,28 @@ def context_namespace(named: str, context: str = "") -> str:
     try:
         _, merged = _read_all(named, context)
         _, found = _find(named, merged, "contexts", merged.get("current-context", ""))
-    except _KubeconfigError:  # the library could read it: the context says nothing of a namespace
+    except _KubeconfigError:  # the library accepted the file, so assume no namespace
         return ""
     return str(found.get("namespace") or "")
 
 
 def plugin_fault(named: str, said: str, context: str = "") -> str:
-    """Say why a user's credential plugin gave no credential, "" where the user has no plugin.
+    """Return why the credential plugin gave no credential; "" if there is no plugin.
 
     Args:
         named: as for `kubeconfig_fault`.
-        said: what came of running it.
+        said: the plugin's error output.
         context: as for `kubeconfig_fault`.
     """
     try:
         where, user = _judge(*_read_all(named, context))
-    except _KubeconfigError:  # the library could read it: there is no user
+    except _KubeconfigError:  # the library accepted the file, so it just has no user
         return ""
     plugin = user.get("exec")
     if not isinstance(plugin, dict):
         return ""
     command = str(plugin.get("command") or "")
-    # As kubectl does it: a relative path begins at the kubeconfig, a bare name is looked up.
+    # As in kubectl: a path is relative to the kubeconfig, and a bare name is looked up in PATH.
     program = str(Path(where).parent / command) if os.sep in command else command
     if shutil.which(program) is None:
         hint = " ".join(str(plugin.get("installHint") or "install it").split())
@@ -80,7 +79,7 @@ def plugin_fault(named: str, said: str, context: str = "") -> str:
 
 
 def _read_all(named: str, context: str) -> tuple[str, Mapping[str, Any]]:
-    """Return the last of the files that are there, and what all of them say together."""
+    """Return the last existing file and the merged content of all files."""
     files = [Path(path).expanduser() for path in named.split(os.pathsep) if path]
     present = [str(file) for file in files if os.path.lexists(file)]
     if not present:
@@ -115,7 +114,7 @@ def _read(file: str) -> Mapping[str, Any]:
 
 
 def _merge(merged: dict[str, Any], file: str, content: Mapping[str, Any]) -> None:
-    """Add one file's entries by name; the first of a name counts, and the last current context."""
+    """Merge one file; the first entry of a name wins, and the last current-context."""
     for key in _LISTS:
         known = merged.setdefault(key, {})
         for name, entry in _entries(file, key, content.get(key) or []):
@@ -142,7 +141,7 @@ def _entries(file: str, key: str, listed: object) -> Iterator[tuple[str, Mapping
 
 
 def _judge(file: str, merged: Mapping[str, Any]) -> tuple[str, Mapping[str, Any]]:
-    """Return the current user and the file it stands in."""
+    """Validate the current context; return the file that defines its user, and the user."""
     current = merged.get("current-context")
     if not isinstance(current, str) or not current:
         raise _KubeconfigError(
@@ -177,7 +176,7 @@ def _find(
 
 
 def _judge_files(file: str, entry: Mapping[str, Any]) -> None:
-    """Judge the files that an entry names and the content it carries in their place."""
+    """Validate an entry's file references and inline data."""
     for key in (*_FILES, *_DATA, "token"):
         if key in entry and not isinstance(entry[key], str):
             raise _KubeconfigError(f"{file} is wrong at `{key}`: it must be text")

@@ -1,7 +1,7 @@
-"""Puts a repository's tree together, and notices when a hub has not listed all of it.
+"""Assembles a repository's tree from listings and detects incomplete ones.
 
-A hub or mirror that ignores `recursive` names folders and leaves out what is in them. Git has no
-empty folders, so one with nothing below it has not been opened yet: it is then listed by itself.
+A mirror that ignores `recursive` returns folders without their content. Git has no empty folders,
+so a folder with no known entries is listed separately.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ class Tree:
         self._counted = 0
 
     def to_list(self) -> Iterator[str]:
-        """Yield each folder to be listed, "" for the root first, until none is left unopened.
+        """Yield the root (""), then every folder that has no known entries yet.
 
         Raises:
-            HubFault: the one before was listed, and nothing was found in it.
+            HubFault: the caller listed a folder and found nothing in it.
         """
         yield ""
         while waiting := sorted(self._folders - self._opened):
             for folder in waiting:
-                if folder not in self._opened:  # one above it may have brought it along
+                if folder not in self._opened:  # an earlier listing may have included it
                     yield folder
                 if folder not in self._opened:
                     raise unavailable(
@@ -38,7 +38,7 @@ class Tree:
                     )
 
     def count(self, entries: int) -> None:
-        """Count what a page or listing holds; an empty one too, so that they come to an end.
+        """Count a page's entries against the limit; an empty page counts as one.
 
         Raises:
             HubFault: `ManifestTooLarge`.
@@ -48,12 +48,12 @@ class Tree:
             raise too_large()
 
     def add_file(self, entry: ManifestEntry, listed: str) -> None:
-        """Add a file that was found when a folder was listed."""
+        """Add a file from the listing of the folder `listed`."""
         self._open_above(entry.path, listed)
         self.files.append(entry)
 
     def add_folder(self, path: str, listed: str) -> None:
-        """Add a folder that was found when another was listed."""
+        """Add a folder from the listing of the folder `listed`."""
         self._open_above(path, listed)
         self._folders.add(path)
 

@@ -1,4 +1,4 @@
-"""The ModelScope hub's API, with the cross-check that its answers about revisions need.
+"""The ModelScope client: revisions, trees, access checks and file URLs.
 
 Every JSON answer is an envelope of `Code`, `Message` and `Data`; only HTTP 200 with Code 200 is a
 success. For a revision it does not know the hub may silently answer for its default branch, so a
@@ -9,7 +9,6 @@ branch or tag is also looked up among the repository's git refs, and both must n
     401, 403, 404                           AccessDenied
     everything else, and no answer          SourceUnavailable
 
-The worker resolves and revalidates through it, the node plugin lists and downloads.
 Rules: AR-MS-01, AR-MS-02, AR-MS-03.
 """
 
@@ -40,7 +39,7 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 PAGE_ENTRIES: Final = 3000
-"""A listing of so many entries has been cut off; it is taken again directory by directory."""
+"""The hub truncates listings at this size; such a tree is listed directory by directory."""
 
 _SHA256: Final = re.compile(r"[0-9a-f]{64}")
 _NO_REVISION: Final = 10990101004
@@ -48,14 +47,14 @@ _NO_ACCESS: Final = frozenset({10010205001, 10010200001})
 
 
 class ModelScope:
-    """One endpoint's hub; stateless, safe for any number of threads.
+    """`ports.Hub` for ModelScope; thread-safe.
 
     Args:
         endpoint: an http or https URL with a host; a path prefix is kept.
-        http: how requests are made.
+        http: the HTTP client.
 
     Raises:
-        ConfigurationFault: the endpoint is no such URL.
+        ConfigurationFault: the endpoint is invalid.
     """
 
     def __init__(self, endpoint: str, http: Http) -> None:
@@ -63,7 +62,7 @@ class ModelScope:
         self._http = http
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
-        """Return the commit of a branch or tag, on which hub and git agree; a commit is itself."""
+        """Resolve a branch or tag by both the API and git; a commit is returned unchanged."""
         if is_commit(revision):
             return revision
         query = urlencode({"Ref": revision, "PageSize": 1})
@@ -86,7 +85,7 @@ class ModelScope:
     def list_tree(
         self, repository: str, commit: str, token: Token | None
     ) -> tuple[ManifestEntry, ...]:
-        """Return every file at a commit; a listing that was cut off is taken by directories."""
+        """Return every file at a commit, directory by directory if the listing is truncated."""
         tree = Tree()
         for folder in tree.to_list():
             try:
@@ -95,7 +94,7 @@ class ModelScope:
                     items = self._items(repository, commit, token, folder, deep=False)
             except HubFault as fault:
                 if folder and fault.reason is ResolutionReason.ACCESS_DENIED:
-                    # The credential has just been good for this repository.
+                    # Not a denial: an earlier request with this credential succeeded.
                     raise unavailable(f"a folder cannot be listed: {fault}") from None
                 raise
             if len(items) >= PAGE_ENTRIES:
@@ -109,7 +108,7 @@ class ModelScope:
         return tuple(tree.files)
 
     def probe(self, repository: str, commit: str, token: Token | None) -> None:
-        """Ask for the head of one file: what a download would meet, without following it."""
+        """Check download access with a HEAD of one file, following no redirect."""
         items = self._items(repository, commit, token, "", deep=False)
         paths = [_path(item) for item in items if _kind(item) == "blob"]
         if not paths:
@@ -122,7 +121,7 @@ class ModelScope:
             raise _refusal(answer)
 
     def accepts(self, token: Token) -> bool:
-        """Say whether the hub knows the token."""
+        """Return whether the token is valid."""
         try:
             url = f"{self._endpoint}/openapi/v1/users/me"
             answer = call(self._http, "GET", url, token, follow=False)
@@ -137,7 +136,7 @@ class ModelScope:
         return True
 
     def file_url(self, repository: str, commit: str, path: str) -> str:
-        """Return where a file is downloaded."""
+        """Return a file's download URL."""
         query = urlencode({"Revision": commit, "FilePath": path}, errors="surrogatepass")
         return f"{self._model(repository)}/repo?{query}"
 
@@ -196,7 +195,7 @@ def _refusal(answer: HttpResponse) -> HubFault:
 def _kind(item: Any) -> str:
     """Return `tree` or `blob`; anything else cannot be delivered."""
     kind = item.get("Type") if isinstance(item, dict) else None
-    if kind not in ("tree", "blob"):  # a tuple: what stands there may not even be hashable
+    if kind not in ("tree", "blob"):  # not a set: `kind` may be unhashable
         raise invalid(
             f"the listing holds an entry that is neither file nor directory: {kind!a:.40}"
         )

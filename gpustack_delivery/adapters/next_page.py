@@ -1,7 +1,8 @@
-"""Where Hugging Face's next page of a listing is: on the endpoint itself, or nowhere.
+"""Hugging Face pagination by the `Link` header.
 
-It gets the token too. Mirrors pass on the public hub's link as it is, and a hub behind a proxy that
-speaks https for it names http, or its own port: such a page is asked for at the endpoint.
+The next request carries the token, so it may go only to the configured endpoint. Mirrors pass on
+the public hub's links, and a hub behind a TLS proxy links to http or to an internal port; such
+links are rewritten to the endpoint.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _NEXT: Final = re.compile(r';\s*rel\s*=\s*"?([^";]*)"?', re.IGNORECASE)
 
 
 def next_page(endpoint: str, answer: HttpResponse) -> str:
-    """Return the URL of the page that follows an answer, "" after the last one.
+    """Return the URL of the next page, or "" after the last one.
 
     Raises:
         HubFault: the link cannot be read, or leads to another host.

@@ -1,11 +1,8 @@
-"""Requests that wait for an answer, and how another thread aborts them.
+"""Aborts in-flight requests from another thread.
 
-A thread that waits for bytes sits in the kernel; only shutting its socket down wakes it. `abort`
-may come at any moment, even before there is a socket: the request then ends as soon as it has one.
-`connecting` and `connections` name the socket, and `http` releases it again; watchdogs and
-cancellation abort. Name resolution alone cannot be aborted: the resolver's own timeout limits it.
-
-Every request that a thread makes inside `tracked_by` is aborted by that `OpenRequest`.
+Only shutting down its socket wakes a thread that is blocked on a read. Inside `tracked_by`,
+connections register their sockets with the `OpenRequest`. A request aborted before it has a socket
+fails as soon as it gets one. DNS lookups cannot be aborted; the resolver's timeout limits them.
 """
 
 from __future__ import annotations
@@ -21,7 +18,7 @@ from typing import Final
 
 
 class OpenRequest:
-    """One request, or one after another on the same thread; abort them from any other thread."""
+    """A handle by which any thread can abort the requests of one thread."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -30,18 +27,18 @@ class OpenRequest:
 
     @property
     def aborted(self) -> bool:
-        """Say whether the request was aborted."""
+        """Return whether the request was aborted."""
         return self._aborted
 
     def wait_on(self, *waited_on: socket.socket | None) -> None:
-        """Name the sockets the request now waits on: one, but while it connects."""
+        """Register the request's current sockets; there are several only while it connects."""
         with self._lock:
             self._sockets = waited_on
             if self._aborted:
                 self._shut()
 
     def release(self) -> None:
-        """Let go of the socket: the answer is read, and the connection is the pool's again."""
+        """Unregister the socket, because its connection returns to the pool."""
         with self._lock:
             self._sockets = ()
 
@@ -73,13 +70,13 @@ def tracked_by(open_request: OpenRequest | None) -> Iterator[None]:
 
 
 def current_request() -> OpenRequest | None:
-    """Return what aborts this thread's requests, if anything does."""
+    """Return this thread's `OpenRequest`, if it has one."""
     return _CURRENT.get()
 
 
 @contextmanager
 def released() -> Iterator[None]:
-    """Let go of the socket in the end: it may be another request's by then."""
+    """Release this thread's socket on exit, since another request may reuse it."""
     try:
         yield
     finally:
@@ -88,7 +85,7 @@ def released() -> Iterator[None]:
 
 
 class OpenRequests:
-    """The requests of one client that wait for an answer; all can be aborted at once."""
+    """The in-flight requests of one client."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -116,7 +113,7 @@ class OpenRequests:
                 self._active.discard(open_request)
 
     def abort_all(self) -> None:
-        """Abort every request that waits, and refuse each that would follow."""
+        """Abort all current and future requests."""
         with self._lock:
             self._ended = True
             running = tuple(self._active)
@@ -127,8 +124,8 @@ class OpenRequests:
 class TlsSocket(ssl.SSLSocket):
     """A TLS connection that can be aborted during its handshake."""
 
-    def do_handshake(self, block: bool = False) -> None:  # noqa: FBT001, FBT002 - as it is inherited
-        """Shake hands; see the base class."""
+    def do_handshake(self, block: bool = False) -> None:  # noqa: FBT001, FBT002 - inherited signature
+        """Register the socket, then perform the handshake."""
         if open_request := _CURRENT.get():
             open_request.wait_on(self)
         super().do_handshake(block)

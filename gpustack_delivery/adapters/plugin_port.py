@@ -1,7 +1,7 @@
-"""Reads a running plugin's own port: what it is downloading right now.
+"""The client of a plugin's `/model/downloads` endpoint.
 
-The port's certificate is self-signed by contract and the answer is public among the cluster's
-Pods, so no certificate is checked, no credential is sent, and no proxy stands between.
+By contract the certificate is self-signed and any Pod may read the response, so the client verifies
+no certificate, sends no credential and uses no proxy.
 
 Rules: NS-MET-09, VW-PRG-02.
 """
@@ -22,7 +22,7 @@ _PIECE_BYTES: Final = 1 << 16
 
 
 class PluginPort:
-    """Asks plugins; satisfies `ports.PluginDownloads`."""
+    """Implements `ports.PluginDownloads`."""
 
     def __init__(self) -> None:
         self._tls = ssl.create_default_context()
@@ -33,7 +33,7 @@ class PluginPort:
         """Return the body of a plugin's running downloads.
 
         Raises:
-            HostFault: there was no good answer in time, or one that is too large.
+            HostFault: the request failed or timed out, or the response is too large.
         """
         connection = http.client.HTTPSConnection(
             address, port, timeout=timeout_seconds, context=self._tls

@@ -1,4 +1,4 @@
-"""Which proxy a request takes: the specification's rule, in the meaning Go programs give it.
+"""Selects the proxy for a URL, with Go's semantics.
 
 A proxy from the configuration serves https targets only; without one the process environment
 decides (`HTTP_PROXY`, `HTTPS_PROXY`, `NO_PROXY`, upper case before lower). In both cases the
@@ -6,7 +6,7 @@ noProxy list means what it means to Go's `httpproxy`: `*`, addresses, networks, 
 subdomains), `.name` and `*.name` (subdomains alone), each with an optional port; `localhost` and
 loopback addresses never take a proxy. Other spellings of a list are read too.
 
-`adapters/http.py` asks it for every hop. Rules: NS-DL-11, NS-FR-01.
+Rules: NS-DL-11, NS-FR-01.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class ProxyRule:
         """Build the rule of a configured proxy.
 
         Raises:
-            ConfigurationFault: it is no http or https URL with a host, or it carries credentials.
+            ConfigurationFault: it is not an http(s) URL with a host, or it has credentials.
         """
         checked = _checked(proxy, "the configured proxy")
         if "@" in urlsplit(checked).netloc:
@@ -77,7 +77,7 @@ class ProxyRule:
         for scheme in ("http", "https"):
             name = f"{scheme}_proxy"
             value = environment.get(name.upper()) or environment.get(name, "")
-            # In a CGI program HTTP_PROXY is a header that the client of the program chose.
+            # Under CGI the client controls HTTP_PROXY through a header ("httpoxy").
             if value and not (scheme == "http" and "REQUEST_METHOD" in environment):
                 full = value if "://" in value else f"http://{value}"
                 proxies[scheme] = _checked(full, f"the environment's {name.upper()}")

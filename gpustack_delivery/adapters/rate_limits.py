@@ -1,9 +1,8 @@
-"""How long a server wants to be left alone, and that nobody asks it before.
+"""Tracks servers' rate limits, so that no request is sent while one is exhausted.
 
-Hugging Face counts requests in windows of five minutes and says in `RateLimit` how many are left
-and when the next window begins; others send older forms of it, or `Retry-After`. All clients of a
-process share what one of them heard, because the server counts them together: by credential, or by
-address without one.
+Hugging Face counts requests in five-minute windows and reports the remainder and the reset time in
+`RateLimit`; other servers send older forms of it, or `Retry-After`. All clients of a process share
+this state, because servers count by credential or by address.
 """
 
 from __future__ import annotations
@@ -20,23 +19,23 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 
 LONGEST_SECONDS: Final = 3600.0
-"""A server may ask for more; it gets this much and then the next request."""
+"""The cap on the pause that a server can ask for."""
 
 _PARAMETER: Final = re.compile(r"\b(r|t|remaining|reset)\s*=\s*(\d{1,12})\b")
 _SECONDS: Final = re.compile(r'[\s"]*(\d{1,20}(?:\.\d+)?)\s*s?[\s"]*(?:,.*)?')
-_EPOCH: Final = 10**9  # some say when a window ends, not in how many seconds
+_EPOCH: Final = 10**9  # a larger reset value is a Unix time, not a duration
 _SPENT: Final = 429
 
 
 def asked_pause(headers: Mapping[str, str], now: float) -> float:
-    """Return for how many seconds an answer asks for no further request.
+    """Return how many seconds a response asks the client to wait.
 
     Args:
-        headers: the answer's; what cannot be read in them asks for nothing.
-        now: seconds since the epoch, where the answer does not say when it was sent.
+        headers: the response's headers; malformed values are ignored.
+        now: seconds since the epoch, used if there is no Date header.
     """
     sent = _time_of(headers.get("Date"), now)
-    # One more, because the seconds are whole ones.
+    # Add a second, because the server rounds down.
     ends = [int(end) + 1.0 for left, end in _windows(headers) if int(left) == 0]
     windows = [end - sent if end > _EPOCH else end for end in ends]
     seconds = max(windows) if windows else _retry_after(headers.get("Retry-After"), sent)
@@ -44,9 +43,9 @@ def asked_pause(headers: Mapping[str, str], now: float) -> float:
 
 
 def _windows(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Yield how many requests are left in each window, and its end.
+    """Yield the remaining requests and the reset time of each window.
 
-    `"api";r=0;t=9` has had other forms: `limit=5, remaining=0, reset=9`, or a header for each.
+    Accepts `"api";r=0;t=9`, the older `limit=5, remaining=0, reset=9`, and separate headers.
     """
     stated = headers.get("RateLimit", "")
     found = [dict(_PARAMETER.findall(one)) for one in re.split(",(?=.*;)", stated)]
@@ -65,7 +64,7 @@ def _retry_after(value: str | None, sent: float) -> float:
 
 
 def _time_of(date: str | None, otherwise: float) -> float:
-    """Return a date in seconds since the epoch; without a time zone it is in GMT, as all are."""
+    """Parse an HTTP date to seconds since the epoch; the default time zone is GMT."""
     try:
         read = parsedate_to_datetime(date or "")
         return (read if read.tzinfo else read.replace(tzinfo=UTC)).timestamp()
@@ -74,7 +73,7 @@ def _time_of(date: str | None, otherwise: float) -> float:
 
 
 class RateLimits:
-    """The servers that want no request now; safe for any number of threads."""
+    """The exhausted rate limits and their reset times; thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -82,7 +81,7 @@ class RateLimits:
         self._until: dict[tuple[str, bool, int], float] = {}
 
     def left(self, url: str, token: Token | None) -> float:
-        """Return for how many seconds a URL's server is to be left alone, 0 for not at all."""
+        """Return the seconds until a request to a URL is allowed, or 0."""
         key = _counted_as(url, token)
         with self._lock:
             left = self._until.get(key, 0.0) - self._clock.monotonic()
@@ -93,9 +92,9 @@ class RateLimits:
     def record(
         self, url: str, token: Token | None, status: int, headers: Mapping[str, str]
     ) -> float:
-        """Note an answer; return for how many seconds it asks for no further request."""
+        """Record a response and return how many seconds it asks the client to wait."""
         seconds = asked_pause(headers, self._clock.now())
-        # What a Retry-After asks for speaks of one call, unless all requests are spent.
+        # Except on a 429, Retry-After applies only to the request that got it.
         if seconds and (status == _SPENT or "Retry-After" not in headers):
             with self._lock:
                 self._until[_counted_as(url, token)] = self._clock.monotonic() + seconds
@@ -103,6 +102,6 @@ class RateLimits:
 
 
 def _counted_as(url: str, token: Token | None) -> tuple[str, bool, int]:
-    """Return what a server counts together: listings and files apart, and each credential."""
+    """Return a request's rate limit bucket: server, API or download, and credential."""
     parts = urlsplit(url)
     return parts.netloc, "/api/" in parts.path, hash(token)

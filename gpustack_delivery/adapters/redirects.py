@@ -1,11 +1,9 @@
-"""Following redirects by hand, so that one rule decides where a credential goes.
+"""Follows redirects and decides whether the credential is forwarded.
 
-A credential travels only while every hop stays with the host and port it was given for and never
-leaves https; the first hop that does not hold to this drops it, and no later hop takes it up again,
-not even one that leads back. A chain has at most ten redirects. Some hubs answer under two names:
-these count as one host, as for the hubs' own clients.
+The credential is dropped at the first hop that changes host or port or downgrades to http, and is
+not restored even if a later hop leads back. A hub's aliases count as one host, as in its own
+client. A chain has at most ten redirects.
 
-`adapters/http.py` walks every chain with this, for listings and for downloads alike.
 Rules: NS-DL-22, NS-DL-23.
 """
 
@@ -27,23 +25,23 @@ _SAME_HUB: Final = {
 
 
 class RedirectRefused(Exception):
-    """A redirect that leads nowhere we go; the text says why, without any URL."""
+    """A redirect that is not followed; the message has no URL."""
 
 
 class RedirectChain:
-    """One request on its way: where it goes next, and whether the credential still goes with it."""
+    """A request's current URL and credential as it is redirected."""
 
     def __init__(self, url: str, token: Token | None) -> None:
         self.url = url
         self.token = token
-        self.trusted = True  # nothing secret goes along any more once this is False
+        self.trusted = True  # False once credentials must no longer be sent
         self._redirects = 0
 
     def follow(self, status: int, location: str | None) -> bool:
-        """Take a redirect; False when the answer is none.
+        """Follow a redirect; False if the response is not one.
 
         Raises:
-            RedirectRefused: one too many, or one to something that is not http or https.
+            RedirectRefused: too many redirects, or the target is not an http(s) URL.
         """
         if status not in _STATUSES or not location:
             return False
@@ -59,7 +57,7 @@ class RedirectChain:
 
 def _resolve(url: str, location: str) -> str:
     """Return the absolute target, without user, password and fragment."""
-    # Header bytes are read as latin-1: what is not ASCII is some encoding's raw bytes.
+    # Headers are decoded as latin-1, so this recovers the raw bytes.
     escaped = quote(location.encode("latin-1", "replace"), safe=_ASCII)
     try:
         parts = urlsplit(urljoin(url, escaped))
@@ -75,10 +73,10 @@ _ASCII: Final = "".join(chr(code) for code in range(0x21, 0x7F))
 
 
 def same_place(before: str, after: str) -> bool:
-    """Say whether a credential for one URL may go to another: host, port, and https kept.
+    """Return whether a credential may be forwarded: same host and port, and no downgrade.
 
     Raises:
-        ValueError, KeyError: the second is no http or https URL.
+        ValueError, KeyError: `after` is not an http(s) URL.
     """
     old, new = urlsplit(before), urlsplit(after)
     if old.scheme == "https" and new.scheme == "http":
@@ -91,6 +89,6 @@ def same_place(before: str, after: str) -> bool:
 
 
 def _place(parts: SplitResult) -> tuple[str | None, int]:
-    """Return host and port, a hub's under its main name; over http anybody could answer for it."""
+    """Return host and port; hub aliases apply only to https, which authenticates the host."""
     host, port = parts.hostname, parts.port or _PORTS[parts.scheme]
     return (_SAME_HUB.get(host or "", host) if parts.scheme == "https" else host), port

@@ -1,19 +1,12 @@
-"""Being told to stop, by SIGTERM or SIGINT, and never missing it.
+"""Graceful shutdown on SIGTERM and SIGINT.
 
-Python runs its signal handlers on the main thread alone, and the kernel may hand a process's signal
-to another: to one that is just being started, for instance. A main thread that waits on a lock then
-sleeps on, with the handler due and nothing to wake it; on a busy machine one stop in some dozens
-was lost that way. So there is no handler. Every thread holds the signals back, and one waits for
-them by name.
+Python runs signal handlers only on the main thread, but the kernel may deliver a signal to any
+thread. A main thread that is blocked on a lock then never runs the handler. So long-running
+commands use `shutdown_signals`, which blocks the signals in all threads and receives them with
+`sigwait`. Commands that never block for long use `interruptible`, an ordinary handler.
 
-Commands that run until they are stopped use `shutdown_signals`. A command that ends by itself, and
-waits in short steps alone, cannot sleep on for long: `interruptible` gives it a handler.
-
-A program has a grace period between signal and kill. What it has begun may come to its end for
-the first seconds of it; then `Shutdown.on_timeout` is called, to abort whatever still waits.
-
-A program that crashes instead leaves no core file: what it held in memory, credentials above all,
-is written nowhere.
+Work in progress gets a few seconds to finish; then `Shutdown.on_timeout` aborts it. Core dumps are
+disabled, because the memory holds credentials.
 """
 
 from __future__ import annotations
@@ -30,7 +23,7 @@ from gpustack_delivery.waiting import wait_until
 
 ORDERLY_SECONDS: Final = 5.0
 _SIGNALS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
-_clock: Final = SystemClock()  # whoever kills us counts real seconds
+_clock: Final = SystemClock()  # the termination grace period is real time
 
 
 def _nothing() -> None:
@@ -38,10 +31,10 @@ def _nothing() -> None:
 
 
 class Shutdown:
-    """The end of a program: what it waits for, and what happens when it comes.
+    """Waits for a termination signal and runs the callbacks.
 
     Attributes:
-        requested: whether the program was told to stop.
+        requested: whether a signal has arrived.
         on_signal: called as soon as a signal arrives, from another thread; set it early.
         on_timeout: called some seconds later, if the program has not ended by then.
     """
@@ -54,21 +47,21 @@ class Shutdown:
         self._thread = threading.Thread(target=self._listen, name="shutdown", daemon=True)
 
     def start(self) -> None:
-        """Listen for the signals, which every thread holds back."""
+        """Start the signal thread; the signals must be blocked already."""
         self._thread.start()
 
     def wait(self) -> None:
-        """Wait until the program is told to stop."""
+        """Wait for a signal."""
         with self._changed:
             while not self.requested:
                 _clock.wait(self._changed, None)
 
     def close(self) -> None:
-        """Listen no more: the program has ended."""
+        """Stop the signal thread."""
         with self._changed:
             self._over = True
             self._changed.notify_all()
-            if not self.requested:  # then it still listens, and cannot end before this block does
+            if not self.requested:  # the thread is alive, and cannot exit while we hold the lock
                 signal.pthread_kill(self._thread.ident or 0, signal.SIGTERM)
         self._thread.join()
 
@@ -89,9 +82,9 @@ class Shutdown:
 
 @contextmanager
 def shutdown_signals() -> Iterator[Shutdown]:
-    """Hold the signals back in this thread and in all that it starts; yield the end to wait for.
+    """Block the signals in this thread and those it starts, and disable core dumps.
 
-    More of them meanwhile change nothing. A crash meanwhile leaves no core file.
+    Repeated signals are ignored.
     """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     core, most = resource.getrlimit(resource.RLIMIT_CORE)

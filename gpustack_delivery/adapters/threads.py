@@ -1,9 +1,4 @@
-"""Threads in a world that has an end of them.
-
-A Pod may have so many processes and threads (kubelet's `podPidsLimit`) and a machine so many in
-all. Whoever starts one while it works hears here that there is none left, and goes on without it or
-gives up what it was for.
-"""
+"""Starts threads, which can fail at kubelet's `podPidsLimit` or the system's limit."""
 
 from __future__ import annotations
 
@@ -16,7 +11,7 @@ def start(thread: threading.Thread) -> None:
     """Start a thread.
 
     Raises:
-        HostFault: the system has none left; the thread never was.
+        HostFault: the thread limit is reached.
     """
     try:
         thread.start()

@@ -1,8 +1,8 @@
-"""What every request of ours shares: its faults, its headers and the certificates it trusts.
+"""Errors, request headers and the TLS context of the HTTP client.
 
-Failures are told by a few words that name no host, URL or tenant, because they end in events and in
-a cluster-wide status. `adapters/http.py` raises and uses all of this; the hubs and the download
-engine catch the faults. Rules: NS-FR-01, NS-FR-08.
+Error messages name no host, URL or tenant, because they appear in events and cluster-wide statuses.
+
+Rules: NS-FR-01, NS-FR-08.
 """
 
 from __future__ import annotations
@@ -38,19 +38,19 @@ _MEANINGS: Final = {
 
 
 def explained(status: int, said: str) -> str:
-    """Return what is said of a status, with its meaning where the number alone helps nobody."""
+    """Prefix a message with the meaning of its status code, if that is not obvious."""
     return ", ".join(filter(None, (_MEANINGS.get(status), said)))
 
 
 class TransportFault(Fault):
-    """No usable answer came; the text is a few words without host, URL or tenant."""
+    """No usable response arrived; the message names no host, URL or tenant."""
 
 
 class RateLimited(TransportFault):
-    """The server wants no request now, and so none was sent.
+    """The request was not sent, because the server's rate limit is exhausted.
 
     Args:
-        seconds: when the next may go.
+        seconds: the time until the limit resets.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -59,14 +59,14 @@ class RateLimited(TransportFault):
 
 
 class CredentialFault(TransportFault):
-    """The credential cannot be sent at all: it holds what a header cannot carry."""
+    """The credential is not a valid header value."""
 
 
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
-    """A whole answer. Header names are looked up in any case; `url` is where it came from.
+    """A buffered response, with case-insensitive headers and the final URL after redirects.
 
-    `pause_seconds` is for how long the server wants no further request.
+    `pause_seconds` is how long the server asks clients to wait before the next request.
     """
 
     status: int
@@ -77,30 +77,30 @@ class HttpResponse:
 
 
 def request_headers(headers: Mapping[str, str] | None, chain: RedirectChain) -> dict[str, str]:
-    """Return a request's headers: the caller's, who we are, and the credential if one goes along.
+    """Add User-Agent and, unless a redirect dropped it, the credential to the headers.
 
     A caller's own Authorization header obeys the same rule as a token.
 
     Raises:
-        CredentialFault: the credential would break the header.
+        CredentialFault: the credential is not a valid header value.
     """
     sent = {"User-Agent": USER_AGENT, **(headers or {})}
     if not chain.trusted:
         sent.pop("Authorization", None)
     if chain.token:
         value = chain.token.reveal()
-        # HTTP libraries print a header that they refuse, so a bad one must not reach them.
+        # HTTP libraries quote an invalid header in their errors, so it must not reach them.
         if not all("!" <= character <= "~" for character in value):
             raise CredentialFault("a credential that no header can carry")
         sent["Authorization"] = f"Bearer {value}"
         if _MODEL_SCOPE in chain.url and not _BREAKS_COOKIE.search(value):
-            # Its older endpoints know a token only by this cookie; its own client sends both.
+            # ModelScope's older endpoints read only this cookie; its own client sends both.
             sent["Cookie"] = f"m_session_id={value}"
     return sent
 
 
 def proxy_headers(proxy: str) -> dict[str, str]:
-    """Return the headers a proxy itself gets: its own user and password, if its URL has them."""
+    """Return Proxy-Authorization if the proxy's URL has credentials."""
     parts = urlsplit(proxy)
     if not parts.username:
         return {}
@@ -110,9 +110,9 @@ def proxy_headers(proxy: str) -> dict[str, str]:
 
 @lru_cache(maxsize=8)
 def tls_context(ca_pem: str, *, verify: bool) -> ssl.SSLContext:
-    """Return the TLS terms of every connection: at least 1.2, the system's CAs and the given ones.
+    """Return a client context: TLS 1.2 or later, with the system's CAs and the given ones.
 
-    Reading the system's CAs costs more than many a request, so it is done once for the same terms.
+    It is cached, because loading the system's CAs takes longer than most requests.
 
     Raises:
         ConfigurationFault: the bundle holds no certificate, or a damaged one.
@@ -132,7 +132,7 @@ def tls_context(ca_pem: str, *, verify: bool) -> ssl.SSLContext:
 
 
 def transport_fault(error: Exception) -> TransportFault:
-    """Return a failure in few words; the log's detail names classes and error numbers, no texts."""
+    """Summarize a transport error; the detail has only class names and errno codes."""
     kinds = list(_causes(error))
     names = [type(kind).__name__ for kind in kinds]
     refused = next((kind for kind in kinds if isinstance(kind, ssl.SSLCertVerificationError)), None)
@@ -158,9 +158,9 @@ def transport_fault(error: Exception) -> TransportFault:
     return TransportFault(words, detail=" ".join([">".join(names), *filter(None, codes)]))
 
 
-# Only so does http.client tell a proxy's status; what follows it is the proxy's own text.
+# http.client reports a proxy's status only in this message; the rest of it is untrusted.
 _REFUSED_TUNNEL: Final = re.compile(r"Tunnel connection failed: (\d{3})\b")
-# By name, because urllib3 derives a refused connection from its timeouts, for history's sake.
+# Compared by name, because urllib3's error for a refused connection subclasses its timeout.
 _TIMEOUTS: Final = frozenset({"TimeoutError", "ReadTimeoutError", "ConnectTimeoutError"})
 
 

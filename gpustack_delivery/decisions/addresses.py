@@ -1,7 +1,7 @@
-"""Whether an address can be used at all: hub endpoints, proxies, repositories, object names.
+"""Validates hub endpoints, proxies, repositories, images and object names.
 
-Each check returns what is wrong, in words for the person who wrote the value, or "" when nothing
-is. It never repeats the value: a proxy may hold a password.
+Each `…_fault` returns an error message, or "" for a valid value. The message never quotes the
+value, since a URL may hold a password.
 
 Rules: OP-SET-01, NS-FR-01, AR-RES-04.
 """
@@ -14,7 +14,7 @@ from typing import Final
 from unicodedata import normalize
 from urllib.parse import unquote, urlsplit
 
-# The names under which people know the public hubs, each with the hub's own endpoint.
+# The host names of the public hubs, each with its canonical endpoint.
 PUBLIC_HUBS: Final = {
     "huggingface.co": "https://huggingface.co",
     "www.huggingface.co": "https://huggingface.co",
@@ -25,7 +25,7 @@ PUBLIC_HUBS: Final = {
     "modelscope.ai": "https://www.modelscope.ai",
 }
 _AROUND: Final = " \t\r\n/,;.'\"`<>()[]\u2018\u2019\u201c\u201d"
-# What office programs, chats and web pages put in place of what was typed.
+# Undoes the typographic substitutions of word processors, chats and web pages.
 _TYPED: Final = str.maketrans(
     "\\\N{FRACTION SLASH}\N{DIVISION SLASH}\N{HYPHEN}\N{EN DASH}\N{EM DASH}\N{MINUS SIGN}",
     "///----",
@@ -45,7 +45,7 @@ _PAGES: Final = {
 _NO_MODELS: Final = {"datasets", "spaces", "collections", "papers", "docs", "blog", "buckets"}
 _MAX_LENGTH: Final = 2048
 _REPOSITORY_PART: Final = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9_.-]{0,94}[A-Za-z0-9_])?")
-# A registry, a path in lower case, a tag and a digest, as the reference of every image is built.
+# [registry/]path[:tag][@digest]
 _IMAGE: Final = re.compile(
     r"(?:(?:[A-Za-z0-9-]+(?:\.[A-Za-z0-9-]+)*|\[[0-9a-fA-F:]+\])(?::[0-9]{1,5})?/)?"
     r"[a-z0-9]+(?:(?:[._]|__|-+|/)[a-z0-9]+)*"
@@ -55,7 +55,7 @@ _OBJECT_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 
 
 def endpoint_fault(url: str) -> str:
-    """Say what keeps a URL from being a hub's endpoint."""
+    """Validate a hub's endpoint."""
     fault = _url_fault(url, "https://mirror.example")
     if fault:
         return fault
@@ -65,7 +65,7 @@ def endpoint_fault(url: str) -> str:
 
 
 def proxy_fault(url: str) -> str:
-    """Say what keeps a URL from being a proxy."""
+    """Validate a proxy's URL."""
     return _url_fault(url, "http://proxy.example:3128")
 
 
@@ -87,14 +87,14 @@ def _url_fault(url: str, such_as: str) -> str:
 
 
 def object_name_fault(name: str) -> str:
-    """Say what keeps a text from being a Kubernetes object's name."""
+    """Validate a Kubernetes object name."""
     if _OBJECT_NAME.fullmatch(name) and ".." not in name:
         return ""
     return "must be an object's name: lowercase letters, digits, '-' and '.'"
 
 
 def listening_fault(host: str) -> str:
-    """Say what keeps a text from being an address to listen on."""
+    """Validate a listen address."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -103,9 +103,9 @@ def listening_fault(host: str) -> str:
 
 
 def is_repository(name: str) -> bool:
-    """Say whether a text names a hub's repository: `NAME` or `OWNER/NAME`."""
+    """Return whether a text names a hub's repository: `NAME` or `OWNER/NAME`."""
     parts = name.split("/")
-    # Both come from addresses; no hub has such a name.
+    # Leftovers of a pasted URL; no repository has such a name.
     if parts[0].lower() in PUBLIC_HUBS or name.endswith(".git"):
         return False
     return len(parts) <= 2 and all(
@@ -114,10 +114,7 @@ def is_repository(name: str) -> bool:
 
 
 def meant_repository(text: str) -> tuple[str, str]:
-    """Return the repository and revision of a page's or clone's address, or of a near miss.
-
-    Both are "" where no repository can be seen, the revision also where none is named.
-    """
+    """Guess repository and revision from a pasted URL or command; "" for what is not found."""
     plain = normalize("NFKC", text).translate(_TYPED).strip(_AROUND)
     plain = re.sub(r"\s*/\s*", "/", re.split("[?#]", plain)[0])
     plain = _SITE.sub("", _COMMAND.sub("", plain, count=1).split(" -")[0], count=1)
@@ -135,7 +132,7 @@ def meant_repository(text: str) -> tuple[str, str]:
         parts[:1] = parts[0], ""
     name, _, revision = "/".join(filter(None, parts[:2])).partition("@")
     name = name.partition(":")[0].removesuffix(".git")
-    if parts[2:4] == ["file", "view"]:  # as ModelScope has it
+    if parts[2:4] == ["file", "view"]:  # ModelScope's file pages
         del parts[2]
     if len(parts) > 3 and parts[2] in _REVISION_MARKS:
         revision = unquote(parts[3])
@@ -146,13 +143,13 @@ def meant_repository(text: str) -> tuple[str, str]:
 
 
 def is_image(reference: str, *, pinned: bool = False) -> bool:
-    """Say whether a text is an image's reference, and one with a digest if it must be."""
+    """Return whether a text is an image reference; `pinned` requires a digest."""
     found = _IMAGE.fullmatch(reference) if len(reference) <= _MAX_LENGTH else None
     return found is not None and (found["digest"] is not None or not pinned)
 
 
 def plain_text_fault(text: str) -> str:
-    """Say what keeps a text from being one plain line."""
+    """Validate that a text is one printable line."""
     if len(text) > _MAX_LENGTH or not text.isprintable() or "\N{REPLACEMENT CHARACTER}" in text:
         return "must be one line of plain text"
     return ""

@@ -3,10 +3,9 @@
 A denial names the field and says in one line what to change. The beginnings of the messages are
 part of the contract: people and programs look for them.
 
-Two guards protect trust that others build on. Mounts trust an artifact's status, so only the worker
-writes it. The cluster's views trust a node's status, so only the plugin whose Pod runs on that node
-writes it; a token says which Pod it belongs to, from Kubernetes 1.30 on also which node, and before
-that the Pod is looked up.
+Mounts trust an artifact's status, so only the worker may write it. A node's status may be written
+only by the plugin on that node. From Kubernetes 1.30 its token names the node; on older versions
+the token's Pod is looked up.
 
 Rules: AR-RES-01..06, NS-OWN-12..18.
 """
@@ -84,7 +83,7 @@ class BoundPod:
 
 @dataclass(frozen=True, slots=True)
 class PodFacts:
-    """What the lookup found: the Pod's UID, and the node it runs on ("" for none yet)."""
+    """A Pod's UID and its node, which is "" until it is scheduled."""
 
     uid: str
     node_name: str
@@ -228,7 +227,7 @@ def validate_store_status(
     """Validate an update of a node's status, as far as the request alone tells.
 
     Args:
-        requester: who asks.
+        requester: the requesting user.
         store_name: the object's name, which is its node's.
         plugin: the username of the plugin's ServiceAccount.
 
@@ -249,7 +248,7 @@ def validate_store_status(
 def validate_bound_pod(
     bound: BoundPod, found: PodFacts | None, store_name: str
 ) -> tuple[Denial, ...]:
-    """Validate the rest of what `validate_store_status` left open.
+    """Finish `validate_store_status` with the Pod that was looked up.
 
     Args:
         bound: the Pod of the token.
@@ -277,7 +276,7 @@ def _wrong_node(node: str, store_name: str) -> str:
 
 
 def _shown(text: Any) -> str:
-    """Return a name as a message may hold it: short, and without control characters."""
+    """Escape and truncate a name for a message."""
     return repr(str(text))[1:-1][:253] or "nobody"
 
 

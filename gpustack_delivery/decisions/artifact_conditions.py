@@ -18,7 +18,7 @@ def held_seconds(
 ) -> float | None:
     """Return how long these conditions all have had this reason; None if one has not.
 
-    A hub that could not be used and one that could not be reached are two reasons.
+    An error response and an unreachable hub count as different reasons.
     """
     held = []
     for kind in types:

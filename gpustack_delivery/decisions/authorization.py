@@ -38,7 +38,7 @@ LAYOUTS: Final = ("", FILES, HUB_CACHE)
 
 
 class AccessType(Enum):
-    """What the volume's capability asks for; `UNSTATED` has a capability without either kind."""
+    """The capability's access type; `UNSTATED` is a capability without one."""
 
     MOUNT = auto()
     BLOCK = auto()
@@ -78,11 +78,10 @@ class KubeletDirectory:
 
 @dataclass(frozen=True, slots=True)
 class MountGrant:
-    """What an authorized request may have: the digest, and where its files can be fetched.
+    """The result of authorization: the digest to mount and the source of its files.
 
-    `resolved.revision` is empty when the artifact resolved to its expected digest without the hub.
-    `peers_only` says that the hub refuses everybody, and an administrator lets nodes share what
-    they hold.
+    `resolved.revision` is empty if the artifact resolved to its expected digest without the hub.
+    `peers_only` means that the hub denies access and the refused-source Setting is Keep.
     """
 
     artifact_uid: str
@@ -125,20 +124,20 @@ def authorize(
             without one.
 
     Raises:
-        Refused: a rule says no; the message names it.
+        Refused: the request violates a rule, which the message names.
     """
     _check_volume(request, kubelet)
     return _check_artifact(request, artifact)
 
 
 def _too_long(target: str) -> bool:
-    """Say whether a path, or a name in it, is too long for the kernel."""
+    """Return whether a path, or a name in it, is too long for the kernel."""
     longest = max(len(name) for name in target.encode().split(b"/"))
     return longest > _MAX_NAME_BYTES or len(target.encode()) > _MAX_PATH_BYTES
 
 
 def is_under(target: str, directory: PurePosixPath) -> bool:
-    """Say whether an absolute path lies below a directory, `.` and `..` resolved lexically."""
+    """Return whether an absolute path lies below a directory, `.` and `..` resolved lexically."""
     # normpath keeps two leading slashes apart from one; for a target they mean the same.
     plain = PurePosixPath("/" + os.path.normpath(target).lstrip("/"))
     return target.startswith("/") and "\0" not in target and directory in plain.parents

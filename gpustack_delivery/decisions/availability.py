@@ -43,7 +43,7 @@ class TargetSummary:
     Attributes:
         artifact: the artifact; None if it is missing.
         states: each target's state, in order of the names.
-        entries: what the targets list of the digest.
+        entries: the digest's status entry on each target.
         fault: why the placement is invalid, "" if it is valid.
     """
 
@@ -157,7 +157,7 @@ def _lapsed(
 
 
 def _unresolved(artifact: ModelArtifact) -> str:
-    """Return why nothing can be delivered of an artifact yet, "" if it can."""
+    """Return why an artifact cannot be delivered yet, or ""."""
     if not isinstance(artifact.spec.source, HubSource):
         return "only artifacts of a hub are delivered to nodes; this one never will be"
     if artifact.status.is_resolved:

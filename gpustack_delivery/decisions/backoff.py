@@ -28,13 +28,13 @@ class Backoff:
 
 
 def delay_seconds(failures: int) -> float:
-    """Return how long the n-th consecutive failure holds a digest back, n counted from 1."""
+    """Return the backoff after the n-th consecutive failure, counted from 1."""
     # Bound the exponent first: a damaged record's count could overflow a float.
     return min(FIRST_SECONDS * 2.0 ** min(failures - 1, 16), LONGEST_SECONDS)
 
 
 def backoff_after(reason: FailureReason, earlier_failures: int, now: float) -> Backoff:
-    """Decide what a failure at `now` means after `earlier_failures` in a row."""
+    """Return the backoff after a failure at `now`."""
     if reason in FREE_OF_BACKOFF:
         return Backoff(earlier_failures, now)
     failures = earlier_failures + 1
@@ -42,7 +42,7 @@ def backoff_after(reason: FailureReason, earlier_failures: int, now: float) -> B
 
 
 def holds_back(reason: FailureReason | None, last: Backoff, now: float) -> bool:
-    """Say whether a recorded failure still refuses a new attempt.
+    """Return whether a digest is still backing off.
 
     A retry time further ahead than its backoff is ignored: the record is damaged, or the clock was
     set back. One extra minute allows for clock corrections.

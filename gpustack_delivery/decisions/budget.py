@@ -40,7 +40,7 @@ class Footprint:
 
 @dataclass(frozen=True, slots=True)
 class PrefetchDemand:
-    """One prefetch as the projection sees it: a digest on so many nodes.
+    """A prefetch's input to the projection: digest, size and number of targets.
 
     The digest is empty, and the size 0, while the artifact is not resolved.
     """
@@ -53,7 +53,7 @@ class PrefetchDemand:
 def measure(
     artifacts: Mapping[str, ModelArtifact | None], held: Callable[[str], Sequence[ModelEntry]]
 ) -> Footprint:
-    """Measure what a namespace's prefetches have made nodes hold.
+    """Measure the bytes that a namespace's prefetches occupy on nodes.
 
     Args:
         artifacts: the artifacts that the namespace's prefetches name; None for one that is missing.
@@ -99,7 +99,7 @@ def account(
     Args:
         binding: the binding with its current status.
         missing: the ModelStores that it names and that do not exist.
-        footprint: what its namespace takes.
+        footprint: its namespace's usage.
         now: seconds since the epoch.
     """
     ready, over = _ready(missing, footprint), _over_quota(binding, footprint)

@@ -26,7 +26,7 @@ DEFAULT_IMAGE_GC_PERCENT: Final = 85
 
 
 class DiskUsage(Protocol):
-    """A filesystem's size and what is taken of it, blocks reserved for root counted as taken."""
+    """A filesystem's size and usage; blocks reserved for root count as used."""
 
     @property
     def total_bytes(self) -> int:
@@ -34,7 +34,7 @@ class DiskUsage(Protocol):
 
     @property
     def used_bytes(self) -> int:
-        """Return what is taken of it."""
+        """Return the used bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,20 +46,20 @@ class Reservation:
 
     @property
     def unwritten_bytes(self) -> int:
-        """Return what is still to come; what is written already shows in the usage."""
+        """Return the bytes that are not yet part of the filesystem's usage."""
         return max(self.size_bytes - self.written_bytes, 0)
 
 
 @dataclass(frozen=True, slots=True)
 class EffectiveWatermarks:
-    """The effective watermarks, and what the Ready condition should say of them; "" if nothing."""
+    """The effective watermarks, and an optional note for the Ready condition."""
 
     watermarks: Watermarks
     note: str = ""
 
 
 def fits(usage: DiskUsage, more_bytes: int, percent: int) -> bool:
-    """Say whether `more_bytes` on top of the usage stay within a percentage of the filesystem."""
+    """Return whether the usage plus `more_bytes` is within a percentage of the filesystem."""
     wanted = usage.used_bytes + more_bytes
     return usage.total_bytes > 0 and wanted * 100 <= percent * usage.total_bytes
 

@@ -1,4 +1,4 @@
-"""What a cluster of a version can do.
+"""Features that depend on the Kubernetes version.
 
 Rule: AR-RES-04.
 """

@@ -60,7 +60,7 @@ def choose_trees(
     downloading: Set[str],
     now: float,
 ) -> tuple[StoredTree, ...]:
-    """Return the trees that may go, oldest use first, ties by digest."""
+    """Return the removable trees, least recently used first, ties by digest."""
     kept = {"referenced": referenced, "pinned": pinned, "downloading": downloading}
     candidates = (tree for tree in trees if not why_kept(tree, **kept, now=now))
     return tuple(sorted(candidates, key=lambda tree: (tree.last_used, tree.digest)))
@@ -74,7 +74,7 @@ def why_kept(
     downloading: Set[str],
     now: float,
 ) -> str:
-    """Return why a tree may not go, "" for one that may."""
+    """Return why a tree must be kept, or "" if it is removable."""
     if tree.digest in referenced:
         return "a Pod mounts it"
     if tree.digest in pinned:
@@ -100,7 +100,7 @@ def choose_partials(
 def choose_failures(
     failures: Iterable[FailureRecord], *, present: Set[str], now: float
 ) -> tuple[str, ...]:
-    """Return the digests whose failure record goes, 24 hours after the last failure.
+    """Return the digests whose failure record has expired, 24 hours after the last failure.
 
     `present` names every digest that is published, partly on disk or being materialized: those keep
     theirs.
@@ -113,7 +113,7 @@ def choose_failures(
 
 
 def _age(noted: float, now: float) -> float:
-    """Return how long ago something was noted.
+    """Return the age of a timestamp.
 
     A future time was written before the clock was set back, so its real age is unknown. Using the
     distance keeps it from protecting anything until that date.

@@ -126,6 +126,6 @@ def complete(
 
 
 def _state(artifact: ModelArtifact) -> str:
-    """Return the reason of the Resolved condition; its message may hold what others wrote."""
+    """Return the reason of the Resolved condition; its message may hold untrusted text."""
     condition = find(artifact.status.conditions, RESOLVED)
     return condition.reason if condition and condition.reason else "Resolving"

@@ -1,9 +1,8 @@
-"""A node's effective configuration: the layers merged, and the check that guards it.
+"""Merges and validates a node's effective configuration.
 
-The cluster's Settings come first, and the ModelStore that wins the node overrides what it states. A
-part that fails its check is never written: the node keeps the last valid value of that part, and a
-node that never had one gets no object until the fault is mended. The plugin runs the same `check`
-over what it is given.
+The node's ModelStore overrides the cluster's Settings. An invalid field keeps its last valid value;
+if it has none, the node gets no NodeModelStore until it is corrected. The plugin runs `check` on
+the spec that it receives.
 
 Rules: NS-OWN-04, NS-OWN-05, NS-OWN-06, NS-OWN-07, MP-RES-01, MP-RES-02, MP-RES-03, OP-CAP-02.
 """
@@ -38,7 +37,7 @@ Value = TypeVar("Value")
 class Merged:
     """A merged spec, without pins; None if some part has no valid value, old or new.
 
-    `faults` says what was set aside, one line each.
+    `faults` has one message for each invalid value.
     """
 
     spec: NodeStoreSpec | None
@@ -69,7 +68,7 @@ def merge(
     """
     broken = {store.metadata.name for store in stores if not store.spec.node_selector.is_valid}
     if stored is not None and stored.store in broken:
-        # Nobody can say whether the node still belongs to it, so nothing moves.
+        # It is unknown whether the store still selects the node, so leave the spec unchanged.
         return Merged(None, (f"the node selector of ModelStore {stored.store} is malformed",))
     store = winner(stores, labels)
     parts = _Parts(values)
@@ -109,7 +108,7 @@ def hub_access(values: Mapping[str, str]) -> HubAccess:
 
 
 def check(spec: NodeStoreSpec) -> tuple[str, ...]:
-    """Say everything that keeps a spec from being executed; empty when nothing does."""
+    """Return a message for each invalid field of a spec."""
     low, high = spec.watermarks.low_percent, spec.watermarks.high_percent
     faults = []
     if not 1 <= low < high <= rules.MAX_HIGH_PERCENT:
@@ -133,12 +132,10 @@ def check(spec: NodeStoreSpec) -> tuple[str, ...]:
 
 
 def read_thresholds(configz: object) -> KubeletThresholds:
-    """Read the thresholds out of what kubelet's configz endpoint answered.
-
-    A threshold that is no percentage and no quantity is left out, as one kubelet does not set.
+    """Read the thresholds from kubelet's configz response; a malformed one counts as unset.
 
     Raises:
-        ValueError: the answer is not a kubelet's configuration.
+        ValueError: the response has no kubeletconfig.
     """
     configuration = configz.get("kubeletconfig") if isinstance(configz, Mapping) else None
     if not isinstance(configuration, Mapping):
@@ -155,7 +152,7 @@ def read_thresholds(configz: object) -> KubeletThresholds:
 
 
 class _Parts:
-    """Takes the parts of a spec one by one, and remembers what was wrong with them."""
+    """Computes the parts of a spec and collects their errors."""
 
     def __init__(self, values: Mapping[str, str]) -> None:
         self._values = values

@@ -155,7 +155,7 @@ def _mount(use: MountedArtifact) -> Json:
 def _prefer(
     spec: Json, uses: Sequence[MountedArtifact], hostnames: Mapping[str, Sequence[str]]
 ) -> None:
-    """Add one term for each digest that somebody holds, beside whatever the template prefers."""
+    """Append a preferred node affinity term for each digest that some node has."""
     digests = dict.fromkeys(use.digest for use in uses if use.digest)
     terms = [term(hosts) for digest in digests if (hosts := hostnames.get(digest))]
     if terms:

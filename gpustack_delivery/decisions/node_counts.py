@@ -41,7 +41,7 @@ def progress_step(entry: ModelEntry) -> tuple[ModelState, int]:
 
 
 def _percent(entry: ModelEntry) -> float:
-    """Return how far a download is; one whose size is not known yet is at its beginning."""
+    """Return a download's percentage, 0 while its size is unknown."""
     if not entry.size_bytes:
         return 0.0
     return min(entry.downloaded_bytes * 100 / entry.size_bytes, 100.0)

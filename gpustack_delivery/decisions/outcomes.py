@@ -10,9 +10,9 @@ from gpustack_delivery.errors import ResolutionReason
 
 @dataclass(frozen=True, slots=True)
 class StepFailure:
-    """Why a step did not succeed, and for how long the hub then wants no request.
+    """Why a step failed, and how long the hub asks clients to wait.
 
-    `from_hub` is False when it was not asked, `answered` True when it was reached.
+    `from_hub` is False if no request was made; `answered` is True if the hub responded.
     """
 
     reason: ResolutionReason
@@ -24,7 +24,7 @@ class StepFailure:
 
 @dataclass(frozen=True, slots=True)
 class ResolvedRevision:
-    """What a revision turned out to be: its commit, and the filtered manifest in three numbers.
+    """A revision's commit, and the digest, file count and size of its filtered manifest.
 
     `unused_patterns` names the artifact's patterns that match no file, "" if there are none.
     """

@@ -64,7 +64,7 @@ _NO_SIDECAR: Final = {"sidecar.istio.io/inject": "false", "linkerd.io/inject": "
 
 @dataclass(frozen=True, slots=True)
 class Taint:
-    """What keeps Pods from a node unless they tolerate it."""
+    """A node's taint."""
 
     key: str
     value: str = ""
@@ -105,7 +105,7 @@ class WarmUpTemplate:
 
     @property
     def fingerprint(self) -> str:
-        """Return a text that differs when a Pod rendered now would differ."""
+        """Return a hash of the inputs, to detect outdated Pods."""
         parts = [self.image, _secret_name(self.artifact), *map(repr, _tolerated(self.taints))]
         if self.additions != NO_ADDITIONS:
             parts.append(repr(self.additions))
@@ -114,7 +114,7 @@ class WarmUpTemplate:
 
 @dataclass(frozen=True, slots=True)
 class WarmUpPod:
-    """A warm-up Pod as it is; `finished_at` is None while it has not ended."""
+    """An existing warm-up Pod; `finished_at` is None until it ends."""
 
     metadata: Metadata
     node: str

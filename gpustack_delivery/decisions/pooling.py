@@ -79,7 +79,7 @@ def _applied(store: ModelStore, node: PoolNode) -> bool:
 
 
 def has_overrides(spec: NodeStoreSpec, store: ModelStore) -> bool:
-    """Return whether a node's configuration is as a store wants it."""
+    """Return whether a node's spec reflects a store's overrides."""
     return spec.store == store.metadata.name and _follows(spec, store.spec)
 
 

@@ -28,7 +28,7 @@ WEIGHT: Final = 50
 def holders(
     digest: str, stores: Mapping[str, NodeModelStore], with_driver: Collection[str]
 ) -> tuple[str, ...]:
-    """Return the nodes worth preferring: those mounting the digest, then the last to use it.
+    """Return the nodes to prefer: those that mount the digest, then by most recent use.
 
     Args:
         digest: what the Pod mounts.

@@ -115,7 +115,7 @@ def validate_targets(
         spec: the prefetch's.
         targets: its target nodes.
         nodes: every node with its labels.
-        stores: the granted ModelStores that exist.
+        stores: the binding's ModelStores that exist.
     """
     selectors = [store.node_selector for store in stores]
     outside = [

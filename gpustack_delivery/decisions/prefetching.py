@@ -48,13 +48,14 @@ class PrefetchFacts:
     """The inputs of `plan`.
 
     Attributes:
-        prefetch: with the status it has.
-        artifact: what it names; None if it is missing.
-        targets: its expansion, in order; empty if the placement has a fault.
-        fault: that fault, "" without one.
-        entries: what nodes list of the artifact's digest, by node.
+        prefetch: the prefetch with its current status.
+        artifact: its artifact; None if it is missing.
+        targets: the sorted target nodes; empty if the placement is invalid.
+        fault: why the placement is invalid, or "".
+        entries: the digest's status entries, by node.
         warm_ups: the Pods that it controls.
-        fingerprints: what a Pod of each target would be rendered from now; empty if none can be.
+        fingerprints: each target's current `WarmUpTemplate.fingerprint`; empty if no Pod can be
+            rendered.
         may_pin: whether its binding exists and allows pinning.
         pod_progress: those of the last plan, by the Pods' UIDs.
     """
@@ -114,7 +115,7 @@ def plan(facts: PrefetchFacts, now: float) -> PrefetchPlan:
 
 
 def pins(facts: PrefetchFacts, now: float) -> frozenset[str]:
-    """Return the nodes on which a prefetch keeps its digest, and plan nothing."""
+    """Return only the pins of `plan`."""
     return pinned_nodes(facts, _target_states(facts, now))
 
 
@@ -143,7 +144,7 @@ def _target_state(facts: PrefetchFacts, name: str, now: float, *, gone: bool) ->
 
 
 def _remembered(facts: PrefetchFacts) -> frozenset[str]:
-    """Return the nodes whose copies lapsed under the prefetch as it is now."""
+    """Return the nodes whose copies lapsed under the prefetch's current generation."""
     prefetch = facts.prefetch
     same = prefetch.status.observed_generation == prefetch.metadata.generation
     if not (same and facts.digest) or prefetch.spec.retention.ttl_seconds is None:
@@ -180,7 +181,7 @@ class _Pods:
         self._wanted: list[WarmUpAttempt] = []
 
     def decide(self) -> None:
-        """Go over every Pod and every target."""
+        """Plan the creations and deletions for all targets."""
         by_node: dict[str, list[WarmUpPod]] = {}
         for pod in sorted(self._facts.warm_ups, key=lambda pod: (pod.attempt, pod.metadata.name)):
             if pod.node in self._summary.states and pod.digest == self._facts.digest:

@@ -71,7 +71,7 @@ class DeliveryProgress:
 
 
 def uncountable(artifact: ModelArtifact) -> str:
-    """Return why nothing can be counted about an artifact, "" if something can."""
+    """Return why an artifact has no progress to report, or ""."""
     source = artifact.spec.source
     if isinstance(source, ClaimSource):
         return "a claim is mounted directly: no node downloads it"

@@ -1,12 +1,9 @@
-"""What a node says about itself, and when that is worth a write.
+"""Builds a node's status and decides when to write it.
 
-The status is made from what is on the disk and what is mounted, and compared with what the API
-server holds. Equal means no write. A difference in progress alone is written after 30 seconds, and
-only once a download moved by 5% of its size; every other difference at once, with the progress of
-that moment.
+An unchanged status is not written. A change in progress alone is written after 30 seconds, and only
+once a download has advanced by 5% of its size. Any other change is written at once.
 
-Nothing here names a tenant: a failure says what its reason means and a detail such as an HTTP
-status.
+No message names a tenant: a failure has its reason's meaning and a detail such as an HTTP status.
 
 Rules: NS-RES-04..08, NS-RES-10, NS-RES-13, NS-RES-14, NS-RES-16..22, NS-RES-24, NS-RES-25,
     NS-GC-08.
@@ -50,15 +47,15 @@ MEANING: Final = {
 
 @dataclass(frozen=True, slots=True)
 class ReportFacts:
-    """All that a report says.
+    """The inputs of a node's status.
 
     Args:
         generation: of the spec that was read, valid or not.
         capacity: of the cache filesystem, and the cache's own bytes.
-        models: every entry, in any order; times may be uncut.
+        models: every entry, in any order and with exact times.
         trouble: why the cache cannot be used now; "" if it can.
-        invalid: what fails in the spec or its CA ConfigMap; "" for a valid one.
-        cap_note: what to know about the watermarks in force; "" if nothing.
+        invalid: why the spec or its CA ConfigMap is invalid, or "".
+        cap_note: a note about the effective watermarks, or "".
         skipped: why the last collection removed nothing; "" if it ran.
         nothing_to_remove: usage is above the high watermark and every tree is in use.
     """
@@ -79,7 +76,7 @@ def failure_message(reason: FailureReason, detail: str) -> str:
 
 
 def progress_message(digest: str, received_bytes: int, size_bytes: int | None) -> str:
-    """Return the answer to a mount whose content is on its way; None is a size not yet listed.
+    """Return the message for a mount that waits for a download; the size is None until listed.
 
     Figures have one decimal: every new text is a new event on the Pod.
     """
@@ -90,7 +87,7 @@ def progress_message(digest: str, received_bytes: int, size_bytes: int | None) -
 
 
 def backoff_message(digest: str, reason: FailureReason, message: str, retry_at: float) -> str:
-    """Return the answer to a mount of a digest that failed and waits for its next attempt."""
+    """Return the message for a mount whose digest is backing off."""
     return (
         f"materializing {_short(digest)} failed, {reason}: {message}; "
         f"next attempt at {format_time(retry_at)}"
@@ -102,7 +99,7 @@ def _short(digest: str) -> str:
 
 
 def amount(size_bytes: int) -> str:
-    """Return a size in binary units, cut to one decimal: a part never reads as the whole."""
+    """Format a size in binary units, rounded down so as not to overstate progress."""
     if size_bytes < 1024:
         return f"{size_bytes} B"
     power = min((size_bytes.bit_length() - 1) // 10, len(_UNITS))
@@ -111,7 +108,7 @@ def amount(size_bytes: int) -> str:
 
 
 def content(facts: ReportFacts, stored: Conditions, *, now: float) -> NodeStoreStatus:
-    """Return the status that the facts make; transition times of `stored` conditions are kept."""
+    """Build the status, keeping the transition times of the `stored` conditions."""
     models = sorted((_cut(entry) for entry in facts.models), key=_rank)
     omitted = max(len(models) - MAX_MODELS, 0)
     ours: Conditions = tuple(c for c in stored if c.type in (READY, CAPACITY_LOW))
@@ -123,11 +120,11 @@ def content(facts: ReportFacts, stored: Conditions, *, now: float) -> NodeStoreS
 def worth_writing(
     stored: NodeStoreStatus, new: NodeStoreStatus, *, seconds_since_write: float
 ) -> bool:
-    """Say whether a new status goes to the API server now.
+    """Return whether to write the new status now.
 
     Args:
         stored: what the API server holds.
-        new: what the node says now.
+        new: the status just built.
         seconds_since_write: since this process last wrote; infinity if it never did.
     """
     if new == stored:
@@ -179,7 +176,7 @@ def _joined(parts: Iterable[str]) -> str:
 
 
 def _without_progress(status: NodeStoreStatus) -> NodeStoreStatus:
-    """Return a status with its progress fields at zero: what is left may not wait."""
+    """Return a status with its progress fields set to zero."""
     models = tuple(replace(entry, downloaded_bytes=0) for entry in status.models)
     capacity = status.capacity
     if any(entry.state is ModelState.DOWNLOADING for entry in models):
@@ -188,7 +185,7 @@ def _without_progress(status: NodeStoreStatus) -> NodeStoreStatus:
 
 
 def _moved(stored: NodeStoreStatus, models: Sequence[ModelEntry]) -> bool:
-    """Say whether some download moved by the threshold since the stored status."""
+    """Return whether some download moved by the threshold since the stored status."""
     before = {entry.digest: entry.downloaded_bytes for entry in stored.models}
     return any(
         abs(entry.downloaded_bytes - before.get(entry.digest, 0)) * 100

@@ -55,7 +55,7 @@ CONFIRM_SECONDS: Final = 60.0
 UNAVAILABLE_SECONDS: Final = 60.0
 REFUSED_SECONDS: Final = 600.0
 
-# Refusals by which nobody's right was withdrawn: the repository is gone, gated or hidden.
+# The repository was deleted, gated or hidden, as opposed to its content having changed.
 _KEEPABLE: Final = frozenset({ResolutionReason.ACCESS_DENIED, ResolutionReason.REVISION_NOT_FOUND})
 _REVOKING: Final = _KEEPABLE | {ResolutionReason.DIGEST_MISMATCH}
 
@@ -152,7 +152,7 @@ def _due(
     schedule: Schedule | None,
     interval_seconds: float,
 ) -> float | None:
-    """Return when the source is to be asked; the past means now."""
+    """Return when the next request to the source is due; a past time means now."""
     same_credential = schedule is not None and schedule.credential_version == credential.version
     if not same_credential and (schedule is not None or credential.version):
         # The Secret changed, or may have changed while no worker looked.

@@ -55,7 +55,7 @@ def parse_mode(text: str) -> str:
 
 
 def parse_refused_source(text: str) -> bool:
-    """Return whether nodes keep what a hub refuses to everybody."""
+    """Return whether nodes keep a public model that its hub now denies."""
     if text not in {"Revoke", "Keep"}:
         raise ValueError("must be Revoke or Keep")
     return text == "Keep"
@@ -72,7 +72,7 @@ def parse_proxy(text: str) -> str:
 
 
 def parse_no_proxy(text: str) -> str:
-    """Return the hosts that need no proxy, separated by commas, as every program reads them."""
+    """Return the normalized, comma-separated hosts that bypass the proxy."""
     return ",".join(filter(None, read_hosts(_checked(" ".join(text.split()), plain_text_fault))))
 
 
@@ -121,7 +121,7 @@ def parse_bandwidth(text: str) -> int:
 
 
 def parse_switch(text: str) -> bool:
-    """Return a yes or no."""
+    """Return a boolean."""
     if text not in _BOOLEANS:
         raise ValueError("must be true or false")
     return _BOOLEANS[text]
@@ -270,8 +270,7 @@ def edit_fault(
 ) -> str:
     """Return what is wrong with an edit of one Setting, "" if nothing is.
 
-    A fault that another Setting had before is not held against this one; a fault that it would get
-    from this edit is.
+    Errors that the edit causes in another Setting count; those that existed before do not.
     """
     before = check(effective(stored, environment))
     values = effective(edited(stored, name, value), environment)
@@ -299,7 +298,7 @@ def check_seeds(environment: Mapping[str, str]) -> None:
 
 
 def unknown_seeds(variables: Iterable[str]) -> list[str]:
-    """Return which variables look like a seed and are none, and what the nearest seed is called."""
+    """Return a warning for each unknown variable that looks like a seed."""
     return [
         f"the variable {variable} seeds no Setting and changes nothing"
         + (f"; the nearest that does is {near.seed_variable}" if near else "")
@@ -308,12 +307,12 @@ def unknown_seeds(variables: Iterable[str]) -> list[str]:
 
 
 def keeps_refused(values: Mapping[str, str]) -> bool:
-    """Return whether nodes keep what a hub refuses to everybody."""
+    """Return whether nodes keep a public model that its hub now denies."""
     return values[settings.REFUSED_SOURCE.name] == "Keep"
 
 
 def revalidate_seconds(values: Mapping[str, str]) -> float:
-    """Return the revalidation interval; the built-in one stands in for a bad value."""
+    """Return the revalidation interval, or the default if it is invalid."""
     try:
         return parse_interval(values[settings.REVALIDATE_INTERVAL.name])
     except ValueError:

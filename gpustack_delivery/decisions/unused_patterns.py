@@ -1,4 +1,4 @@
-"""Which patterns of an artifact match no file, and what was probably meant by them.
+"""Finds the patterns of an artifact that match no file, and suggests corrections.
 
 The contract and Hugging Face define the pattern syntax, and an artifact's spec is immutable.
 Without a warning, a leading `./`, a comma between patterns or a folder without its slash would
@@ -17,7 +17,7 @@ from unicodedata import normalize
 from gpustack_delivery.vocabulary.patterns import Patterns, matches
 
 _MOST_NAMED: Final = 8
-_MOST_PATHS: Final = 2_000  # that a proposal is tried on
+_MOST_PATHS: Final = 2_000  # suggestions are tested against this many paths
 _SEPARATORS: Final = re.compile(r"[\s,;|]+")
 _BRACES: Final = re.compile(r"\{([^{}]*)\}")
 _QUOTES: Final = "'\"`\u2018\u2019\u201c\u201d\ufeff\u200b"
@@ -25,9 +25,9 @@ _ANY_FOLDERS: Final = "**/"
 
 
 def describe_unused(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Name the patterns that keep or leave out none of these files; "" if each does something.
+    """Describe the patterns that match none of the paths; "" if there are none.
 
-    An ignore pattern whose files no allow pattern takes has done its work.
+    Ignore patterns are tested against all paths, whether allowed or not.
     """
     found = [*islice(_describe_each(patterns, paths), _MOST_NAMED + 1)]
     return "; ".join(found[:_MOST_NAMED] + ["and more"] * (len(found) > _MOST_NAMED))
@@ -46,7 +46,7 @@ def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
 
 
 def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
-    """Return what a pattern misses, "" if it does what it seems to."""
+    """Return a warning about one pattern, or ""."""
     if _matches_any(pattern, paths):
         return _describe_missed_root(pattern, paths, listed)
     some = paths[:_MOST_PATHS]
@@ -61,7 +61,7 @@ def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
 
 
 def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
-    """In git `**/` also stands for no folder at all; here there must be one."""
+    """Warn if `**/` misses a file at the root, which it would match in git."""
     rest = pattern.removeprefix(_ANY_FOLDERS)
     if rest == pattern:
         return ""

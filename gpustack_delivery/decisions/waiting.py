@@ -1,9 +1,9 @@
-"""How long a mount call waits for its download before it answers how far that is.
+"""How long a mount call waits for its download before it returns the progress.
 
-kubelet gives a call two minutes. After each one that fails it pauses, half a second at first and
-twice as long each time, up to two minutes. So few and long calls keep the pauses short. But kubelet
-does not end a call for a Pod that is deleted meanwhile, so half a minute is usual, and more only
-where it lets a call be there when the download ends.
+kubelet's timeout is two minutes, and its backoff after a failed call doubles from half a second to
+two minutes. Few long calls therefore keep the backoff short. But kubelet does not cancel the call
+of a deleted Pod, so a call waits 30 seconds, and longer only so that the download ends during a
+call.
 
 Rules: NS-DL-01, NS-DL-02, NS-DL-30.
 """
@@ -15,20 +15,20 @@ from typing import Final
 
 USUAL_SECONDS: Final = 30.0
 CALL_SECONDS: Final = 120.0
-"""What kubelet gives a call."""
+"""kubelet's timeout for a call."""
 ANSWER_SECONDS: Final = 5.0
-"""What is left of that for the mount and its answer."""
+"""The part of the timeout reserved for mounting and responding."""
 _LONGEST_PAUSE_SECONDS: Final = 122.0
 _LONGEST_WAIT_SECONDS: Final = CALL_SECONDS - ANSWER_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
 class WaitingCall:
-    """What is known of one call.
+    """The timing of one mount call.
 
     Args:
-        deadline_seconds: how long the caller waits for the answer, from the call's beginning.
-        last_pause_seconds: how long kubelet paused before this call; infinity when nobody knows.
+        deadline_seconds: the caller's timeout.
+        last_pause_seconds: kubelet's backoff before this call; infinity if unknown.
     """
 
     deadline_seconds: float
@@ -36,7 +36,7 @@ class WaitingCall:
 
     @property
     def waits(self) -> bool:
-        """Say whether the caller waits long enough: one in a hurry gets its answer at once."""
+        """Whether the caller's timeout is long enough to wait at all."""
         return self.deadline_seconds >= CALL_SECONDS / 2
 
     def seconds_left(self, waited: float, needed: float | None) -> float:

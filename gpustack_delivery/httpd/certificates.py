@@ -62,7 +62,7 @@ class Authority:
 
     @property
     def certificate_pem(self) -> str:
-        """The authority's own certificate: what a client trusts."""
+        """The CA certificate, for clients to trust."""
         return self._certificate.public_bytes(serialization.Encoding.PEM).decode()
 
     def issue(self, common_name: str, hosts: Sequence[str]) -> KeyPair:
@@ -115,7 +115,7 @@ def hosts_of(certificate_pem: str) -> frozenset[str]:
     """Return the DNS names and IP addresses that a server's certificate is for.
 
     Raises:
-        ValueError: it is no PEM of a certificate.
+        ValueError: it is not a PEM certificate.
     """
     certificate = x509.load_pem_x509_certificate(certificate_pem.encode())
     try:
@@ -128,10 +128,10 @@ def hosts_of(certificate_pem: str) -> frozenset[str]:
 
 
 def issuer_of(certificate_pem: str) -> str:
-    """Return the common name of whoever signed a certificate, "" if it has none.
+    """Return the common name of a certificate's issuer, or "".
 
     Raises:
-        ValueError: it is no PEM of a certificate.
+        ValueError: it is not a PEM certificate.
     """
     issuer = x509.load_pem_x509_certificate(certificate_pem.encode()).issuer
     named = issuer.get_attributes_for_oid(NameOID.COMMON_NAME)

@@ -54,7 +54,7 @@ class Connection:
         sock: the accepted socket, now owned here.
         client: the peer's address and port.
         tls: performs the handshake, on this connection's own thread; None for plain HTTP.
-        body_budget: what the bodies of all connections may hold.
+        body_budget: the memory limit shared by all connections.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class Connection:
         self._body_budget = body_budget
         self._idle_timeout = limits.header_seconds
         self._certificate: Mapping[str, Any] | None = None
-        self._lock = threading.Lock()  # `drain` and `cut` reach the socket from other threads
+        self._lock = threading.Lock()  # other threads call `drain`, `abort` and `evict`
         self._idle = True  # until the first request is here
         self._draining = False
         self._aborted = False

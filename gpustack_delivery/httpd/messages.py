@@ -1,4 +1,4 @@
-"""What passes between the server and its handlers: requests, responses and limits.
+"""Requests, responses and server limits.
 
 A handler gets only complete, well-formed requests, with the body already read. A response body is
 bytes, an iterator or a part of a file.

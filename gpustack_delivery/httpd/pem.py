@@ -85,7 +85,7 @@ def _of_pkcs7(data: bytes) -> Iterator[bytes]:
 
 
 def _elements(data: bytes) -> Iterator[bytes]:
-    """Yield the DER sequences that follow one another, up to the first byte that begins none."""
+    """Yield consecutive DER sequences, stopping at anything else."""
     while len(data) > 4 and data[0] == 0x30 and 0x81 <= data[1] <= 0x84:
         head = 2 + (data[1] & 0x7F)
         end = head + int.from_bytes(data[2:head])

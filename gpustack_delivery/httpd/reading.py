@@ -64,7 +64,7 @@ class RequestHead:
 
 
 class RequestReader:
-    """Takes requests off one socket, whose timeout it sets as it goes."""
+    """Reads requests from one socket and manages its timeout."""
 
     def __init__(self, sock: socket.socket, limits: ServerLimits) -> None:
         self._sock = sock
@@ -73,7 +73,7 @@ class RequestReader:
 
     @property
     def pending(self) -> bool:
-        """Whether bytes beyond the last request are here already."""
+        """Whether unread bytes are buffered."""
         return bool(self._buffer)
 
     def head(self, timeout_seconds: float) -> RequestHead | None:

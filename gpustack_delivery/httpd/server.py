@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 def everywhere() -> str:
     """Return the wildcard address, dual-stack if the machine supports it."""
-    return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - asked for by name
+    return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - intended
 
 
 class Server:

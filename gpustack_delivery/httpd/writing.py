@@ -1,9 +1,7 @@
-"""Responses to bytes: one write for a small answer, sendfile for a file, chunks as they come.
+"""Serializes responses: one write for a small body, sendfile for a file, chunks for a stream.
 
-`frame` decides how a body is delimited and `transmit` sends it. Every body leaves with its length
-known or in chunks, so a client can always tell a whole answer from a cut one (HTTP/1.0, which
-knows no chunks, has the end of the connection). A body that breaks its promise, such as a file
-that shrank, raises `IncompleteBody`.
+`frame` decides how a body is delimited and `transmit` sends it. Every body has a length or is
+chunked, so that clients can detect truncation; only for HTTP/1.0 may closing the connection end it.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from dataclasses import dataclass
 
 from gpustack_delivery.httpd.messages import FileSlice, Response
 
-# A piece is what a client must take within the write timeout, and what TLS copies at a time.
+# A client must read this much within each write timeout; also the buffer size for TLS.
 _PIECE_BYTES = 256 * 1024
 _SMALL_BYTES = 4096
 _SENDFILE_BYTES = 8 * 1024 * 1024
@@ -26,14 +24,14 @@ _REASONS = {status.value: status.phrase for status in http.HTTPStatus}
 
 
 class IncompleteBody(Exception):
-    """A body ended before it was whole, or would not end where it should."""
+    """A body failed, or does not match its declared length."""
 
 
 @dataclass(frozen=True, slots=True)
 class ResponseFraming:
     """How a response is delimited: its head as bytes, and what follows.
 
-    `length` is None for a body without a length of its own; `silent` when no body may follow.
+    `length` is None if it is unknown; `silent` means that no body may be sent.
     """
 
     head: bytes
@@ -49,12 +47,12 @@ def frame(
     """Decide a response's framing.
 
     Args:
-        to_head: the request was HEAD, whose answer may name the length of the body it lacks.
-        http_1_0: the client knows no chunks.
-        keep_alive: whether the connection may live on.
+        to_head: the request was HEAD, so Content-Length may describe an omitted body.
+        http_1_0: the client does not support chunked encoding.
+        keep_alive: whether the connection may be reused.
 
     Raises:
-        ValueError: a header field would break out of its line, or contradicts the body.
+        ValueError: a header contains a line break or contradicts the body.
     """
     declared: int | None = None
     for name, value in response.headers:
@@ -110,14 +108,14 @@ def _head(response: Response, framing: Iterable[tuple[str, str]]) -> bytes:
 def transmit(
     sock: socket.socket, response: Response, framed: ResponseFraming, begun: Callable[[], None]
 ) -> None:
-    """Send head and body. The body is the caller's to close.
+    """Send head and body. The caller closes the body.
 
     Args:
-        begun: called when the head of a large body has left.
+        begun: called after the head of a large body was sent.
 
     Raises:
-        IncompleteBody: the body was not what was promised; the connection has to be reset.
-        OSError: the client is gone, or takes nothing within the socket's timeout.
+        IncompleteBody: the body failed or has the wrong length; the connection must be reset.
+        OSError: the client disconnected, or the write timed out.
     """
     body = response.body
     if framed.silent:
@@ -129,7 +127,7 @@ def transmit(
             sock.sendall(framed.head)
             _copy_file(sock, body)
         else:
-            # The kernel holds the head back until the file's first bytes are behind it.
+            # MSG_MORE sends the head together with the file's first bytes.
             sock.sendall(framed.head, socket.MSG_MORE if body.length else 0)
             _sendfile(sock, body)
     else:
@@ -157,7 +155,7 @@ def _send_piece(sock: socket.socket, piece: bytes) -> None:
 
 
 def _guarded(body: Iterator[bytes]) -> Iterator[bytes]:
-    """Tell a failing body from a failing socket."""
+    """Raise the body's errors as IncompleteBody, to distinguish them from socket errors."""
     try:
         yield from body
     except Exception as error:

@@ -1,1 +1,1 @@
-"""What the words mean: frozen records of the contract and their wire form; no I/O, no threads."""
+"""The API types as frozen dataclasses, and their JSON form; no I/O and no threads."""

@@ -1,7 +1,7 @@
-"""ModelArtifact: which files a namespace means, and what they turned out to be.
+"""ModelArtifact: a model's source, and the commit and digest that it resolved to.
 
-The spec is an identity and never changes. The worker writes the status; the node plugin reads both
-to authorize a mount and to find the files. A source this version does not know reads as None.
+The spec is immutable. The worker writes the status; the node plugin reads both to authorize a mount
+and to find the files. An unknown kind of source reads as None.
 
 Rules: AR-RES-01 to 08, AR-HF-01, AR-ANC-02, AR-CLM-01.
 """
@@ -29,7 +29,7 @@ from gpustack_delivery.vocabulary.wire import (
     write_optional_time,
 )
 
-# The reason of Degraded where an administrator lets nodes keep what the hub refuses to everybody.
+# The Degraded reason when the hub denies a public model and the refused-source Setting is Keep.
 SOURCE_REFUSED: Final = "SourceRefused"
 FINALIZER: Final = "worker.gpustack.ai/model-artifact-protection"
 RESOLVED: Final = "Resolved"
@@ -50,7 +50,7 @@ class HubKind(StrEnum):
 
     @property
     def default_revision(self) -> str:
-        """Return the branch a repository of this hub is read at when none is named."""
+        """Return the hub's default branch."""
         match self:
             case HubKind.HUGGING_FACE:
                 return "main"
@@ -59,7 +59,7 @@ class HubKind(StrEnum):
 
 
 class DigestSource(StrEnum):
-    """Who said what the digest is: the hub's listing, or the artifact's own expectedDigest."""
+    """Where the digest came from: the hub's listing or `spec.expectedDigest`."""
 
     HUB = "Hub"
     EXPECTED = "Expected"
@@ -129,7 +129,7 @@ def read_source(wire: Mapping[str, Any]) -> Source | None:
 
 @dataclass(frozen=True, slots=True)
 class ArtifactSpec:
-    """What the artifact is; `expected_digest` is empty when the author named none."""
+    """An artifact's spec; `expected_digest` is empty if unset."""
 
     source: Source | None
     patterns: Patterns = field(default_factory=Patterns)
@@ -156,7 +156,7 @@ class ArtifactSpec:
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """What the artifact was resolved to, written once; only `last_validated_time` moves afterwards.
+    """`status.resolved`, written once; only `last_validated_time` changes afterwards.
 
     A claim or an image has a `resolved_time` alone. Under `DigestSource.EXPECTED` there is a digest
     and no revision, file count or size.
@@ -172,7 +172,7 @@ class Resolved:
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read the facts of a resolution; a digest without a source came from a hub."""
+        """Read `status.resolved`; `digestSource` defaults to Hub if there is a digest."""
         digest = wire.get("manifestDigest", "")
         source = wire.get("digestSource") or (DigestSource.HUB if digest else "")
         return cls(
@@ -186,7 +186,7 @@ class Resolved:
         )
 
     def to_wire(self, stored: Mapping[str, Any] | None = None) -> Json:
-        """Write the facts of a resolution over the stored ones."""
+        """Write `status.resolved` over the stored one."""
         fields = {
             "revision": self.revision,
             "manifestDigest": self.manifest_digest,
@@ -201,7 +201,7 @@ class Resolved:
 
 @dataclass(frozen=True, slots=True)
 class NodeCounts:
-    """How many nodes hold the digest in which state; the percentage is None when none downloads."""
+    """Node counts by the digest's state; the percentage is None if no node is downloading."""
 
     ready: int = 0
     downloading: int = 0
@@ -219,7 +219,7 @@ class NodeCounts:
         )
 
     def to_wire(self) -> Json:
-        """Write the counts; a percentage of 0 is a measurement and stays."""
+        """Write the counts; a percentage of 0 is not omitted."""
         counts = {"ready": self.ready, "downloading": self.downloading, "failed": self.failed}
         percent = self.downloading_percent
         return present(counts) | ({} if percent is None else {"downloadingPercent": percent})
@@ -227,7 +227,7 @@ class NodeCounts:
 
 @dataclass(frozen=True, slots=True)
 class ArtifactStatus:
-    """What the worker knows of the artifact."""
+    """An artifact's status."""
 
     observed_generation: int = 0
     resolved: Resolved | None = None
@@ -258,7 +258,7 @@ class ArtifactStatus:
 
     @property
     def is_resolved(self) -> bool:
-        """Say whether the artifact may be mounted: Resolved=True, and resolved facts are there."""
+        """Whether the artifact is mountable: Resolved=True and `status.resolved` is set."""
         return self.resolved is not None and holds(self.conditions, RESOLVED)
 
 

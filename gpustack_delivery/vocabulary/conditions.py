@@ -1,7 +1,6 @@
-"""Conditions: what a controller says about an object, one entry a type.
+"""Status conditions, one per type.
 
-A condition's transition time moves when its status does; a new reason or message alone leaves it
-where it was.
+The transition time changes with the status, not with the reason or message.
 
     >>> first = Condition("Ready", "False", "Starting")
     >>> settled = assign((), first, now=0.0)
@@ -78,7 +77,7 @@ def find(conditions: Iterable[Condition], kind: str) -> Condition | None:
 
 
 def holds(conditions: Iterable[Condition], kind: str) -> bool:
-    """Say whether the condition of a type is True."""
+    """Return whether the condition of a type is True."""
     found = find(conditions, kind)
     return found is not None and found.status == TRUE
 
@@ -86,10 +85,9 @@ def holds(conditions: Iterable[Condition], kind: str) -> bool:
 def assign(
     conditions: Sequence[Condition], wanted: Condition, *, now: float, restamp: bool = False
 ) -> Conditions:
-    """Return the conditions with `wanted` in the place of its type, or at the end.
+    """Replace the condition of `wanted`'s type, or append it.
 
-    Its transition time is `now`, cut to the second, if the status changed or `restamp` asks for it;
-    else the time that was there.
+    Its transition time becomes `now`, in whole seconds, if the status changed or `restamp` is set.
     """
     stored = find(conditions, wanted.type)
     if stored is None or stored.status != wanted.status or restamp:

@@ -1,8 +1,7 @@
-"""The objects that use artifacts: ModelDeployment, Instance and InstanceType, as far as a rule
-names their fields.
+"""Read-only views of ModelDeployment, Instance and InstanceType.
 
-They belong to others, and a cluster may not have them at all; this package reads them and never
-writes them back. A Pod template among them is kept as it is.
+Other controllers own these kinds, and a cluster may lack them. Only the fields that the rules need
+are read; Pod templates are kept unparsed.
 
 Rules: AR-RES-08, MP-PLC-01, MP-PLC-03, NS-MNT-01.
 """
@@ -28,7 +27,7 @@ DEFAULT_MOUNT_PATH: Final = "/model"
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """One role of a deployment: so many Pods of a template, which is empty if none is given."""
+    """A deployment's role: a replica count and a Pod template, which may be empty."""
 
     name: str
     replicas: int = 1

@@ -32,7 +32,7 @@ def parse_duration(text: str) -> float:
     """Return a duration in seconds.
 
     Raises:
-        ValueError: the text is no duration, or one beyond what Kubernetes can hold.
+        ValueError: the text is not a duration, or exceeds Go's range.
     """
     if len(text) > _MAX_LENGTH or not _DURATION.fullmatch(text):
         raise ValueError(f"{text[:_MAX_LENGTH]!r} is not a duration such as 24h or 1h30m")

@@ -1,4 +1,4 @@
-"""The canonical manifest: what a set of files is, whatever its name and wherever it lives.
+"""The canonical manifest, which identifies a set of files by paths and content.
 
 The encoding is a header line and then one line a file, `<algorithm>:<hex> <size> <path>`, sorted by
 the path's UTF-8 bytes, every line ended by LF. Its SHA-256 is the manifest digest that artifacts,
@@ -26,7 +26,7 @@ from gpustack_delivery.errors import HubFault, ResolutionReason
 
 HEADER: Final = "gpustack-manifest v1"
 MOST_BYTES: Final = (1 << 63) - 1
-"""What a number of a Kubernetes object holds, and more than any disk does."""
+"""The largest integer in a Kubernetes object."""
 
 _FILE_DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}|gitsha1:[0-9a-f]{40}")
 _MANIFEST_DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
@@ -70,9 +70,8 @@ class Manifest:
         """Check every entry and sort them.
 
         Raises:
-            HubFault: `InvalidManifest` for a bad path, digest or size, a duplicate, a file where
-                another path needs a directory, or more bytes than a status can say. One bad entry
-                refuses the whole manifest.
+            HubFault: `InvalidManifest` for any bad path, digest or size, a duplicate, a path that
+                is both file and directory, or a total size beyond int64.
         """
         kept = sorted(entries, key=_sort_key)
         for entry in kept:
@@ -106,11 +105,10 @@ class Manifest:
 
 
 class Folders:
-    """The folders that files lie in, found without keeping them: a deep path has thousands."""
+    """The set of the files' ancestor folders, not stored: a deep path has thousands."""
 
     def __init__(self, entries: Iterable[ManifestEntry]) -> None:
-        # Segments apart by what no path holds and what sorts before all else: the files of a folder
-        # follow one another, the first of them where the folder would stand.
+        # With NUL as the separator, a folder's files sort together, directly after its own name.
         self._ordered = sorted(entry.path.replace("/", "\0") for entry in entries)
 
     def __contains__(self, folder: str) -> bool:
@@ -129,7 +127,7 @@ class Folders:
 
 
 def is_digest(text: str) -> bool:
-    """Say whether a text is a manifest digest: `sha256:` and 64 lowercase hex digits."""
+    """Return whether a text is a manifest digest: `sha256:` and 64 lowercase hex digits."""
     return _MANIFEST_DIGEST.fullmatch(text) is not None
 
 

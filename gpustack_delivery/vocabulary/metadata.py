@@ -1,4 +1,4 @@
-"""The part every Kubernetes object has: who it is, and which state of it was read."""
+"""The fields of ObjectMeta that the worker and the plugin use."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from gpustack_delivery.vocabulary.wire import present
 
 @dataclass(frozen=True, slots=True)
 class OwnerReference:
-    """Whose object this is: it goes when its owners are gone."""
+    """An entry of `metadata.ownerReferences`."""
 
     api_version: str
     kind: str
@@ -39,7 +39,7 @@ class OwnerReference:
 
 @dataclass(frozen=True, slots=True)
 class Metadata:
-    """An object's identity and the few facts of its metadata that rules speak of."""
+    """An object's metadata; `terminating` means that it has a deletionTimestamp."""
 
     name: str
     namespace: str = ""

@@ -1,8 +1,8 @@
-"""Lists of hosts that are reached without a proxy, in one spelling whatever people wrote.
+"""Normalizes NO_PROXY lists.
 
-Programs agree on entries separated by commas: `*`, `name` (with its subdomains), `.name` and
-`*.name` (subdomains alone), addresses and networks, all but networks perhaps with a port. People
-copy lists from tools that want spaces, semicolons or bars, quotes, whole URLs, or `10.0.0.*`.
+The common syntax is comma-separated: `*`, `name` (with its subdomains), `.name` and `*.name`
+(subdomains only), addresses and networks; all but networks may have a port. Lists copied from other
+tools are accepted too: with spaces, semicolons, bars, quotes, whole URLs or `10.0.0.*`.
 
     >>> read_hosts("localhost; https://Hub.example/ 10.1.*")
     ('localhost', 'hub.example', '10.1.0.0/16')
@@ -26,7 +26,7 @@ _WILD_ADDRESS: Final = re.compile(r"((?:\d{1,3}\.){1,3})\*(?:\.\*)*")
 
 
 def read_hosts(text: str) -> tuple[str, ...]:
-    """Return the entries of a list; those that no host can match are empty."""
+    """Return the normalized entries; an invalid one becomes ""."""
     parts = _SEPARATORS.split(_QUOTES.sub("", normalize("NFKC", text)).lower())
     return tuple(_read(part) for part in parts if part.strip("[]"))
 
@@ -43,7 +43,7 @@ def split_port(entry: str) -> tuple[str, str]:
 
 
 def _read(entry: str) -> str:
-    if entry.count("[") != entry.count("]"):  # the whole list stood in brackets
+    if entry.count("[") != entry.count("]"):  # brackets around the whole list
         entry = entry.strip("[]")
     if "://" in entry:
         entry = _host_of(entry)
@@ -64,7 +64,7 @@ def _host(entry: str) -> str:
         ipaddress.ip_address(host)
         return entry
     host = host.rstrip(".")
-    # The last part of a name with dots begins with a letter; otherwise it is a piece of an address.
+    # A last label that starts with a digit is an incomplete IP address.
     if not _NAME.fullmatch(host) or re.search(r"\.\d[^.]*$|^\d+$", host):
         return ""
     return f"{host}:{port}" if port else host

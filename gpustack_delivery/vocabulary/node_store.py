@@ -1,4 +1,4 @@
-"""NodeModelStore: one node's effective configuration, and the facts its plugin reports.
+"""NodeModelStore: one node's effective configuration and the status of its cache.
 
 The worker writes the spec, except `pinned`, which belongs to the prefetch controller; the plugin on
 the node writes the status. Nothing in either names a tenant.
@@ -26,16 +26,16 @@ MAX_MODELS: Final = 256
 
 
 def ca_bundle_of(config_map: Mapping[str, Any]) -> str:
-    """Return what a ConfigMap has under the bundle's key, "" if nothing.
+    """Return a ConfigMap's `ca.crt`, or "".
 
-    A file that is not UTF-8, such as DER or UTF-16, stands as base64 in `binaryData`.
+    A file that is not UTF-8, such as DER or UTF-16, is in `binaryData` and is returned as base64.
     """
     parts = (config_map.get("data") or {}, config_map.get("binaryData") or {})
     return next((str(part[CA_BUNDLE_KEY]) for part in parts if part.get(CA_BUNDLE_KEY)), "")
 
 
 class ModelState(StrEnum):
-    """What a node has of a digest."""
+    """The state of a digest on a node."""
 
     DOWNLOADING = "Downloading"
     READY = "Ready"
@@ -43,7 +43,7 @@ class ModelState(StrEnum):
 
 
 class ByteSource(StrEnum):
-    """Where a tree's bytes came from, by majority."""
+    """Where most of a tree's bytes came from."""
 
     HUB = "Hub"
     PEER = "Peer"
@@ -68,7 +68,7 @@ class Watermarks:
 
 @dataclass(frozen=True, slots=True)
 class DownloadLimits:
-    """How many requests run at once on the node, and how fast; 0 bytes per second is unlimited."""
+    """A node's request concurrency and bandwidth; 0 bytes per second is unlimited."""
 
     concurrency: int
     bytes_per_second: int = 0
@@ -87,7 +87,7 @@ class DownloadLimits:
 
 @dataclass(frozen=True, slots=True)
 class HubAccess:
-    """How the node reaches the hubs; an empty text means there is none."""
+    """`spec.hub`: endpoints, proxy and CA bundle; an empty string means unset."""
 
     hugging_face_endpoint: str
     model_scope_endpoint: str = ""
@@ -105,7 +105,7 @@ class HubAccess:
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read the access."""
+        """Read `spec.hub`."""
         return cls(
             hugging_face_endpoint=wire.get("huggingFaceEndpoint", ""),
             model_scope_endpoint=wire.get("modelScopeEndpoint", ""),
@@ -115,7 +115,7 @@ class HubAccess:
         )
 
     def to_wire(self) -> Json:
-        """Write the access."""
+        """Write `spec.hub`."""
         optional = {
             "modelScopeEndpoint": self.model_scope_endpoint,
             "httpsProxy": self.https_proxy,
@@ -146,7 +146,7 @@ class KubeletThresholds:
         )
 
     def to_wire(self) -> Json:
-        """Write the thresholds; an image threshold of 0 is a value."""
+        """Write the thresholds; an image threshold of 0 is not omitted."""
         percent = self.image_gc_high_percent
         available = {
             "nodefsAvailable": self.nodefs_available,
@@ -161,9 +161,8 @@ class KubeletThresholds:
 class NodeStoreSpec:
     """A node's effective configuration.
 
-    `kubelet` is None for a node whose kubelet was never read. `peer_sync_enabled` is None where
-    nobody decided, which means on. `store` names the ModelStore that won the node. `pinned` has its
-    own writer.
+    `kubelet` is None if its configuration was never read. `peer_sync_enabled` None means enabled.
+    `store` names the ModelStore that applies. The prefetch controller writes `pinned`.
     """
 
     watermarks: Watermarks
@@ -228,11 +227,11 @@ class Capacity:
 
 @dataclass(frozen=True, slots=True)
 class ModelEntry:
-    """What the node has of one digest.
+    """An entry of `status.models`.
 
     `downloaded_bytes` belongs to Downloading; `reason`, `message` and `retry_time` to Failed.
-    `last_used_time` is cut to the hour, `retry_time` to the second. `source` is None on trees older
-    than the field.
+    `last_used_time` is truncated to the hour, `retry_time` to the second. `source` is None for
+    trees older than the field.
     """
 
     digest: str
@@ -280,7 +279,7 @@ class ModelEntry:
 
 @dataclass(frozen=True, slots=True)
 class NodeStoreStatus:
-    """The plugin's facts. The plugin replaces it whole, from its disk and mounts."""
+    """A node's status, which the plugin rebuilds from its disk and mounts."""
 
     observed_generation: int = 0
     capacity: Capacity = Capacity()

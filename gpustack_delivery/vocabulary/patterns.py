@@ -1,4 +1,4 @@
-"""Which files of a repository an artifact wants.
+"""The glob patterns that select an artifact's files.
 
 Patterns match as `fnmatch.fnmatchcase` does: case-sensitive, `*` and `?` cross `/`. A pattern that
 ends in `/` means everything below. An empty allow list keeps every file; ignore wins.
@@ -23,16 +23,16 @@ class Patterns:
     ignore: tuple[str, ...] = ()
 
     def keeps(self, path: str) -> bool:
-        """Say whether a path passes."""
+        """Return whether a path is selected."""
         if any(matches(pattern, path) for pattern in self.ignore):
             return False
         return not self.allow or any(matches(pattern, path) for pattern in self.allow)
 
     def filter(self, entries: Iterable[ManifestEntry]) -> tuple[ManifestEntry, ...]:
-        """Return the entries that pass, in their order."""
+        """Return the selected entries, in their order."""
         return tuple(entry for entry in entries if self.keeps(entry.path))
 
 
 def matches(pattern: str, path: str) -> bool:
-    """Say whether one pattern matches a path."""
+    """Return whether one pattern matches a path."""
     return fnmatchcase(path, pattern + "*" if pattern.endswith("/") else pattern)

@@ -1,4 +1,4 @@
-"""The Pods that plugins run in, as far as another plugin needs to know them.
+"""The fields of a plugin's Pod that peer discovery needs.
 
 Rules: PS-CLI-01.
 """

@@ -1,4 +1,4 @@
-"""ModelPrefetch: a tenant's wish that some nodes hold an artifact before anybody mounts it.
+"""ModelPrefetch: a request to download an artifact to nodes before any Pod mounts it.
 
 Rules: MP-RES-08, MP-PLC-01 to 04, MP-PIN-01, MP-PIN-03, MP-STA-01 to 05.
 """
@@ -26,7 +26,7 @@ LABEL_DIGEST: Final = "worker.gpustack.ai/model-prefetch-digest"
 
 @dataclass(frozen=True, slots=True)
 class Placement:
-    """Where: by InstanceTypes, by node labels, or, with neither, by who uses the artifact."""
+    """Target nodes by InstanceTypes or labels; if empty, by the artifact's deployments."""
 
     instance_types: tuple[str, ...] = ()
     node_selector: Selector | None = None
@@ -50,7 +50,7 @@ class Placement:
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """How long: pinned against collection, and for how long after the last use (None: no end)."""
+    """Whether copies are pinned, and their TTL after the last use (None: unlimited)."""
 
     pinned: bool = False
     ttl_seconds: float | None = None
@@ -60,7 +60,7 @@ class Retention:
         """Read a retention.
 
         Raises:
-            ValueError: the time to live is no duration.
+            ValueError: the TTL is not a duration.
         """
         ttl = wire.get("ttlAfterLastUse")
         return cls(bool(wire.get("pinned")), parse_duration(ttl) if ttl else None)
@@ -73,10 +73,7 @@ class Retention:
 
 @dataclass(frozen=True, slots=True)
 class PrefetchSpec:
-    """What to warm, under which grant, where, how much of it counts as available, and for how long.
-
-    `min_ready` 0 means every target.
-    """
+    """A prefetch's spec; `min_ready` 0 means every target."""
 
     artifact_name: str
     binding_name: str
@@ -112,10 +109,10 @@ class PrefetchSpec:
 
 @dataclass(frozen=True, slots=True)
 class PrefetchStatus:
-    """How far: target nodes, those that hold the content, those still at it.
+    """A prefetch's status.
 
-    `lapsed_nodes` is the memory of copies whose time ran out: once collection has taken one, its
-    node's report no longer tells. It holds for the generation observed.
+    `lapsed_nodes` records the copies whose TTL expired under the observed generation, because a
+    node stops reporting a copy once it is collected.
     """
 
     desired_nodes: int = 0

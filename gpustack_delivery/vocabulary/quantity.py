@@ -1,7 +1,6 @@
-"""Kubernetes quantities: amounts such as `200Gi`, `1.5G`, `1e3` or `500m`, exact.
+"""Exact parsing of Kubernetes quantities such as `200Gi`, `1.5G`, `1e3` or `500m`.
 
-Two spellings of one amount are equal only by value, so amounts are compared as numbers and never as
-text.
+Compare parsed values, since one amount has several spellings.
 
     >>> parse("1Gi") == parse("1073741824")
     True
@@ -33,8 +32,7 @@ _DECIMAL: Final = {
     "E": Fraction(10**18),
 }
 _SCALES: Final = {**{key: Fraction(value) for key, value in _BINARY.items()}, **_DECIMAL}
-# Three digits of exponent hold every amount that means something; more would only buy a slow power
-# of ten.
+# The exponent is limited to three digits, because a huge power of ten is slow to compute.
 _QUANTITY: Final = re.compile(
     r"(?P<number>[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+))"
     r"(?:[eE](?P<exponent>[+-]?[0-9]{1,3})|(?P<suffix>[numkMGTPE]|[KMGTPE]i)?)"
@@ -43,10 +41,10 @@ _MAX_LENGTH: Final = 64
 
 
 def parse(quantity: str | int) -> Fraction:
-    """Return the exact amount of a quantity as it stands on the wire, text or whole number.
+    """Return the exact value of a quantity.
 
     Raises:
-        ValueError: the text is no quantity.
+        ValueError: it is not a quantity.
     """
     text = str(quantity)
     match = _QUANTITY.fullmatch(text) if len(text) <= _MAX_LENGTH and text.isascii() else None
@@ -62,7 +60,7 @@ def parse_bytes(quantity: str | int) -> int:
     """Return a quantity in whole bytes, rounded up.
 
     Raises:
-        ValueError: the text is no quantity, or a negative one.
+        ValueError: it is not a quantity, or it is negative.
     """
     amount = parse(quantity)
     if amount < 0:
@@ -71,7 +69,7 @@ def parse_bytes(quantity: str | int) -> int:
 
 
 def format_binary(size_bytes: int) -> str:
-    """Return bytes in the largest binary suffix that loses nothing."""
+    """Format bytes with the largest binary suffix that is exact."""
     suffix, scale = "", 1
     for name, value in _BINARY.items():
         if size_bytes and size_bytes % value == 0:

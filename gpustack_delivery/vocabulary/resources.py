@@ -1,8 +1,4 @@
-"""The Kubernetes resources that the worker and the node plugin speak of.
-
-A `Resource` is all that is needed to address one: its URL parts and whether it lives in a
-namespace.
-"""
+"""The Kubernetes resources that the worker and the node plugin use, and their URL paths."""
 
 from __future__ import annotations
 

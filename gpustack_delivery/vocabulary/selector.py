@@ -1,4 +1,4 @@
-"""Label selectors: which labelled objects a selector matches.
+"""Kubernetes label selectors.
 
 Rules: MP-RES-01, MP-PLC-02.
 """
@@ -29,11 +29,11 @@ class Requirement:
 
     @property
     def is_valid(self) -> bool:
-        """Say whether the operator exists and has the values it needs."""
+        """Return whether the operator exists and has the values it needs."""
         return self.operator in _OPERATORS and bool(self.values) == (self.operator in {IN, NOT_IN})
 
     def matches(self, labels: Mapping[str, str]) -> bool:
-        """Say whether labels satisfy this expression; one that is not valid, none do."""
+        """Return whether the labels match; an invalid expression matches nothing."""
         match self.operator:
             case "In":
                 return labels.get(self.key) in self.values
@@ -85,9 +85,9 @@ class Selector:
 
     @property
     def is_valid(self) -> bool:
-        """Say whether every expression is well formed; one that is not selects nothing."""
+        """Return whether every expression is well formed; one that is not selects nothing."""
         return all(requirement.is_valid for requirement in self.requirements)
 
     def matches(self, labels: Mapping[str, str]) -> bool:
-        """Say whether an object with these labels is selected."""
+        """Return whether an object with these labels is selected."""
         return all(item.matches(labels) for item in self.requirements)

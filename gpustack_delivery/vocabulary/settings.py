@@ -1,4 +1,4 @@
-"""Settings: what an administrator may change while everything runs.
+"""The Settings, which an administrator can change at run time.
 
 They live in one Secret of the operator namespace, a data key each. A key that is missing has the
 value of its seed variable in the worker's environment, or else the built-in default. What a value
@@ -19,13 +19,13 @@ from typing import Any, Final
 
 SECRET_NAME: Final = "gpustack-settings"  # noqa: S105 - an object's name
 _SEED_PREFIX: Final = "GPUSTACK_"
-# Kubernetes describes the Services of a namespace to its Pods in variables of these names.
+# The service link variables that Kubernetes injects into Pods.
 _OF_A_SERVICE: Final = re.compile(r".*(_SERVICE_HOST|_SERVICE_PORT(_\w+)?|_PORT(_\d+_\w+)?)")
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One Setting: its name, its built-in default, and what it is for."""
+    """A Setting's definition."""
 
     name: str
     default: str
@@ -33,7 +33,7 @@ class Setting:
 
     @property
     def seed_variable(self) -> str:
-        """Return the environment variable that stands in for a missing value."""
+        """Return the environment variable that is used if the Secret has no value."""
         return _SEED_PREFIX + self.name.upper().replace("-", "_")
 
 
@@ -133,9 +133,9 @@ def read_secret(secret: Mapping[str, Any] | None) -> dict[str, str]:
 
 
 def read_misspelled(secret: Mapping[str, Any] | None) -> dict[str, str]:
-    """Return the Secret's keys that are no Setting but nearly one, each with the name it is near.
+    """Map the Secret's misspelled keys to the nearest Setting's name.
 
-    Other programs may keep keys of their own there.
+    Other unknown keys are ignored, since they may belong to other programs.
     """
     names = [setting.name for setting in SETTINGS]
     others = ((secret or {}).get("data") or {}).keys() - names
@@ -147,7 +147,7 @@ def read_misspelled(secret: Mapping[str, Any] | None) -> dict[str, str]:
 
 
 def read_unknown_seeds(variables: Iterable[str]) -> dict[str, Setting | None]:
-    """Return the variables that look like a seed and are none, each with the Setting it is near."""
+    """Map unknown variables that look like seeds to the nearest Setting, if any."""
     named = {setting.name: setting for setting in SETTINGS}
     seeds = {setting.seed_variable for setting in SETTINGS}
     found: dict[str, Setting | None] = {}

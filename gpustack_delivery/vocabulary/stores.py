@@ -1,4 +1,4 @@
-"""ModelStore and ModelStoreBinding: a pool's cache policy, and what a namespace may take of it.
+"""ModelStore, a node pool's cache policy, and ModelStoreBinding, a namespace's quota in it.
 
 Both belong to the administrator; the worker writes their status.
 
@@ -61,7 +61,7 @@ class StoreSpec:
 
 @dataclass(frozen=True, slots=True)
 class StoreStatus:
-    """How many nodes the pool has and what their caches hold; None until a node reported."""
+    """A pool's node count and cache capacity; the bytes are None until a node reports."""
 
     nodes: int = 0
     total_bytes: int | None = None
@@ -113,7 +113,7 @@ class ModelStore:
 
 
 class BindingPhase(StrEnum):
-    """A binding in one word."""
+    """A binding's `status.phase`."""
 
     READY = "Ready"
     OVER_QUOTA = "OverQuota"
@@ -122,7 +122,7 @@ class BindingPhase(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class BindingSpec:
-    """The grant: the stores it covers, its budget in bytes, and the right to pin."""
+    """A binding's stores, its quota in bytes, and whether it allows pinning."""
 
     store_names: tuple[str, ...]
     quota_bytes: int
@@ -133,7 +133,7 @@ class BindingSpec:
         """Read a spec.
 
         Raises:
-            ValueError: the quota is no quantity.
+            ValueError: the quota is not a quantity.
         """
         return cls(
             tuple(ref.get("name", "") for ref in wire.get("storeRefs") or ()),
@@ -151,7 +151,7 @@ class BindingSpec:
 
 @dataclass(frozen=True, slots=True)
 class BindingStatus:
-    """The measured footprint: `used_bytes` None was not measured, 0 is a measurement."""
+    """A binding's status; `used_bytes` is None if the usage is unknown."""
 
     phase: BindingPhase | None = None
     phase_message: str = ""

@@ -1,9 +1,7 @@
-"""How records meet JSON: what an optional field looks like when it is empty, and how times are
-written.
+"""JSON helpers for optional fields and timestamps.
 
-Kubernetes writers leave empty optional fields out: zero numbers, false, "", empty lists and maps.
-`present` does the same for every `to_wire`, and `overlay` does it where a stored object is written
-back, so that a field of a newer schema survives a writer that does not know it.
+`present` omits empty fields like Go's `omitempty`. `overlay` also preserves unknown fields, so that
+an older writer does not drop those of a newer schema.
 
 Times are seconds since the epoch, UTC, and travel as RFC 3339.
 """
@@ -17,12 +15,12 @@ from gpustack_delivery.vocabulary.resources import Json
 
 
 def present(fields: Mapping[str, object]) -> Json:
-    """Return the fields that hold something: no None, False, 0, "" and no empty list or map."""
+    """Drop the fields that are None, False, 0 or empty."""
     return {key: value for key, value in fields.items() if value}
 
 
 def overlay(stored: Mapping[str, object], fields: Mapping[str, object]) -> Json:
-    """Return `stored` with our `fields` laid over it.
+    """Return `stored` updated with `fields`.
 
     Args:
         stored: the object's part as the server holds it; members that `fields` does not name
@@ -34,7 +32,7 @@ def overlay(stored: Mapping[str, object], fields: Mapping[str, object]) -> Json:
 
 
 def format_time(seconds: float) -> str:
-    """Return a time as RFC 3339 in UTC, cut to the second: `2026-09-25T06:00:00Z`."""
+    """Format a time as RFC 3339 in UTC, in whole seconds: `2026-09-25T06:00:00Z`."""
     return datetime.fromtimestamp(int(seconds), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
