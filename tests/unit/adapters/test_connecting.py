@@ -1,4 +1,4 @@
-"""A host of several addresses, some of which lead nowhere."""
+"""Happy Eyeballs: connecting to a host with unreachable addresses."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HOST = "hub.example"
 
 
 class Host:
-    """A name whose addresses a test chooses: listeners, full queues and closed ports."""
+    """A fake DNS name whose addresses accept, refuse or drop connections."""
 
     def __init__(self, stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
         self._stack = stack
@@ -32,19 +32,19 @@ class Host:
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", place) for place in self.places]
 
     def closed(self) -> socket.socket:
-        """Add an address that refuses, until somebody listens."""
+        """Add an address that refuses connections until `listen` is called."""
         listener = self._stack.enter_context(socket.socket())
         listener.bind(("127.0.0.1", 0))
         self.places.append(listener.getsockname())
         return listener
 
     def good(self) -> int:
-        """Add one that answers; return its port."""
+        """Add an address that accepts connections; return its port."""
         self.closed().listen()
         return self.places[-1][1]
 
     def dead(self) -> None:
-        """Add one whose packets vanish: the kernel drops what a full queue cannot hold."""
+        """Add an address that drops connections, because its backlog is full."""
         self.closed().listen(0)
         for _ in range(4):
             filler = self._stack.enter_context(socket.socket())
@@ -54,7 +54,7 @@ class Host:
 
 @pytest.fixture
 def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[Host]:
-    """Return a host without addresses, in a process that remembers none."""
+    """Return a host without addresses, and clear the remembered failures."""
     monkeypatch.setattr(connecting, "_unreliable", connecting._Unreliable())
     with ExitStack() as stack:
         yield Host(stack, monkeypatch)
@@ -69,10 +69,10 @@ def reached(seconds: float | None = 60.0) -> int:
 
 
 @pytest.mark.parametrize("seconds", [60.0, None])
-def test_the_address_that_answers_is_found_and_remembered(
+def test_the_reachable_address_is_found_and_remembered(
     host: Host, seconds: float | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many dead and closed ones stand before it; the next time at once."""
+    """Unreachable addresses are skipped, and cause no delay the second time."""
     host.dead()
     host.closed()
     host.dead()
@@ -83,8 +83,8 @@ def test_the_address_that_answers_is_found_and_remembered(
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_an_address_that_never_speaks_is_tried_last(host: Host, scheme: str) -> None:
-    """Some firewalls take a connection and let nothing through; each has its turn."""
+def test_an_address_that_timed_out_is_tried_last(host: Host, scheme: str) -> None:
+    """Some firewalls accept a connection and then drop its traffic."""
     mute = [host.good(), host.good()]
     http = Http(environment={}, timeout_seconds=0.1)
     for port in (*mute, *mute):
@@ -94,8 +94,8 @@ def test_an_address_that_never_speaks_is_tried_last(host: Host, scheme: str) -> 
     http.close()
 
 
-def test_a_remembered_fault_is_no_ban(host: Host) -> None:
-    """An address that failed is asked again when nothing better is left."""
+def test_a_failed_address_is_retried(host: Host) -> None:
+    """A remembered failure only lowers an address's priority."""
     listener = host.closed()
     with pytest.raises(ConnectionRefusedError):
         reached()
@@ -103,8 +103,8 @@ def test_a_remembered_fault_is_no_ban(host: Host) -> None:
     assert reached() == listener.getsockname()[1]
 
 
-def test_families_take_turns() -> None:
-    """A second family is not behind all addresses of the first."""
+def test_address_families_are_interleaved() -> None:
+    """IPv4 does not wait for all IPv6 addresses."""
     six, four = socket.AF_INET6, socket.AF_INET
     found = [
         connecting._Address(family, 1, 6, place)
@@ -113,8 +113,8 @@ def test_families_take_turns() -> None:
     assert [address.sockaddr for address in connecting._alternating(found)] == [0, 3, 1, 4, 2]
 
 
-def test_all_addresses_share_the_time(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    """When it is over the rest is not tried: the caller has waited for as long as it said."""
+def test_all_addresses_share_one_timeout(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No further address is tried after the deadline."""
     times = iter([0.0, 0.0, 61.0])
     monkeypatch.setattr(connecting._clock, "monotonic", lambda: next(times))
     for _ in range(3):
@@ -124,8 +124,8 @@ def test_all_addresses_share_the_time(host: Host, monkeypatch: pytest.MonkeyPatc
         reached(60.0)
 
 
-def test_what_refused_says_more_than_silence(host: Host) -> None:
-    """The reason that a person can act on is the one that is told."""
+def test_a_refusal_is_reported_rather_than_a_timeout(host: Host) -> None:
+    """The more specific error is raised."""
     host.closed()
     host.dead()
     with pytest.raises(ConnectionRefusedError):
@@ -133,7 +133,7 @@ def test_what_refused_says_more_than_silence(host: Host) -> None:
 
 
 def test_an_abort_ends_every_attempt(host: Host) -> None:
-    """Another thread need not wait until the time is over."""
+    """An abort from another thread ends a connect that has no timeout."""
     host.dead()
     host.dead()
     open_request = OpenRequest()
@@ -147,7 +147,7 @@ def test_an_abort_ends_every_attempt(host: Host) -> None:
 def test_a_connection_that_is_reset_at_once_is_closed(
     host: Host, scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A server that stops resets what waits in its queue; such a socket has no peer any more."""
+    """A stopping server resets its backlog; `getpeername` then fails, and no socket may leak."""
     listener = host.closed()
     listener.listen()
     made: list[socket.socket] = []

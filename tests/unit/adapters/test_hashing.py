@@ -1,4 +1,4 @@
-"""Resumable hashes agree with `hashlib` wherever they are cut, or say that they cannot be cut."""
+"""Resumable hashes agree with `hashlib` wherever they are interrupted."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ ALGORITHMS = ("sha256", "gitsha1")
 
 
 def expected(algorithm: str, content: bytes) -> str:
-    """Say by `hashlib` alone what a file's digest is."""
+    """Compute a file's digest with `hashlib`."""
     if algorithm == "sha256":
         return hashlib.sha256(content).hexdigest()
     return hashlib.sha1(b"blob %d\0" % len(content) + content, usedforsecurity=False).hexdigest()
 
 
 def resumed(hashing: Hashing, hasher: Hasher, algorithm: str, size: int, offset: int) -> Hasher:
-    """Carry a hash over a restart: out as JSON text and back in."""
+    """Save a hash as JSON and restore it."""
     state = hasher.save()
     assert state is not None
     copy = HashState.from_wire(json.loads(json.dumps(state.to_wire())))
@@ -37,7 +37,7 @@ def resumed(hashing: Hashing, hasher: Hasher, algorithm: str, size: int, offset:
 
 
 def only(library: str) -> Callable[[str], ctypes.CDLL]:
-    """Return how libraries are loaded on a machine that has one kind of them."""
+    """Return a loader that finds only one library."""
 
     def load(name: str) -> ctypes.CDLL:
         if not name.startswith(library):
@@ -52,7 +52,7 @@ def only(library: str) -> Callable[[str], ctypes.CDLL]:
     params=["libcrypto", pytest.param("libnettle", marks=pytest.mark.needs("libnettle"))],
 )
 def hashing(request: pytest.FixtureRequest) -> Hashing:
-    """Build the hashing of a machine with one library; these tests are about the resumable kind."""
+    """Return resumable hashing with each library."""
     hashing = Hashing(open_library=only(request.param))
     assert hashing.resumable
     return hashing
@@ -114,10 +114,10 @@ def test_count_beyond_32_bits_survives(hashing: Hashing) -> None:
     ("algorithm", "size", "offset"),
     [("gitsha1", 200, 100), ("sha256", 200, 99), ("sha256", 200, 101)],
 )
-def test_state_of_another_place_is_not_taken(
+def test_a_state_of_another_offset_or_algorithm_is_rejected(
     hashing: Hashing, algorithm: str, size: int, offset: int
 ) -> None:
-    """A state of another algorithm or offset is refused: a wrong checkpoint is not continued."""
+    """A mismatched checkpoint is not resumed."""
     hasher = hashing.start("sha256", 200)
     hasher.update(bytes(100))
     state = hasher.save()
@@ -152,8 +152,8 @@ def test_damaged_state_is_a_value_error(hashing: Hashing, damage: dict[str, obje
 
 
 @pytest.mark.parametrize("wire", [None, [], "text", {}, 5])
-def test_what_is_no_state_is_a_value_error(wire: object) -> None:
-    """A record of another shape is refused the same way."""
+def test_malformed_state_is_a_value_error(wire: object) -> None:
+    """JSON of the wrong shape is rejected."""
     with pytest.raises(ValueError, match="hash state"):
         HashState.from_wire(wire)
 
@@ -179,7 +179,7 @@ def test_without_a_library_hashes_are_right_and_cannot_be_saved(
 
 
 def test_a_library_that_hashes_wrongly_is_not_used() -> None:
-    """The self-test turns down libraries whose SHA-1 answers another function's digests."""
+    """The self-test rejects a library whose SHA-1 is wrong."""
 
     class Wrong:
         def __init__(self, library: ctypes.CDLL) -> None:
@@ -196,8 +196,8 @@ def test_a_library_that_hashes_wrongly_is_not_used() -> None:
 
 @pytest.mark.needs("libnettle")
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
-def test_a_state_is_good_in_another_library(algorithm: str) -> None:
-    """A node that comes up with the other library after a restart goes on where it was."""
+def test_a_state_is_portable_between_libraries(algorithm: str) -> None:
+    """A download resumes if the node restarts with the other library."""
     crypto, nettle = Hashing(only("libcrypto")), Hashing(only("libnettle"))
     content = bytes(range(256)) * 5
     hasher = crypto.start(algorithm, len(content))

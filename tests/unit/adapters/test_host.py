@@ -60,8 +60,8 @@ def test_usage_counts_roots_reserve_as_used(tmp_path: Path) -> None:
     assert abs(usage.used_bytes - plainly_used - reserve) < usage.total_bytes // 2
 
 
-def test_device_is_written_as_the_mount_table_writes_it(tmp_path: Path) -> None:
-    """The device of a mount's own directory is the one its line in the table shows."""
+def test_device_matches_the_mount_table(tmp_path: Path) -> None:
+    """`device` uses the numbers and format of mountinfo."""
     mount = KernelMounts().table()[-1]
     assert ":" in KernelDisk().device(tmp_path)
     root = next(
@@ -111,10 +111,10 @@ def test_table_that_cannot_be_read_is_a_host_fault(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("call", ["attach_read_only", "unmount"])
-def test_a_call_that_hangs_in_the_kernel_holds_up_no_other(
+def test_a_hung_mount_call_blocks_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """On a filesystem that does not answer; other targets, and the table, are not on it."""
+    """Other targets and the table stay usable while one filesystem hangs."""
     mounts, answering, entered = KernelMounts(), threading.Event(), threading.Event()
     seen: list[Path] = []
 

@@ -1,4 +1,4 @@
-"""Requests over real sockets: answers, bodies, redirects, credentials and failures."""
+"""The HTTP client over real sockets: bodies, redirects, credentials and failures."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def read_all(stream: ResponseStream, into: bytearray | None = None) -> bytes:
 
 
 def test_call_returns_status_headers_and_body(http: Http) -> None:
-    """A small answer comes whole, with our name in the request and the credential as a bearer."""
+    """The response is buffered, and the request has our User-Agent and a bearer token."""
     with Origin(lambda seen, wire: wire.respond(404, b"no", X_Error_Code="Gone")) as origin:
         answer = http.call("GET", f"{origin.url}/x?y=1", token=TOKEN)
     assert (answer.status, answer.body, answer.headers["x-error-code"]) == (404, b"no", "Gone")
@@ -112,8 +112,8 @@ def test_credential_stays_with_its_host(http: Http, way: str) -> None:
         assert [seen.headers.get("authorization") for seen in other.seen] == [None]
 
 
-def test_callers_own_authorization_obeys_the_rule_too(http: Http) -> None:
-    """A header that a caller made for a host is not sent to another one."""
+def test_authorization_header_is_dropped_on_a_cross_host_redirect(http: Http) -> None:
+    """A caller's own header is treated like a token."""
     with Origin(lambda seen, wire: wire.respond(200, b"end")) as other:
         redirect = f"{other.url}/end"
         with Origin(lambda seen, wire: wire.respond(302, b"", Location=redirect)) as hub:
@@ -122,8 +122,8 @@ def test_callers_own_authorization_obeys_the_rule_too(http: Http) -> None:
         assert "authorization" not in other.seen[0].headers
 
 
-def test_redirects_that_never_end_are_ended(http: Http) -> None:
-    """Eleven requests are made, then the chain is given up."""
+def test_a_redirect_loop_fails(http: Http) -> None:
+    """The request fails after ten redirects."""
     with Origin(lambda seen, wire: wire.respond(302, Location="/again")) as origin:
         with pytest.raises(TransportFault, match="too many redirects"):
             http.call("GET", origin.url)
@@ -146,8 +146,8 @@ def test_stream_reads_a_declared_body_and_keeps_the_connection(http: Http) -> No
     assert origin.seen[0].headers["range"] == "bytes=0-9"
 
 
-def test_stream_closed_early_gives_its_connection_up(http: Http) -> None:
-    """What is left of an unread body can never be taken for the next answer."""
+def test_stream_closed_early_discards_its_connection(http: Http) -> None:
+    """The rest of an unread body must not be parsed as the next response."""
     with Origin(lambda seen, wire: wire.respond(200, CONTENT)) as origin:
         first = http.stream(origin.url)
         with memoryview(bytearray(10)) as view:
@@ -198,7 +198,7 @@ def test_stream_of_a_body_that_ends_with_its_connection(http: Http) -> None:
     ],
 )
 def test_body_that_ends_early_is_a_fault(http: Http, broken: bytes) -> None:
-    """Every byte before the break is delivered, then the break is told."""
+    """The bytes before the break are delivered, and then the read raises."""
 
     def handler(seen: Seen, wire: Wire) -> str:
         wire.send(b"HTTP/1.1 200 OK\r\n" + broken)
@@ -221,8 +221,8 @@ def refusing() -> str:
 
 @pytest.mark.parametrize("way", ["call", "stream"])
 @pytest.mark.parametrize("answer", [b"", b"no HTTP at all\r\n\r\n"])
-def test_connection_failures_have_few_words(http: Http, way: str, answer: bytes) -> None:
-    """A hang-up, an answer that is none and a closed port are told without host and URL."""
+def test_connection_errors_name_no_host_or_url(http: Http, way: str, answer: bytes) -> None:
+    """This holds for a disconnect, a malformed response and a closed port."""
 
     def handler(seen: Seen, wire: Wire) -> str:
         wire.send(answer)
@@ -241,10 +241,8 @@ def test_connection_failures_have_few_words(http: Http, way: str, answer: bytes)
 
 
 @pytest.mark.parametrize("way", ["call", "stream"])
-def test_a_name_without_an_address_is_told_as_such(
-    http: Http, way: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Whoever reads it looks at the name and at DNS, not at the server."""
+def test_a_dns_failure_is_named(http: Http, way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The message points to DNS rather than to the server."""
 
     def unknown(*_: object, **__: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -257,8 +255,8 @@ def test_a_name_without_an_address_is_told_as_such(
 
 
 @pytest.mark.parametrize("value", ["with\nnewline", "with space", "snow\u2603", "tab\t"])
-def test_credential_that_no_header_carries_is_never_sent(http: Http, value: str) -> None:
-    """A token that would break the header is refused before any request, and not repeated."""
+def test_an_invalid_token_is_never_sent(http: Http, value: str) -> None:
+    """A token that is not a valid header value is rejected without being quoted."""
     with Origin(lambda seen, wire: wire.respond(200)) as origin:
         for ask in (http.call, lambda _, url, token: http.stream(url, token=token)):
             with pytest.raises(CredentialFault) as caught:

@@ -1,4 +1,4 @@
-"""Heads of answers: cut after each of their bytes, and those that come before the answer's."""
+"""Truncated response headers and 1xx responses."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ def http() -> Iterator[Http]:
 
 @pytest.mark.parametrize("way", ["call", "stream"])
 @pytest.mark.parametrize("what", HEADS)
-def test_half_a_head_is_no_answer(http: Http, what: str, way: str) -> None:
-    """Not one that is cut in a number or a name, nor one that lacks its last empty line alone."""
+def test_truncated_headers_are_a_transport_fault(http: Http, what: str, way: str) -> None:
+    """A response truncated at any byte of its head is rejected."""
     head = HEADS[what]
     cuts = [head[:length] for length in range(len(head))]
 
@@ -50,15 +50,15 @@ def test_half_a_head_is_no_answer(http: Http, what: str, way: str) -> None:
 
 
 @pytest.mark.parametrize("way", ["call", "stream"])
-def test_interim_answers_are_none(http: Http, way: str) -> None:
-    """A hub or a proxy on the way may send any number of them, early hints for instance."""
+def test_informational_responses_are_skipped(http: Http, way: str) -> None:
+    """A hub or proxy may send any number of 1xx responses, such as Early Hints."""
     interim = b"".join(b"HTTP/1.1 %d Wait\r\nLink: </x>\r\n\r\n" % code for code in (103, 100, 199))
 
     def answer(_: Seen, wire: Wire) -> None:
         wire.send(interim + b"HTTP/1.1 206 Part\r\nContent-Length: 2\r\n\r\nok")
 
     with Origin(answer) as origin:
-        for _ in range(2):  # the connection is as good as before
+        for _ in range(2):  # the second request reuses the connection
             if way == "call":
                 whole = http.call("GET", origin.url)
                 assert (whole.status, whole.body, whole.headers.get("Link")) == (206, b"ok", None)
@@ -68,8 +68,8 @@ def test_interim_answers_are_none(http: Http, way: str) -> None:
                 stream.close()
 
 
-def test_no_progress_is_lost_by_a_head_that_is_cut(tmp_path: Path) -> None:
-    """A size that lacks digits is not another file's: nothing is thrown away, and it is resumed."""
+def test_a_download_resumes_after_truncated_headers(tmp_path: Path) -> None:
+    """A truncated Content-Range is not mistaken for a changed file."""
     cuts: Iterator[int] = iter(())
 
     def answer(seen: Seen, wire: Wire) -> object:

@@ -1,4 +1,4 @@
-"""Answers that never end: whatever a hub trickles or floods, a call is over when its time is."""
+"""The deadline of a call holds against responses that never end."""
 
 from __future__ import annotations
 
@@ -36,15 +36,15 @@ def http() -> Iterator[Http]:
 
 
 def endless(first: bytes, again: bytes, wire: Wire) -> None:
-    """Send a beginning, and then the same bytes until the client is gone."""
+    """Send `first`, then repeat `again` until the client disconnects."""
     wire.send(first)
     while not wire.hung_up(0.01):
         wire.send(again)
 
 
 @pytest.mark.parametrize("what", ENDLESS)
-def test_call_ends_in_time_whatever_trickles_in(http: Http, what: str) -> None:
-    """Each part of an answer may come byte by byte for ever, and none outlasts the call's time."""
+def test_an_endless_response_times_out(http: Http, what: str) -> None:
+    """The deadline covers every part of a response."""
     with (
         Origin(lambda seen, wire: endless(*ENDLESS[what], wire)) as origin,
         pytest.raises(TransportFault, match="a timeout"),
@@ -53,7 +53,7 @@ def test_call_ends_in_time_whatever_trickles_in(http: Http, what: str) -> None:
 
 
 def test_proxy_that_never_opens_the_tunnel_is_a_timeout() -> None:
-    """A proxy's own answer is under the same clock as the target's."""
+    """The deadline covers a proxy's response to CONNECT."""
     with Origin(lambda seen, wire: endless(*ENDLESS["a header"], wire)) as proxy:
         http = Http(environment={"HTTPS_PROXY": proxy.url}, timeout_seconds=0.2)
         with pytest.raises(TransportFault, match="a timeout"):
@@ -62,8 +62,8 @@ def test_proxy_that_never_opens_the_tunnel_is_a_timeout() -> None:
 
 
 @pytest.mark.parametrize("what", ["interim answers", "a header", "a body", "trailers"])
-def test_plugin_that_trickles_is_given_up(what: str) -> None:
-    """The worker asks plugins for their progress, and none of them holds it for long."""
+def test_an_endless_plugin_response_times_out(what: str) -> None:
+    """A plugin cannot block the worker's progress request."""
     terms, _ = tls_terms()
     with (
         Origin(lambda seen, wire: endless(*ENDLESS[what], wire), terms) as plugin,
@@ -73,7 +73,7 @@ def test_plugin_that_trickles_is_given_up(what: str) -> None:
 
 
 def test_body_of_a_redirect_is_never_read(http: Http) -> None:
-    """A redirect may declare any body: the next place is asked without waiting for it."""
+    """A redirect is followed without waiting for its body."""
 
     def handler(seen: Seen, wire: Wire) -> None:
         if seen.target == "/there":

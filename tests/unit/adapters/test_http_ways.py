@@ -1,4 +1,4 @@
-"""The way to a server: certificates, proxies, and requests that are brought down on the way."""
+"""The HTTP client's connections: certificates, proxies and aborts."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def read_all(stream: ResponseStream, into: bytearray | None = None) -> bytes:
 
 @pytest.mark.parametrize("way", ["call", "stream"])
 def test_untrusted_certificate_is_named(http: Http, way: str) -> None:
-    """A server whose CA nobody gave is not spoken to; with its CA, or unverified, it is."""
+    """An unknown CA is rejected, unless it is configured or verification is off."""
     terms, ca_pem = tls_terms()
     trusting = Http(ca_pem=ca_pem, environment={})
     careless = Http(verify=False, environment={})
@@ -85,7 +85,7 @@ def tunnel_to(target: Origin) -> Handler:
 
 @pytest.mark.parametrize("way", ["call", "stream"])
 def test_https_goes_through_the_proxy_by_name(way: str) -> None:
-    """The proxy is asked to connect by name, sees no credential, and excepted names pass it by."""
+    """The proxy gets a CONNECT with the host name, and never sees the token."""
     terms, ca_pem = tls_terms("hub.example")
     with (
         Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=terms) as hub,
@@ -115,10 +115,10 @@ def test_https_goes_through_the_proxy_by_name(way: str) -> None:
         (None, "the proxy: a connection that was refused"),
     ],
 )
-def test_what_a_proxy_refuses_is_said_to_be_the_proxys(
+def test_proxy_errors_are_attributed_to_the_proxy(
     way: str, answer: bytes | None, words: str
 ) -> None:
-    """By its status alone: whoever reads of it must not look for the fault at the hub."""
+    """The message has the proxy's status code but none of its text."""
 
     def refuse(_: Seen, wire: Wire) -> object:
         wire.send(answer or b"")
@@ -150,7 +150,7 @@ def test_environment_proxy_may_carry_credentials() -> None:
 
 @pytest.mark.parametrize("tls", [False, True])
 @pytest.mark.parametrize("when", ["before", "no answer", "mid body"])
-def test_flight_is_brought_down_at_any_moment(when: str, *, tls: bool) -> None:
+def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
     """An aborted request ends at once: before it starts, while it waits, and within its body."""
     terms, ca_pem = tls_terms()
 
@@ -188,7 +188,7 @@ def test_flight_is_brought_down_at_any_moment(when: str, *, tls: bool) -> None:
     client.close()
 
 
-def test_landed_flight_harms_nobody(http: Http) -> None:
+def test_aborting_a_finished_request_has_no_effect(http: Http) -> None:
     """Aborting after the body was read leaves the connection to its next request."""
     with Origin(lambda seen, wire: wire.respond(200, b"ok")) as origin:
         open_request = OpenRequest()

@@ -1,4 +1,4 @@
-"""What the Hugging Face adapter asks, and how it reads every kind of answer."""
+"""The Hugging Face client's requests, and its handling of errors and malformed responses."""
 
 from __future__ import annotations
 
@@ -82,10 +82,10 @@ def test_revision_becomes_a_commit(hub: Hub, web: responses.RequestsMock) -> Non
      json.dumps({"sha": COMMIT.upper()}).encode(), b"[" * 100_000, b"\xff\xfe"],
     ids=range(10),
 )  # fmt: skip
-def test_answer_without_a_commit_is_unavailable(
+def test_response_without_a_commit_is_unavailable(
     hub: Hub, web: responses.RequestsMock, body: bytes
 ) -> None:
-    """Anything but a full commit in JSON is no answer."""
+    """Only a JSON object with a full commit resolves a revision."""
     web.get(f"{MODELS}/revision/main", body=body)
     assert verdict(CALLS["resolve"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
 
@@ -110,7 +110,7 @@ def test_answer_without_a_commit_is_unavailable(
         (503, "RevisionNotFound", ResolutionReason.SOURCE_UNAVAILABLE),
     ],
 )
-def test_refusals(
+def test_error_responses(
     hub: Hub,
     web: responses.RequestsMock,
     name: str,
@@ -118,7 +118,7 @@ def test_refusals(
     code: str,
     expected: ResolutionReason,
 ) -> None:
-    """Each call reads status and error code by the same table."""
+    """Every operation maps status and error code to the same reason."""
     headers = {"X-Error-Code": code} if code else {}
     web.get(FIRST[name], status=status, headers=headers, body="innards hf_canary")
     if status in {400, 404} and not code:  # it may be the call that is missing
@@ -128,7 +128,7 @@ def test_refusals(
 
 @pytest.mark.parametrize("name", CALLS)
 def test_broken_transport_is_unavailable(hub: Hub, web: responses.RequestsMock, name: str) -> None:
-    """A hub that cannot be reached is told in few words, without its address."""
+    """The message of a connection error omits the hub's address."""
     web.get(FIRST[name], body=requests.ConnectionError("innards of hub.example"))
     with pytest.raises(HubFault, match=r"^a connection failure$") as caught:
         CALLS[name](hub)
@@ -142,16 +142,14 @@ def test_broken_transport_is_unavailable(hub: Hub, web: responses.RequestsMock, 
      "<ftp://hub.example/x>; rel=next", "<https://[hub/x>; rel=next", "rubbish"],
 )  # fmt: skip
 def test_next_page_elsewhere_is_refused(hub: Hub, web: responses.RequestsMock, link: str) -> None:
-    """A page on another host, port or scheme, or an unreadable link, ends the listing unasked."""
+    """A link to another host, port or scheme, or a malformed one, is not followed."""
     web.get(TREE, json=[file("1")], headers={"Link": link})
     assert verdict(CALLS["list_tree"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
     assert len(web.calls) == 1
 
 
-def test_redirected_listing_cannot_call_the_token_back(
-    hub: Hub, web: responses.RequestsMock
-) -> None:
-    """A page served by another host does not lead the token to that host by a relative link."""
+def test_a_redirected_page_cannot_obtain_the_token(hub: Hub, web: responses.RequestsMock) -> None:
+    """A relative next link on another host is not followed."""
     web.get(TREE, status=302, headers={"Location": "https://mirror.example/tree"})
     web.get("https://mirror.example/tree", json=[file("1")], headers={"Link": "<?c=2>; rel=next"})
     assert verdict(CALLS["list_tree"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
@@ -160,7 +158,7 @@ def test_redirected_listing_cannot_call_the_token_back(
 
 
 def test_failing_page_fails_the_listing(hub: Hub, web: responses.RequestsMock) -> None:
-    """A listing is whole or none."""
+    """A partial listing is never returned."""
     web.get(TREE, json=[file("1")], headers={"Link": "<?cursor=2>; rel=next"})
     web.get(TREE, status=502)
     assert verdict(CALLS["list_tree"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
@@ -198,10 +196,10 @@ def test_huge_page_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None
         (None, ResolutionReason.SOURCE_UNAVAILABLE),
     ],
 )
-def test_odd_entries(
+def test_malformed_entries(
     hub: Hub, web: responses.RequestsMock, item: object, expected: ResolutionReason
 ) -> None:
-    """An entry that is no file or directory, contradicts itself or is masked ends the listing."""
+    """An unsupported, inconsistent or masked entry fails the listing."""
     web.get(TREE, json=[file("a"), item])
     assert verdict(CALLS["list_tree"], hub) is expected
 
@@ -224,7 +222,7 @@ def test_probe_of_an_empty_commit(hub: Hub, web: responses.RequestsMock) -> None
 
 
 def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
-    """A token is known, unknown, or the hub does not say."""
+    """200 is valid, 401 invalid, and a server error raises."""
     whoami = f"{HUB}/api/whoami-v2"
     web.get(whoami, json={"name": "ann"})
     assert hub.accepts(TOKEN)
@@ -235,7 +233,7 @@ def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
 
 
 def test_token_that_cannot_be_sent_is_not_accepted(hub: Hub) -> None:
-    """A token with a line end is invalid without asking, and denied everywhere else."""
+    """A token with a newline is rejected without a request."""
     broken = Token("hf_canary\n")
     assert not hub.accepts(broken)
     denied = verdict(lambda hub: hub.resolve("org/model", "main", broken), hub)
@@ -268,6 +266,6 @@ def test_endpoint_that_cannot_be_used_is_refused(endpoint: str) -> None:
 
 
 def test_endpoint_keeps_its_prefix() -> None:
-    """A mirror under a path is asked under that path."""
+    """A mirror may be served under a path."""
     hub: Hub = HuggingFace("http://mirror.example/hf/", Http(environment={}))
     assert hub.file_url("o/m", COMMIT, "f") == f"http://mirror.example/hf/o/m/resolve/{COMMIT}/f"

@@ -1,4 +1,4 @@
-"""Mirrors that know half of the Hugging Face API: every file comes, or it is said what lacks."""
+"""Fallbacks for mirrors that implement only part of the Hugging Face API."""
 
 from __future__ import annotations
 
@@ -46,10 +46,10 @@ def web() -> Iterator[responses.RequestsMock]:
 @pytest.mark.parametrize(
     "public", ["https://huggingface.co", "https://hf.co", "http://www.huggingface.co"]
 )
-def test_the_public_hubs_next_page_is_asked_for_at_the_mirror(
+def test_a_link_to_the_public_hub_is_rewritten_to_the_mirror(
     web: responses.RequestsMock, endpoint: str, public: str
 ) -> None:
-    """Some mirrors pass the link on as it is; nobody else sees the token."""
+    """Some mirrors pass the Link header on unchanged."""
     tree = f"/api/models/org/model/tree/{COMMIT}"
     link = f'<{public}{tree}?recursive=true&cursor=2>; rel="next"'
     web.get(f"{endpoint}{tree}?recursive=true", json=[file("1")], headers={"Link": link})
@@ -63,7 +63,7 @@ def test_the_public_hubs_next_page_is_asked_for_at_the_mirror(
 def test_a_mirrors_token_does_not_follow_a_link_to_the_public_hub(
     hub: Hub, web: responses.RequestsMock
 ) -> None:
-    """What is no page of a listing cannot be asked for at the mirror, and nowhere else."""
+    """A link outside the API cannot be rewritten and is rejected."""
     link = "<https://huggingface.co/login?next=2>; rel=next"
     web.get(TREE, json=[file("1")], headers={"Link": link})
     with pytest.raises(HubFault, match="on another host"):
@@ -75,8 +75,8 @@ def folder(path: str) -> dict[str, Any]:
     return {"type": "directory", "oid": BLOB, "size": 0, "path": path}
 
 
-def test_folders_left_unopened_are_listed(hub: Hub, web: responses.RequestsMock) -> None:
-    """A hub that ignores `recursive` yields every file all the same, whatever a folder's name."""
+def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.RequestsMock) -> None:
+    """Every file is found, also in folders whose names need escaping."""
     web.get(TREE, json=[folder("a #1"), file("b"), folder("c")])
     web.get(f"{TREE}/a%20%231", json=[folder("a #1/d"), file("a #1/e")])
     web.get(f"{TREE}/a%20%231/d", json=[file("a #1/d/f")])
@@ -91,24 +91,22 @@ def test_folders_left_unopened_are_listed(hub: Hub, web: responses.RequestsMock)
 def test_a_folder_that_cannot_be_opened_ends_the_listing(
     hub: Hub, web: responses.RequestsMock, status: int, listed: list[Any]
 ) -> None:
-    """Half a listing is none, and a hub that answered for the root has refused nothing."""
+    """The failure is not a denial, since the root could be listed."""
     web.get(TREE, json=[folder("a"), file("b")])
     web.get(f"{TREE}/a", json=listed, status=status)
     assert verdict(CALLS["list_tree"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
 
 
-def test_a_page_that_repeats_itself_is_named(hub: Hub, web: responses.RequestsMock) -> None:
-    """A cache that ignores the query gives the first page for ever."""
+def test_a_repeated_page_is_reported(hub: Hub, web: responses.RequestsMock) -> None:
+    """A cache that ignores the query returns the first page forever."""
     web.get(TREE, json=[file("1")], headers={"Link": "<?cursor=2>; rel=next"})
     with pytest.raises(HubFault, match="the parameter cursor"):
         hub.list_tree("org/model", COMMIT, TOKEN)
 
 
 @pytest.mark.parametrize("cut", [0, 17, 50, 1024])
-def test_files_that_the_revision_has_are_missed(
-    hub: Hub, web: responses.RequestsMock, cut: int
-) -> None:
-    """A proxy that drops the link to the next page does not make half a model of a whole one."""
+def test_a_truncated_listing_is_detected(hub: Hub, web: responses.RequestsMock, cut: int) -> None:
+    """The revision's file names reveal that a proxy dropped the Link header."""
     names = [{"rfilename": f"{number:02}"} for number in range(cut + 2)]
     web.get(f"{MODELS}/revision/main", json={"sha": COMMIT, "siblings": names})
     web.get(TREE, json=[file(f"{number:02}") for number in range(cut)])
@@ -117,18 +115,20 @@ def test_files_that_the_revision_has_are_missed(
         hub.list_tree("org/model", commit, None)
 
 
-def test_a_listing_counts_where_the_revision_names_others(
+def test_stale_revision_details_do_not_fail_a_listing(
     hub: Hub, web: responses.RequestsMock
 ) -> None:
-    """A hub whose details of a revision are stale has listed no less for it."""
+    """Only a listing that is a subset of the revision's names counts as truncated."""
     web.get(f"{MODELS}/revision/main", json={"sha": COMMIT, "siblings": [{"rfilename": "old"}]})
     web.get(TREE, json=[file("new")])
     (entry,) = hub.list_tree("org/model", hub.resolve("org/model", "main", None), None)
     assert entry.path == "new"
 
 
-def test_pages_with_new_links_that_repeat_themselves(hub: Hub, web: responses.RequestsMock) -> None:
-    """A hub that ignores the cursor and still makes new ones is not asked for ever."""
+def test_a_repeated_page_with_a_new_cursor_is_reported(
+    hub: Hub, web: responses.RequestsMock
+) -> None:
+    """A hub that ignores cursors but keeps issuing them causes no loop."""
     for number in range(2):
         web.get(TREE, json=[file("1")], headers={"Link": f"<?cursor={number}>; rel=next"})
     with pytest.raises(HubFault, match="the parameter cursor"):
@@ -137,7 +137,7 @@ def test_pages_with_new_links_that_repeat_themselves(hub: Hub, web: responses.Re
 
 @pytest.mark.parametrize("empty", [3, 50])
 def test_empty_pages(hub: Hub, empty: int) -> None:
-    """Some may come before files; a hub that names a next page for ever has told all it has."""
+    """A few empty pages are skipped; a long run of them ends the listing."""
     with responses.RequestsMock(assert_all_requests_are_fired=False) as web:
         for number in range(empty):
             listed = [file("1")] if number == 0 else []
@@ -149,10 +149,10 @@ def test_empty_pages(hub: Hub, empty: int) -> None:
 
 
 @pytest.mark.parametrize("status", [400, 404, 405, 422, 501])
-def test_a_hub_without_the_listing_tells_by_the_revision(
+def test_without_tree_files_come_from_the_revision(
     hub: Hub, web: responses.RequestsMock, status: int
 ) -> None:
-    """Sizes and digests stand there, too; also when access is checked."""
+    """Both listing and probing fall back to the revision's details."""
     blob = {"rfilename": "a", "size": 3, "blobId": BLOB}
     heavy = blob | {"rfilename": "b/c", "lfs": {"sha256": SHA256, "size": 3, "pointerSize": 130}}
     web.get(TREE, status=status)
@@ -166,10 +166,10 @@ def test_a_hub_without_the_listing_tells_by_the_revision(
 
 
 @pytest.mark.parametrize("has_head", [True, False])
-def test_a_hub_that_lists_names_alone_tells_by_the_heads(
+def test_missing_digests_come_from_file_headers(
     hub: Hub, web: responses.RequestsMock, *, has_head: bool
 ) -> None:
-    """Older clients of the hub ask for no more than that, and many mirrors have no more."""
+    """Many mirrors list only names, which is all that older clients need."""
     etags = {"a": (3, {"ETag": f'"{BLOB}"'}), "b/c": (0, {"ETag": f'W/"{BLOB}"'})}
     large = {
         "X-Linked-Etag": f'"{SHA256}"',
@@ -203,10 +203,10 @@ def test_a_hub_that_lists_names_alone_tells_by_the_heads(
         {"sha": "f" * 40, "siblings": [{"rfilename": "a", "size": 3, "blobId": BLOB}]},
     ],
 )
-def test_a_hub_without_any_listing_is_named(
+def test_a_missing_tree_endpoint_is_reported(
     hub: Hub, web: responses.RequestsMock, details: dict[str, Any]
 ) -> None:
-    """It is said which call is missing; a hub that knows the revision has refused nothing."""
+    """If no fallback works, the message names the endpoint, and it is not a denial."""
     web.get(TREE, status=404)
     web.get(f"{MODELS}/revision/{COMMIT}", json=details)
     if "size" not in str(details) and "siblings" in details:
@@ -237,7 +237,7 @@ def test_a_hub_without_any_listing_is_named(
         {"body": "\n<!doctype html>", "content_type": "text/html"},
     ],
 )
-def test_a_hub_without_the_revision(
+def test_resolving_without_the_revision_endpoint(
     web: responses.RequestsMock,
     hub: Hub,
     missing: dict[str, Any],
@@ -245,7 +245,7 @@ def test_a_hub_without_the_revision(
     details: dict[str, Any],
     commit: str,
 ) -> None:
-    """The repository tells the commit of main, the head of a file that of any other revision."""
+    """The commit of main comes from the repository, any other from a file's headers."""
     web.get(f"{MODELS}/revision/{revision}", **missing)
     web.get(MODELS, json=details)
     if revision == "v1" and "siblings" in details:
@@ -259,17 +259,17 @@ def test_a_hub_without_the_revision(
         assert caught.value.reason is ResolutionReason.SOURCE_UNAVAILABLE
 
 
-def test_json_is_read_whatever_it_is_called(hub: Hub, web: responses.RequestsMock) -> None:
-    """Static servers and some proxies call every answer a web page."""
+def test_json_is_read_whatever_its_content_type(hub: Hub, web: responses.RequestsMock) -> None:
+    """Static servers and some proxies label everything text/html."""
     body, kind = f'\ufeff{{"sha": "{COMMIT}"}}', "text/html"
     web.get(f"{MODELS}/revision/v1", body=body, content_type=kind)
     assert hub.resolve("org/model", "v1", TOKEN) == COMMIT
 
 
-def test_a_missing_revision_of_a_hub_without_the_call(
+def test_an_unknown_revision_without_the_revision_endpoint(
     hub: Hub, web: responses.RequestsMock
 ) -> None:
-    """The head of the file says that there is none."""
+    """The error code comes from the HEAD of a file."""
     web.get(f"{MODELS}/revision/v1", status=404)
     web.get(MODELS, json={"sha": COMMIT, "siblings": [{"rfilename": "a"}]})
     code = {"X-Error-Code": "RevisionNotFound"}
@@ -279,8 +279,8 @@ def test_a_missing_revision_of_a_hub_without_the_call(
     assert caught.value.reason is ResolutionReason.REVISION_NOT_FOUND
 
 
-def test_a_hub_that_refuses_the_parameter(hub: Hub, web: responses.RequestsMock) -> None:
-    """One that does not know `recursive` is asked without it, folder by folder."""
+def test_a_rejected_recursive_parameter_is_dropped(hub: Hub, web: responses.RequestsMock) -> None:
+    """After a 400 the tree is listed folder by folder."""
     query = responses.matchers.query_param_matcher
     for url, listed in ((TREE, [folder("a"), file("b")]), (f"{TREE}/a", [file("a/c")])):
         web.get(url, status=400, match=[query({"recursive": "true"})])
@@ -290,10 +290,10 @@ def test_a_hub_that_refuses_the_parameter(hub: Hub, web: responses.RequestsMock)
 
 
 @pytest.mark.parametrize("origin", ["http://hub.example", "http://hub.example:8080"])
-def test_a_hub_behind_a_proxy_names_its_own_port(
+def test_a_link_to_an_internal_port_is_rewritten(
     hub: Hub, web: responses.RequestsMock, origin: str
 ) -> None:
-    """It knows nothing of the https in front of it; the page is asked for where the first was."""
+    """A hub behind a TLS proxy links to its own http port."""
     link = f"<{TREE.replace(HUB, origin)}?cursor=2>; rel=next"
     web.get(TREE, json=[file("1")], headers={"Link": link})
     web.get(f"{TREE}?cursor=2", json=[file("2")])
@@ -305,10 +305,10 @@ def test_a_hub_behind_a_proxy_names_its_own_port(
 @pytest.mark.parametrize(
     ("byte", "passes"), [(206, True), (200, True), (302, True), (416, True), (403, False)]
 )
-def test_a_hub_without_head_is_asked_for_a_byte(
+def test_probe_falls_back_from_head_to_get(
     hub: Hub, web: responses.RequestsMock, status: int, byte: int, *, passes: bool
 ) -> None:
-    """A call that is missing does not revoke; a refusal is one for GET as well."""
+    """If HEAD is unsupported, a one-byte GET decides about access."""
     url = f"{HUB}/org/model/resolve/{COMMIT}/a"
     web.get(TREE, json=[file("a")])
     web.head(url, status=status)

@@ -103,8 +103,8 @@ assert not [mount for mount in KernelMounts().table() if mount.target == target]
 
 @pytest.mark.needs("kernel-mounts")
 @pytest.mark.parametrize("attach", ["mount --bind", "mount --bind -o ro", "true", ""])
-def test_mount_that_is_not_as_asked_is_taken_off(tmp_path: Path, attach: str) -> None:
-    """What the mount says decides, not that a call returned; one that says nothing is taken off."""
+def test_a_mount_with_wrong_flags_is_undone(tmp_path: Path, attach: str) -> None:
+    """The flags are verified after mounting; a failing statvfs counts as wrong."""
     (tmp_path / "source").mkdir()
     (tmp_path / "target").mkdir()
     run_in_namespace(_WRITABLE, str(tmp_path), attach)
@@ -133,7 +133,7 @@ assert cache.stat().st_dev != kubelet.stat().st_dev
 
 @pytest.mark.needs("kernel-mounts", "btrfs")
 def test_subvolumes_are_one_filesystem(tmp_path: Path) -> None:
-    """And a mount from one of them is known again, although stat() numbers each."""
+    """btrfs subvolumes share a device in the mount table, although `st_dev` differs."""
     (tmp_path / "disk").mkdir()
     run_in_namespace(_SUBVOLUMES, str(tmp_path))
 
@@ -172,7 +172,7 @@ with subprocess.Popen(listen, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as 
 @pytest.mark.needs("kernel-mounts")
 @pytest.mark.parametrize("way", ["this kernel", "old kernel"])
 def test_propagated_copy_is_read_only_too(tmp_path: Path, way: str) -> None:
-    """What another mount namespace, as kubelet's, receives of our mount is as read-only as ours."""
+    """The flags propagate to other mount namespaces, such as kubelet's."""
     (tmp_path / "source").mkdir()
     (tmp_path / "target").mkdir()
     run_in_namespace(_PROPAGATION, str(tmp_path), way)
@@ -220,8 +220,8 @@ assert not failed, failed
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_table_is_whole_while_it_changes(tmp_path: Path) -> None:
-    """Mounts that come and go meanwhile, ours and others', neither fail a reading nor tear it."""
+def test_table_is_consistent_while_it_changes(tmp_path: Path) -> None:
+    """Concurrent mounts and unmounts neither fail a read nor hide entries."""
     run_in_namespace(_BUSY_NODE, str(tmp_path))
 
 
@@ -239,7 +239,7 @@ for way, shared in {"private": False, "shared": True, "slave": False}.items():
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_a_shared_mount_is_told_from_others(tmp_path: Path) -> None:
-    """Also for a folder below it, and with a space in its name."""
+def test_shared_propagation_is_detected(tmp_path: Path) -> None:
+    """It works for a folder below the mount, and with a space in the path."""
     (tmp_path / "ku belet" / "pods").mkdir(parents=True)
     run_in_namespace(_SHARED, str(tmp_path))

@@ -1,4 +1,4 @@
-"""The Kubernetes adapter over real TLS: what goes out, and what answers become."""
+"""The Kubernetes client over real TLS: requests, errors and watches."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def answer(body: object, status: int = 200) -> Response:
 
 
 class Api:
-    """A TLS server that answers as a test says and keeps what it was asked."""
+    """A TLS server with scripted responses that records its requests."""
 
     def __init__(self) -> None:
         authority = Authority("test")
@@ -53,7 +53,7 @@ class Api:
         return self.respond(request)
 
     def service_account(self, directory: Path, token: str) -> KubeClient:
-        """Return a client as a Pod with this token would have it."""
+        """Return an in-cluster client with this token."""
         (directory / "token").write_text(token + "\n")
         (directory / "ca.crt").write_text(self.ca)
         environment = {
@@ -114,14 +114,14 @@ def test_a_service_account_sends_its_bearer_and_notices_a_rotation(
 
 
 def test_a_token_file_that_vanished_is_an_unreachable_api(kube: KubeClient, tmp_path: Path) -> None:
-    """A mount that is being replaced is a moment, not the end."""
+    """The error is retryable, since the token's volume may be being updated."""
     (tmp_path / "token").unlink()
     with pytest.raises(Unreachable, match="service account token"):
         kube.get(CONFIG_MAPS, "a", "ns")
 
 
 def test_a_kubeconfig_is_read_again_after_a_401(api: Api, tmp_path: Path) -> None:
-    """Once: a token that stays refused is an answer."""
+    """The request is retried once; a second 401 is raised."""
     path = api.kubeconfig(tmp_path, "old")
 
     def judge(request: Request) -> Response:
@@ -138,8 +138,8 @@ def test_a_kubeconfig_is_read_again_after_a_401(api: Api, tmp_path: Path) -> Non
     kube.close()
 
 
-def test_a_kubeconfig_that_breaks_meanwhile_changes_nothing(api: Api, tmp_path: Path) -> None:
-    """The refused call is refused, and the client goes on with what it had read."""
+def test_a_failed_kubeconfig_reload_keeps_the_old_configuration(api: Api, tmp_path: Path) -> None:
+    """The 401 is raised and later requests still work."""
     path = api.kubeconfig(tmp_path, "old")
     kube = connect(str(path))
     api.respond = lambda _request: answer({"kind": "Status", "code": 401}, 401)
@@ -151,8 +151,8 @@ def test_a_kubeconfig_that_breaks_meanwhile_changes_nothing(api: Api, tmp_path: 
     kube.close()
 
 
-def test_without_a_pod_and_without_a_kubeconfig_there_is_no_way(tmp_path: Path) -> None:
-    """The message says what would do."""
+def test_connecting_needs_a_service_account_or_a_kubeconfig(tmp_path: Path) -> None:
+    """The message names the remedy."""
     with pytest.raises(ConfigurationFault, match="name a kubeconfig"):
         connect(account=tmp_path, environment={})
 
@@ -216,7 +216,7 @@ def test_a_page_names_its_items_and_the_next_page(api: Api, kube: KubeClient) ->
 def test_a_status_becomes_its_fault(
     api: Api, kube: KubeClient, code: int, reason: str, kind: type[ApiFault]
 ) -> None:
-    """The text is the status alone; what the server said may name tenants and is detail."""
+    """The server's message may name tenants, so it goes only into the detail."""
     status = {"kind": "Status", "code": code, "reason": reason, "message": "ns/secret-name"}
     api.respond = lambda _request: answer(status, code)
     with pytest.raises(kind) as caught:
@@ -226,8 +226,8 @@ def test_a_status_becomes_its_fault(
     assert caught.value.detail == "ns/secret-name"
 
 
-def test_the_servers_wish_to_wait_is_heard(api: Api, kube: KubeClient) -> None:
-    """Retry-After in seconds, a minute of it; any other form is no number of ours."""
+def test_retry_after_is_parsed_and_capped(api: Api, kube: KubeClient) -> None:
+    """Only a number of seconds is accepted, up to one minute."""
     for code, asked, heard in (
         (429, "7", 7.0),
         (503, "soon", 0.0),
@@ -240,11 +240,11 @@ def test_the_servers_wish_to_wait_is_heard(api: Api, kube: KubeClient) -> None:
         with pytest.raises(ApiFault) as caught:
             kube.get(CONFIG_MAPS, "a", "ns")
         assert (caught.value.retry_after_seconds, caught.value.detail) == (heard, "not a Status")
-    assert len(api.asked) == 4  # it is the caller's to wait and to ask again
+    assert len(api.asked) == 4  # the client does not retry
 
 
-def test_an_answer_that_is_no_object_is_no_answer(api: Api, kube: KubeClient) -> None:
-    """A captive portal says 200 to everything."""
+def test_a_response_that_is_not_an_object_is_unreachable(api: Api, kube: KubeClient) -> None:
+    """A captive portal answers everything with 200."""
     for body in (b"<html>", b"[]"):
         api.respond = lambda _request, body=body: Response(200, [], body)  # type: ignore[misc]
         with pytest.raises(Unreachable, match="not a JSON object"):
@@ -261,8 +261,8 @@ def test_nobody_listening_is_unreachable(tmp_path: Path) -> None:
     kube.close()
 
 
-def test_a_hasty_client_gives_silence_up(api: Api, kube: KubeClient) -> None:
-    """It hears nothing within its own time, while the client it was made from waits and hears."""
+def test_within_sets_a_shorter_timeout(api: Api, kube: KubeClient) -> None:
+    """The original client stays usable."""
     release = threading.Event()
 
     def late(_request: Request) -> Response:
@@ -277,7 +277,7 @@ def test_a_hasty_client_gives_silence_up(api: Api, kube: KubeClient) -> None:
 
 
 def watching(api: Api, *lines: bytes, hold: threading.Event | None = None) -> None:
-    """Make the API answer watches with these lines, split badly, and then end or hang."""
+    """Answer watches with these lines in 7-byte chunks, then end or hang."""
 
     def body() -> Iterator[bytes]:
         whole = b"".join(lines)
@@ -295,7 +295,7 @@ def event(kind: str, body: object) -> bytes:
 
 
 def test_a_watch_yields_changes_until_the_server_ends_it(api: Api, kube: KubeClient) -> None:
-    """However the stream is cut into chunks."""
+    """Events are reassembled across chunks."""
     watching(api, event("ADDED", OBJECT), event("BOOKMARK", OBJECT))
     watch = kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5")
     assert [change.type for change in watch] == ["ADDED", "BOOKMARK"]
@@ -307,10 +307,8 @@ def test_a_watch_yields_changes_until_the_server_ends_it(api: Api, kube: KubeCli
     watch.close()
 
 
-def test_a_forgotten_version_is_gone_as_an_event_and_as_an_answer(
-    api: Api, kube: KubeClient
-) -> None:
-    """Both forms of 410."""
+def test_an_expired_resource_version_is_gone(api: Api, kube: KubeClient) -> None:
+    """The 410 may be an ERROR event or the response's status."""
     watching(api, event("ERROR", {"kind": "Status", "code": 410, "reason": "Expired"}))
     with pytest.raises(Gone):
         list(kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5"))
@@ -319,15 +317,15 @@ def test_a_forgotten_version_is_gone_as_an_event_and_as_an_answer(
         kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5")
 
 
-def test_a_line_that_is_no_event_breaks_the_watch(api: Api, kube: KubeClient) -> None:
-    """Better to list again than to guess."""
+def test_a_malformed_event_ends_the_watch(api: Api, kube: KubeClient) -> None:
+    """It raises instead of being skipped."""
     watching(api, b"garbage\n")
     with pytest.raises(Unreachable, match="not an event"):
         list(kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5"))
 
 
 def test_close_ends_a_watch_that_is_waiting(api: Api, kube: KubeClient) -> None:
-    """From another thread, while the reader is blocked on a silent stream."""
+    """`close` from another thread wakes a blocked reader."""
     hold = threading.Event()
     watching(api, event("ADDED", OBJECT), hold=hold)
     watch = kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5")

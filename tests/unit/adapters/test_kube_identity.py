@@ -10,10 +10,10 @@ from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
 from tests.unit.adapters.test_kube import OBJECT, Api
 
 
-def test_no_proxy_stands_before_the_cluster(
+def test_in_cluster_requests_bypass_the_proxy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A proxy that a Pod's environment names for the hubs is not asked for the API server."""
+    """HTTPS_PROXY in a Pod is meant for the hubs."""
     monkeypatch.setenv("HTTPS_PROXY", "http://127.0.0.1:9")
     monkeypatch.delenv("NO_PROXY", raising=False)
     monkeypatch.delenv("no_proxy", raising=False)

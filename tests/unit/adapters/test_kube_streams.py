@@ -1,4 +1,4 @@
-"""How an open watch ends: quietly in silence, with a fault when its connection breaks."""
+"""How watches and forwarded responses end on timeouts and broken connections."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ EVENT = b'{"type":"ADDED","object":{"metadata":{"name":"a","resourceVersion":"7"
 
 
 class Answer:
-    """An answer that tells of one change and then fails as the transport fails."""
+    """A response that yields one event and then raises."""
 
     def __init__(self, error: HTTPError) -> None:
         self._error = error
@@ -28,12 +28,12 @@ class Answer:
         raise self._error
 
     def close(self) -> None:
-        """Note it."""
+        """Record the call."""
         self.closed = True
 
 
-def test_a_watch_of_a_kind_at_rest_just_ends() -> None:
-    """A server may send no bookmark of a kind in which nothing happens; that is no fault."""
+def test_a_read_timeout_ends_a_watch_without_an_error() -> None:
+    """A server may send no bookmarks for a kind that does not change."""
     with PoolManager() as pools:
         pool = pools.connection_from_url("https://api.test")
         answer = Answer(ReadTimeoutError(pool, "/api/v1/nodes", "Read timed out."))
@@ -41,8 +41,8 @@ def test_a_watch_of_a_kind_at_rest_just_ends() -> None:
     assert answer.closed
 
 
-def test_the_silence_of_a_request_passed_on_has_a_name() -> None:
-    """Whoever passes a watch on can tell that nothing happened from a broken connection."""
+def test_a_forwarded_response_distinguishes_a_read_timeout() -> None:
+    """The public API must tell an idle watch from a broken connection."""
     with PoolManager() as pools:
         silence = ReadTimeoutError(pools.connection_from_url("https://api.test"), "/", "late")
     for error, fault in ((silence, ReadTimeout), (ProtocolError("broke"), Unreachable)):
@@ -55,7 +55,7 @@ def test_the_silence_of_a_request_passed_on_has_a_name() -> None:
 
 
 def test_a_watch_whose_connection_breaks_is_a_fault() -> None:
-    """What the server said until then is told first."""
+    """Events received before the break are delivered first."""
     answer = Answer(ProtocolError("Response ended prematurely"))
     watch = iter(WatchStream(answer))
     assert next(watch).type == "ADDED"

@@ -1,4 +1,4 @@
-"""Every kubeconfig that cannot be used: the file, what is wrong in it, and never its token."""
+"""Errors about an unusable kubeconfig name file and field, and never the token."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ WRONG: tuple[object, ...] = (None, 5, "", "no such \N{SNOWMAN}\n", [], [5], {}, 
 
 @pytest.fixture(scope="module")
 def good() -> Iterator[dict[str, Any]]:
-    """Return a kubeconfig with every kind of entry that is read; nobody answers there."""
+    """Yield a valid kubeconfig whose server and proxy refuse connections."""
     pem = base64.b64encode(Authority("test").certificate_pem.encode()).decode()
     with refusing_address() as server, refusing_address() as proxy:
         cluster = {
@@ -45,7 +45,7 @@ def good() -> Iterator[dict[str, Any]]:
 
 
 def refusal(path: str) -> str:
-    """Return the one line that refuses a kubeconfig."""
+    """Return the error message for a kubeconfig."""
     with pytest.raises(ConfigurationFault) as caught:
         connect(path)
     said = str(caught.value)
@@ -78,8 +78,10 @@ def _locked(path: Path) -> None:
         (_locked, "cannot be read: Too many levels"),
     ],
 )
-def test_a_file_that_is_none(make: Callable[[Path], object], said: str, tmp_path: Path) -> None:
-    """The line names the file and what it is instead."""
+def test_an_unreadable_file_is_named(
+    make: Callable[[Path], object], said: str, tmp_path: Path
+) -> None:
+    """The message has the path and the cause."""
     path = tmp_path / "\N{GREEK SMALL LETTER KAPPA}ube config"
     make(path)
     found = refusal(str(path))
@@ -109,7 +111,7 @@ def test_a_file_that_is_none(make: Callable[[Path], object], said: str, tmp_path
 def test_a_wrong_entry_is_named(
     changes: dict[str, object], said: str, good: dict[str, Any], tmp_path: Path
 ) -> None:
-    """With its place in the file."""
+    """The message names the field."""
     path = tmp_path / "config"
     path.write_text(yaml.safe_dump(good | changes))
     assert said in refusal(str(path))
@@ -125,7 +127,7 @@ def places(value: object, path: tuple[str | int, ...] = ()) -> Iterator[tuple[st
 
 
 def test_any_wrong_value_anywhere_is_used_or_refused(good: dict[str, Any], tmp_path: Path) -> None:
-    """No value at any place leads to another error than the one line, and none shows the token."""
+    """A wrong value raises only ConfigurationFault, which never quotes the token."""
     path = tmp_path / "config"
     refused: list[tuple[object, ConfigurationFault]] = []
     for place in places(good):
@@ -148,7 +150,7 @@ def test_any_wrong_value_anywhere_is_used_or_refused(good: dict[str, Any], tmp_p
 
 
 def test_several_files_are_one_kubeconfig(good: dict[str, Any], tmp_path: Path) -> None:
-    """A fault names the file it stands in; one of several that is missing is none."""
+    """An error names its own file, and a missing file is skipped."""
     first, second = tmp_path / "first", tmp_path / "second"
     first.write_text(yaml.safe_dump({"users": good["users"], "clusters": {}}))
     second.write_text(yaml.safe_dump({key: good[key] for key in good if key != "users"}))
@@ -158,8 +160,8 @@ def test_several_files_are_one_kubeconfig(good: dict[str, Any], tmp_path: Path) 
     assert f"{first} is wrong at `users`" in refusal(named)
 
 
-def test_who_does_not_answer_is_named(good: dict[str, Any], tmp_path: Path) -> None:
-    """Host and port, and the system's own reason."""
+def test_an_unreachable_server_is_named(good: dict[str, Any], tmp_path: Path) -> None:
+    """The message has host, port and the system's error."""
     with refusing_address() as address:
         cluster = {"server": f"https://{address}"}
         path = tmp_path / "config"
@@ -178,10 +180,10 @@ def with_user(good: dict[str, Any], path: Path, user: dict[str, Any]) -> str:
 
 @pytest.mark.parametrize("end", ["", "\n", "\r\n", " \n\n"])
 @pytest.mark.parametrize("key", ["token", "tokenFile"])
-def test_a_token_ends_with_its_text(
+def test_trailing_whitespace_is_stripped_from_a_token(
     end: str, key: str, good: dict[str, Any], tmp_path: Path
 ) -> None:
-    """An editor's newline is no part of it."""
+    """Editors add a newline."""
     (tmp_path / "tok").write_text(TOKEN + end)
     user = {key: TOKEN + end if key == "token" else "tok"}
     identity = Kubeconfig(with_user(good, tmp_path / "config", user))
@@ -189,10 +191,10 @@ def test_a_token_ends_with_its_text(
 
 
 @pytest.mark.parametrize("odd", ["\n", "\r", "\0", "\ufeff", "\N{EM DASH}", "\x7f"])
-def test_a_token_that_no_header_carries_is_not_shown(
+def test_an_invalid_token_is_rejected_and_not_quoted(
     odd: str, good: dict[str, Any], tmp_path: Path
 ) -> None:
-    """It is refused before a library that would print it sees it; a later one keeps the first."""
+    """On a reload, the previous token stays in use."""
     path, token = tmp_path / "config", tmp_path / "tok"
     token.write_text(f"a{odd}{TOKEN}")
     assert "no header can carry" in refusal(with_user(good, path, {"tokenFile": "tok"}))
@@ -206,7 +208,7 @@ def test_a_token_that_no_header_carries_is_not_shown(
 def test_a_missing_credential_plugin_is_named(
     good: dict[str, Any], tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """With the hint of how to install it, as kubectl does; nobody is asked anonymously instead."""
+    """The message has the install hint, and there is no anonymous fallback."""
     plugin = {"apiVersion": "client.authentication.k8s.io/v1", "command": "no-such-authenticator"}
     path = tmp_path / "config"
     said = refusal(with_user(good, path, {"exec": plugin}))
@@ -217,8 +219,8 @@ def test_a_missing_credential_plugin_is_named(
     assert not caplog.records
 
 
-def test_a_failing_credential_plugin_is_heard(good: dict[str, Any], tmp_path: Path) -> None:
-    """What it says of itself is passed on."""
+def test_a_credential_plugins_error_is_reported(good: dict[str, Any], tmp_path: Path) -> None:
+    """The message ends with the plugin's standard error."""
     program = tmp_path / "login"
     program.write_text("#!/bin/sh\necho log in first >&2\nexit 3\n")
     program.chmod(0o755)
@@ -229,7 +231,7 @@ def test_a_failing_credential_plugin_is_heard(good: dict[str, Any], tmp_path: Pa
 
 
 def test_a_context_can_be_chosen(good: dict[str, Any], tmp_path: Path) -> None:
-    """With its namespace; one that is not there is named, whatever the current one is."""
+    """The chosen context supplies the namespace, and an unknown one is an error."""
     path = tmp_path / "config"
     other = {"cluster": "c", "user": "u", "namespace": "team-a"}
     content = {"contexts": [*good["contexts"], {"name": "other", "context": other}]}
@@ -240,8 +242,8 @@ def test_a_context_can_be_chosen(good: dict[str, Any], tmp_path: Path) -> None:
         connect(str(path), context="missing")
 
 
-def test_nobody_in_particular_is_a_user_too(good: dict[str, Any], tmp_path: Path) -> None:
-    """A user without any credential asks anonymously, and so does none."""
+def test_anonymous_access(good: dict[str, Any], tmp_path: Path) -> None:
+    """A context may have no user, or a user without credentials."""
     context = {"name": "c", "context": {"cluster": "c"}}
     (tmp_path / "none").write_text(yaml.safe_dump(good | {"users": [], "contexts": [context]}))
     assert not Kubeconfig(str(tmp_path / "none")).authorization()

@@ -1,4 +1,4 @@
-"""Hubs whose answers hold anything anywhere: each ends in a verdict, none in an error of ours."""
+"""Hub responses with a wrong value in any field raise nothing but HubFault."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ ODD: tuple[object, ...] = (
     {"a": []},
     "*" * 64,
 )
-"""What may stand in a place of another kind; the lone surrogate is valid JSON and no UTF-8."""
+"""Values of the wrong type; the lone surrogate is valid JSON but not UTF-8."""
 
 FILES: list[Any] = [
     {"type": "file", "path": "a", "size": 3, "oid": "b" * 40},
@@ -91,10 +91,10 @@ def replaced(value: Any, place: Place, odd: object) -> Any:
 
 
 @pytest.mark.parametrize(("kind", "asked", "good"), CASES)
-def test_anything_anywhere_is_a_verdict(
+def test_a_wrong_value_anywhere_is_accepted_or_a_hub_fault(
     kind: type[HuggingFace | ModelScope], asked: str, good: Any
 ) -> None:
-    """Whatever stands where in an answer: the hub is believed, or it ends as the hub's fault."""
+    """No other exception escapes."""
     http = Http(environment={})
     hub = kind("https://hub.example", http)
     for place in places(good):

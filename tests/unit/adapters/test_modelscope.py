@@ -1,4 +1,4 @@
-"""What the ModelScope adapter asks, how it reads every answer, and how git keeps it honest."""
+"""The ModelScope client's requests, its error handling and its cross-check with git."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def verdict(call: Callable[[], object]) -> ResolutionReason:
     return caught.value.reason
 
 
-def test_commit_is_itself(hub: Hub) -> None:
+def test_a_commit_resolves_to_itself(hub: Hub) -> None:
     """A full commit needs no request."""
     assert hub.resolve("org/model", COMMIT, TOKEN) == COMMIT
 
@@ -96,7 +96,7 @@ def test_commit_is_itself(hub: Hub) -> None:
     ids=["branch", "tag before branch", "peeled before tag"],
 )
 def test_hub_and_git_agree(hub: Hub, web: responses.RequestsMock, refs: list[str]) -> None:
-    """A branch or tag is the commit that hub and git both name; git gets the token its own way."""
+    """A revision resolves if the API and git agree; git gets basic authentication."""
     query = {"Ref": "dev", "PageSize": "1"}
     web.get(f"{MODELS}/commits", json=commits(COMMIT), match=[query_param_matcher(query)])
     web.get(REFS, body=advertise(*refs), content_type=MEDIA)
@@ -191,10 +191,10 @@ def test_git_failure_is_unavailable(hub: Hub, web: responses.RequestsMock, statu
         (envelope(None), ResolutionReason.SOURCE_UNAVAILABLE),
     ],
 )
-def test_odd_commits(
+def test_malformed_commits(
     hub: Hub, web: responses.RequestsMock, answer: object, expected: ResolutionReason
 ) -> None:
-    """No commit means no revision; anything but a full one is no answer."""
+    """An empty list is RevisionNotFound; a malformed one is SourceUnavailable."""
     web.get(f"{MODELS}/commits", json=answer)
     assert verdict(lambda: hub.resolve("org/model", "dev", None)) is expected
 
@@ -217,7 +217,7 @@ def test_odd_commits(
     ],
 )
 @pytest.mark.parametrize("name", ["resolve", "list_tree", "probe"])
-def test_refusals(
+def test_error_responses(
     hub: Hub,
     web: responses.RequestsMock,
     name: str,
@@ -225,17 +225,15 @@ def test_refusals(
     code: int,
     expected: ResolutionReason,
 ) -> None:
-    """The envelope's code goes before the status, in every call."""
+    """The envelope's code takes precedence over the status."""
     revision = "dev" if name == "resolve" else COMMIT
     url = f"{MODELS}/commits" if name == "resolve" else f"{MODELS}/repo/files"
     web.get(url, json=envelope({}, code) if code else "innards", status=status)
     assert verdict(lambda: getattr(hub, name)("org/model", revision, TOKEN)) is expected
 
 
-def test_directories_that_lead_in_a_circle_come_to_an_end(
-    hub: Hub, web: responses.RequestsMock
-) -> None:
-    """A hub that lists a directory within itself is not followed for ever."""
+def test_a_directory_cycle_fails_the_listing(hub: Hub, web: responses.RequestsMock) -> None:
+    """A hub that lists a directory within itself causes no loop."""
     cut, circle = [tree(f"{n}") for n in range(3000)], [tree(f"{n}") for n in range(2999)]
     files, query = f"{MODELS}/repo/files", {"Recursive": "true"}
     deep = query_param_matcher(query, strict_match=False)
@@ -259,7 +257,7 @@ def test_directories_that_lead_in_a_circle_come_to_an_end(
         (blob("x", Path=None), ResolutionReason.SOURCE_UNAVAILABLE),
     ],
 )
-def test_odd_entries(
+def test_malformed_entries(
     hub: Hub, web: responses.RequestsMock, item: object, expected: ResolutionReason
 ) -> None:
     """An entry without a digest, or of another kind, ends the listing."""
@@ -278,7 +276,7 @@ def test_empty_listing(hub: Hub, web: responses.RequestsMock) -> None:
     ("status", "passes"), [(200, True), (302, True), (204, False), (403, False)]
 )
 def test_probe(hub: Hub, web: responses.RequestsMock, status: int, *, passes: bool) -> None:
-    """One file's head tells: 200 or a redirect, which is not followed, is access."""
+    """A HEAD that returns 200 or a redirect, which is not followed, proves access."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a"), blob("z"), blob("b&c")]}))
     query = {"Revision": COMMIT, "FilePath": "b&c"}
     headers = {"Location": "https://cdn.example/signed"}
@@ -290,7 +288,7 @@ def test_probe(hub: Hub, web: responses.RequestsMock, status: int, *, passes: bo
 
 
 def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
-    """A token is known, unknown, or the hub does not say; redirects say nothing."""
+    """200 is valid, 401 and 403 are invalid, and anything else raises."""
     url = f"{HUB}/openapi/v1/users/me"
     web.get(url, json={})
     assert hub.accepts(TOKEN)

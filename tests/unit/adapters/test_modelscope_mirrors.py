@@ -39,8 +39,8 @@ def web() -> Iterator[responses.RequestsMock]:
         yield web
 
 
-def test_folders_left_unopened_are_listed(hub: Hub, web: responses.RequestsMock) -> None:
-    """A hub that ignores `Recursive` yields every file all the same."""
+def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.RequestsMock) -> None:
+    """Every file is found."""
     levels = {"": [blob("top"), tree("a")], "a": [tree("a/b")], "a/b": [blob("a/b/1")]}
     for root, entries in levels.items():
         query = {"Revision": COMMIT, "Recursive": "true"} | ({"Root": root} if root else {})
@@ -49,8 +49,8 @@ def test_folders_left_unopened_are_listed(hub: Hub, web: responses.RequestsMock)
     assert {entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)} == {"top", "a/b/1"}
 
 
-def test_a_later_refusal_is_no_refusal(hub: Hub, web: responses.RequestsMock) -> None:
-    """The credential was good for the first part of the listing."""
+def test_a_denied_subfolder_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
+    """It is not a denial, since the root could be listed."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a")]}))
     web.get(f"{MODELS}/repo/files", status=403)
     assert (
@@ -60,7 +60,7 @@ def test_a_later_refusal_is_no_refusal(hub: Hub, web: responses.RequestsMock) ->
 
 
 def test_older_endpoints_get_the_token_as_a_cookie(hub: Hub, web: responses.RequestsMock) -> None:
-    """Beside the header, as the hub's own client has it; other hosts get neither."""
+    """Both header and cookie are sent, and both are dropped on a cross-host redirect."""
     web.get(f"{MODELS}/repo/files", status=302, headers={"Location": "https://else.example/x"})
     web.get("https://else.example/x", json=envelope({"Files": [blob("a")]}))
     hub.list_tree("org/model", COMMIT, TOKEN)
@@ -73,10 +73,10 @@ def test_older_endpoints_get_the_token_as_a_cookie(hub: Hub, web: responses.Requ
 
 
 @pytest.mark.parametrize("status", [404, 405, 501])
-def test_a_hub_without_head_is_asked_for_a_byte(
+def test_probe_falls_back_from_head_to_get(
     hub: Hub, web: responses.RequestsMock, status: int
 ) -> None:
-    """A call that is missing does not revoke."""
+    """An unsupported HEAD does not revoke access."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob("a")]}))
     web.head(f"{MODELS}/repo", status=status)
     web.get(f"{MODELS}/repo", status=206, body=b"x")
@@ -85,7 +85,7 @@ def test_a_hub_without_head_is_asked_for_a_byte(
 
 
 def test_directory_of_3000_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
-    """Where even one level is cut off, the listing cannot be had."""
+    """A single directory at the hub's limit cannot be listed completely."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob(f"{n}") for n in range(3000)]}))
     assert (
         verdict(lambda: hub.list_tree("org/model", COMMIT, None))

@@ -59,7 +59,7 @@ PROXY = "http://proxy.example:3128"
     ],
 )
 def test_no_proxy_list(no_proxy: str, url: str, *, direct: bool) -> None:
-    """Each form of an entry excepts what it excepts in Go, and loopback is always direct."""
+    """Entries match as in Go, and loopback is always direct."""
     rule = ProxyRule.configured(PROXY, no_proxy)
     assert rule.proxy_for(url) == ("" if direct else PROXY)
 
@@ -88,7 +88,7 @@ def test_proxy_that_cannot_be_used_is_refused(proxy: str) -> None:
         ProxyRule.configured(proxy, "")
 
 
-def test_credentials_in_the_proxy_are_refused_unsaid() -> None:
+def test_proxy_credentials_are_rejected_and_not_quoted() -> None:
     """A configured proxy with a password is refused, and the password is not repeated."""
     with pytest.raises(ConfigurationFault, match="must not carry") as caught:
         ProxyRule.configured("http://user:hunter2@p:1", "")

@@ -1,4 +1,4 @@
-"""When a server may be asked again, and that nobody asks it before."""
+"""Parsing rate limit headers, and holding requests back until the reset."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.origin import Origin, Seen, Wire
 from tests.unit.worker.world import SteppedClock
 
 NOW = 1_000_000.0
-LATE = formatdate(2e9, usegmt=True)  # by a server whose clock is another one
+LATE = formatdate(2e9, usegmt=True)  # the server's clock differs from ours
 COMMIT = "0" * 40
 
 
@@ -55,13 +55,13 @@ COMMIT = "0" * 40
         ({"Retry-After": formatdate(2e9 + 20, usegmt=True), "Date": LATE}, 20),
     ],
 )
-def test_what_an_answer_asks_for(headers: dict[str, str], seconds: float) -> None:
-    """Both headers are read, in every form; what makes no sense asks for nothing."""
+def test_rate_limit_headers(headers: dict[str, str], seconds: float) -> None:
+    """Every form is parsed, and malformed values are ignored."""
     assert asked_pause(CaseInsensitiveDict(headers), NOW) == pytest.approx(seconds, abs=1e-3)
 
 
-def test_nobody_asks_before_the_time() -> None:
-    """Neither for listings nor for files, and by no client of the process; others go on."""
+def test_no_request_is_sent_before_the_reset() -> None:
+    """All clients share the limit; downloads and other tokens have their own."""
 
     def handler(seen: Seen, wire: Wire) -> None:
         spent = "/api/" in seen.target and "authorization" not in seen.headers
@@ -92,8 +92,8 @@ def test_nobody_asks_before_the_time() -> None:
     second.close()
 
 
-def test_a_limit_that_the_last_answer_reached_is_respected() -> None:
-    """Nothing left in the window means no next request, whatever the status was."""
+def test_a_successful_response_can_exhaust_the_limit() -> None:
+    """Zero remaining requests blocks the next one, whatever the status."""
     http = Http(environment={}, rate_limits=RateLimits(SteppedClock()))
     spent = '"resolvers";r=0;t=9'
     with Origin(lambda seen, wire: wire.respond(200, b"", RateLimit=spent)) as origin:

@@ -1,4 +1,4 @@
-"""Where a chain of redirects leads, and how far a credential goes along."""
+"""Redirect targets, and when the credential is forwarded."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ TOKEN = Token("canary")
     ],
 )
 def test_one_redirect(status: int, location: str, url: str, *, kept: bool) -> None:
-    """A credential stays with its host and port and never leaves https; case makes no host."""
+    """The credential is kept only for the same host and port over https."""
     chain = RedirectChain(START, TOKEN)
     assert chain.follow(status, location)
     assert chain.url == url
     assert chain.token == (TOKEN if kept else None)
 
 
-def test_credential_is_never_taken_up_again() -> None:
-    """A chain that leaves the host and comes back comes back without the credential."""
+def test_a_dropped_credential_is_not_restored() -> None:
+    """A redirect back to the first host goes without it."""
     chain = RedirectChain(START, TOKEN)
     chain.follow(302, "https://elsewhere.example/")
     chain.follow(302, START)
@@ -66,8 +66,10 @@ def test_credential_is_never_taken_up_again() -> None:
         ("https://mirror.example/a", "https://huggingface.co/a", False),
     ],
 )
-def test_which_hosts_are_one(start: str, target: str, *, kept: bool) -> None:
-    """A site that moves to https is itself, and a hub's second name is the hub."""
+def test_https_upgrades_and_hub_aliases_keep_the_credential(
+    start: str, target: str, *, kept: bool
+) -> None:
+    """Any other change of host, port or scheme drops it."""
     chain = RedirectChain(start, TOKEN)
     chain.follow(301, target)
     assert chain.token == (TOKEN if kept else None)
@@ -76,8 +78,8 @@ def test_which_hosts_are_one(start: str, target: str, *, kept: bool) -> None:
 @pytest.mark.parametrize(
     ("status", "location"), [(200, "/c"), (304, "/c"), (300, "/c"), (302, None), (302, "")]
 )
-def test_other_answers_are_final(status: int, location: str | None) -> None:
-    """Only the five redirect statuses with a Location lead on."""
+def test_other_responses_are_final(status: int, location: str | None) -> None:
+    """Only the five redirect statuses with a Location are followed."""
     chain = RedirectChain(START, TOKEN)
     assert not chain.follow(status, location)
     assert chain.url == START
@@ -95,7 +97,7 @@ def test_chain_is_bounded() -> None:
 @pytest.mark.parametrize(
     "location", ["ftp://x/", "file:///etc/passwd", "https://[x/", "https://h:99999/"]
 )
-def test_redirect_to_nowhere_is_refused(location: str) -> None:
+def test_an_invalid_target_is_refused(location: str) -> None:
     """Another scheme, no host or an unreadable URL ends the chain, without repeating the URL."""
     with pytest.raises(RedirectRefused) as caught:
         RedirectChain(START, None).follow(302, location)

@@ -1,4 +1,4 @@
-"""Waiting to be told to stop."""
+"""Shutdown on SIGTERM and SIGINT."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from spec_tests.waiting import eventually
 
 
 def listener() -> int:
-    """Return the thread that waits for the signals; no other of this process holds them back."""
+    """Return the signal thread's ID; pytest's other threads do not block the signals."""
     return next(each.ident or 0 for each in threading.enumerate() if each.name == "shutdown")
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_the_wait_however_often_it_comes(number: signal.Signals) -> None:
-    """Before the wait, and again after it: it ends once, and nothing is left to end anything."""
+def test_repeated_signals_shut_down_once(number: signal.Signals) -> None:
+    """The callback runs once, no signal stays pending, and the mask is restored."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [])
     on_signal: list[signal.Signals] = []
     with shutdown_signals() as shutdown:
@@ -33,8 +33,8 @@ def test_a_signal_ends_the_wait_however_often_it_comes(number: signal.Signals) -
     assert signal.pthread_sigmask(signal.SIG_BLOCK, []) == before
 
 
-def test_what_still_waits_after_a_while_is_hurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only in a program that was told to stop and has not ended."""
+def test_on_timeout_runs_after_the_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It does not run without a signal."""
     monkeypatch.setattr(adapter, "ORDERLY_SECONDS", 0.0)
     hurried = threading.Event()
     with shutdown_signals() as shutdown:
@@ -46,8 +46,8 @@ def test_what_still_waits_after_a_while_is_hurried(monkeypatch: pytest.MonkeyPat
         eventually(hurried.is_set, "the timeout")
 
 
-def test_threads_that_start_meanwhile_leave_the_signal_alone() -> None:
-    """They inherit what is held back."""
+def test_new_threads_block_the_signals() -> None:
+    """They inherit the signal mask."""
     held: list[set[int]] = []
     with shutdown_signals():
         thread = threading.Thread(
@@ -59,7 +59,7 @@ def test_threads_that_start_meanwhile_leave_the_signal_alone() -> None:
 
 
 def test_sigterm_interrupts_like_ctrl_c() -> None:
-    """The main thread leaves by a KeyboardInterrupt, and the signal means again what it meant."""
+    """SIGTERM raises KeyboardInterrupt, and the old handler is restored."""
     before = signal.getsignal(signal.SIGTERM)
     with pytest.raises(KeyboardInterrupt), interruptible():
         signal.raise_signal(signal.SIGTERM)

@@ -1,4 +1,4 @@
-"""Which certificates are accepted, and that each cause of a refusal has its own words."""
+"""Which certificates are accepted, and the message for each kind of rejection."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.unit.origin import Origin
 
 @dataclass
 class Signed:
-    """A certificate and its key, without any extension that is not needed, as many are made."""
+    """A certificate with minimal extensions, and its key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
@@ -40,7 +40,7 @@ class Signed:
 
     @property
     def pair(self) -> KeyPair:
-        """Both, for a server."""
+        """Certificate and key as PEM."""
         key = self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         return KeyPair(self.pem, key.decode())
 
@@ -77,7 +77,7 @@ HERE = "127.0.0.1"
 
 
 def ask_hub(url: str, bundle: str, _tmp: Path) -> None:
-    """Ask as hubs are asked."""
+    """Send a request with the hub client."""
     http = Http(ca_pem=bundle, environment={})
     try:
         assert http.call("GET", url).status == 200
@@ -86,7 +86,7 @@ def ask_hub(url: str, bundle: str, _tmp: Path) -> None:
 
 
 def ask_cluster(url: str, bundle: str, tmp: Path) -> None:
-    """Ask as the API server is asked."""
+    """Send a request with the Kubernetes client."""
     (tmp / "ca.crt").write_text(bundle)
     config = {
         "current-context": "c",
@@ -103,7 +103,7 @@ def ask_cluster(url: str, bundle: str, tmp: Path) -> None:
 
 @pytest.fixture(params=[ask_hub, ask_cluster], ids=["hub", "cluster"])
 def ask(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Signed, str], None]:
-    """Return a client that asks a server with a certificate, trusting a bundle."""
+    """Return a function that requests a server with a certificate, trusting a bundle."""
 
     def asked(shown: Signed, bundle: str) -> None:
         tls = server_context(shown.pair)
@@ -115,7 +115,7 @@ def ask(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Signed, str
 
 @pytest.fixture
 def newest(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have contexts begin as Python 3.13 and later make them."""
+    """Turn strict verification on by default, as Python 3.13 does."""
 
     def strict(make: Callable[..., ssl.SSLContext]) -> Callable[..., ssl.SSLContext]:
         def made(*args: Any, **named: Any) -> ssl.SSLContext:
@@ -134,10 +134,10 @@ def newest(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("newest")
 @pytest.mark.parametrize(("issuer", "bundle"), [(ROOT, ROOT), (ISSUING, ISSUING)])
-def test_authorities_of_clusters_and_companies(
+def test_nonconforming_and_intermediate_cas_are_accepted(
     ask: Callable[[Signed, str], None], issuer: Signed, bundle: Signed
 ) -> None:
-    """Without key identifiers and key usage, and without the root above the one that signed."""
+    """A CA needs no key identifier, no key usage and no root in the bundle."""
     ask(sign("server", issuer, address=HERE), bundle.pem)
 
 
@@ -153,7 +153,9 @@ def test_authorities_of_clusters_and_companies(
     ],
     ids=["expired", "not yet", "another", "unknown", "same name", "its own"],
 )
-def test_each_cause_is_said(ask: Callable[[Signed, str], None], shown: Signed, words: str) -> None:
-    """Whoever reads it knows whether to renew, to set a clock, or to add an authority."""
+def test_each_rejection_has_its_own_message(
+    ask: Callable[[Signed, str], None], shown: Signed, words: str
+) -> None:
+    """It tells whether to renew the certificate, set a clock or add a CA."""
     with pytest.raises((TransportFault, Unreachable), match=words):
         ask(shown, ROOT.pem)

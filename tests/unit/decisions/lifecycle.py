@@ -1,4 +1,4 @@
-"""One artifact driven by hand through its life, on a clock that is a number."""
+"""Steps one artifact through the resolution state machine."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class ArtifactLifecycle:
         self.artifact = ModelArtifact.from_wire({"metadata": metadata, "spec": spec})
 
     def plan(self) -> Step:
-        """Ask what is next."""
+        """Return the next step."""
         return plan(self.artifact, self.credential, self.schedule, self.now, self.interval)
 
     def announce(self) -> ArtifactLifecycle:

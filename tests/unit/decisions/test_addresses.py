@@ -58,7 +58,7 @@ HEX = "a" * 64
     ],
 )
 def test_pasted_repositories(pasted: str, repository: str, revision: str) -> None:
-    """None is a repository's name, and the refusal says what to write where that can be seen."""
+    """A pasted URL or command is denied, with the corrected name if it can be guessed."""
     assert not is_repository(pasted)
     assert meant_repository(pasted) == (repository, revision)
     source = {"huggingFace": {"repository": pasted, "revision": "main"}}
@@ -88,6 +88,6 @@ def test_images(reference: str) -> None:
     "reference",
     ["", "docker://python", "https://r.example/x", "r.example/X", "python:", "a b", "a@sha256:1"],
 )
-def test_what_is_no_image(reference: str) -> None:
-    """Schemes, capitals in the path, and what ends before its tag."""
+def test_invalid_images(reference: str) -> None:
+    """Schemes, capitals in the path and incomplete references are rejected."""
     assert not is_image(reference)

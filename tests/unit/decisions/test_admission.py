@@ -94,7 +94,7 @@ def test_repositories_refused(repository: str) -> None:
 
 
 @pytest.mark.parametrize("repository", ["gpt2", "_a_/b.c-d", "a" * 96 + "/b", "A1/_"])
-def test_repositories_taken(repository: str) -> None:
+def test_valid_repositories(repository: str) -> None:
     """Letters, digits, underscores, dashes and dots make a repository's name."""
     assert fields({"source": {"modelScope": HUB | {"repository": repository}}}) == []
 
@@ -109,7 +109,7 @@ def test_revisions_refused(revision: str) -> None:
     assert fields(spec) == ["spec.source.modelScope.revision"]
 
 
-def test_revisions_taken() -> None:
+def test_valid_revisions() -> None:
     """Slashes and other scripts may name a branch."""
     assert fields({"source": {"huggingFace": HUB | {"revision": "refs/pr/1-ünïcode"}}}) == []
 
@@ -162,8 +162,8 @@ def test_images_need_a_cluster_that_mounts_them() -> None:
         ({"expectedDigest": "sha256:" + "A" * 64}, "spec.expectedDigest"),
     ],
 )
-def test_patterns_and_anchors_refused(extra: dict[str, Any], field: str) -> None:
-    """Patterns are short plain lines, and an expected digest is one."""
+def test_invalid_patterns_and_expected_digests(extra: dict[str, Any], field: str) -> None:
+    """The denial names the field."""
     assert fields({"source": {"huggingFace": HUB}, **extra}) == [field]
 
 
@@ -190,8 +190,8 @@ def test_default_revision() -> None:
     assert default_revision({}) == []
 
 
-def test_an_artifact_is_an_identity() -> None:
-    """A changed spec is refused as a whole; an unchanged one is not judged, even a bad one."""
+def test_the_spec_is_immutable() -> None:
+    """A changed spec is denied; an unchanged one is not validated again."""
     bad: dict[str, Any] = {"source": {}}
     assert validate_artifact_update(bad, bad) == ()
     (denial,) = validate_artifact_update({"source": {"huggingFace": HUB}}, bad)
@@ -242,7 +242,7 @@ def test_token_without_node_needs_its_pod() -> None:
         ),
     ],
 )
-def test_strangers_and_unbound_tokens(requester: Requester, begins: str) -> None:
+def test_other_users_and_unbound_tokens_are_denied(requester: Requester, begins: str) -> None:
     """The username comes first, then the binding to a Pod, whatever the node says."""
     verdict = validate_store_status(requester, "node-a", PLUGIN)
     assert isinstance(verdict, tuple)

@@ -1,4 +1,4 @@
-"""Resolution of expected digests (anchors), claims, images and unknown sources."""
+"""Resolution of expected digests, claims, images and unknown sources."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.unit.decisions.lifecycle import (
 )
 
 
-def test_anchor_contradicted() -> None:
+def test_expected_digest_mismatch() -> None:
     """A listing that differs from the expected digest names both, and is asked again later."""
     life = ArtifactLifecycle(expected=OTHER).announce()
     assert life.conclude(LISTING).requeue_seconds == 600
@@ -37,7 +37,7 @@ def test_anchor_contradicted() -> None:
     assert OTHER in condition.message
 
 
-def test_anchor_stands_in_for_an_unreachable_hub() -> None:
+def test_the_expected_digest_is_used_if_the_hub_is_unreachable() -> None:
     """Two outages a minute apart make the expected digest the resolution, with nothing else."""
     life = ArtifactLifecycle(expected=DIGEST).announce()
     assert life.conclude(DOWN).requeue_seconds == 60
@@ -54,8 +54,8 @@ def test_anchor_stands_in_for_an_unreachable_hub() -> None:
     assert life.artifact.status == before
 
 
-def test_anchored_artifact_still_needs_its_secret() -> None:
-    """A missing Secret revokes an anchored artifact too, and its return restores it."""
+def test_an_expected_digest_still_needs_its_secret() -> None:
+    """A missing Secret revokes the artifact, and its return restores it."""
     life = ArtifactLifecycle(expected=DIGEST).announce()
     life.conclude(DOWN)
     life.now += 60
@@ -71,7 +71,7 @@ def test_anchored_artifact_still_needs_its_secret() -> None:
 
 
 def test_a_rate_limit_is_not_an_outage() -> None:
-    """A rate limit is no outage, before or between two; it is waited for, and said."""
+    """A 429 is waited out and restarts the minute of unreachability."""
     life = ArtifactLifecycle(expected=DIGEST).announce()
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=301
@@ -95,7 +95,7 @@ def test_a_rate_limit_is_not_an_outage() -> None:
 
 
 def test_an_excessive_retry_after_is_capped() -> None:
-    """Nor does it look like a clock that was set back, which would ask at once."""
+    """Uncapped, it would look like a clock that was set back and cause an immediate retry."""
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=1e9
     )
@@ -104,8 +104,8 @@ def test_an_excessive_retry_after_is_capped() -> None:
         assert life.plan() == Step(ResolutionAction.REST, wait_seconds=600)
 
 
-def test_a_hub_that_answered_is_never_anchored_around() -> None:
-    """A refusal between two outages starts the minute again."""
+def test_a_denial_restarts_the_outage_timer() -> None:
+    """The hub must be unreachable for an uninterrupted minute."""
     life = ArtifactLifecycle(expected=DIGEST).announce()
     life.conclude(DOWN)
     life.now += 60
@@ -120,7 +120,7 @@ def test_a_hub_that_answered_is_never_anchored_around() -> None:
 
 
 def test_an_unreadable_secret_is_no_outage_of_the_hub() -> None:
-    """Passes that never reached the hub do not count toward the anchor."""
+    """A failure before any request does not count as the hub being unreachable."""
     life = ArtifactLifecycle(expected=DIGEST).announce()
     life.conclude(UNREADABLE)
     life.now += 3600
@@ -130,7 +130,7 @@ def test_an_unreadable_secret_is_no_outage_of_the_hub() -> None:
     assert life.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
 
 
-def test_anchored_by_the_hub_is_listed_again() -> None:
+def test_an_expected_digest_is_revalidated_by_listing() -> None:
     """With an expected digest the check is a full listing, whose digest must be the same."""
     life = settled(expected=DIGEST)
     life.now += DAY

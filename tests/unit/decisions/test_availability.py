@@ -27,7 +27,7 @@ FAILURE = entry(ModelState.FAILED, reason="DigestMismatch", message="a file diff
 def survey(
     *standings: TargetState, fault: str = "", of: ModelArtifact | None = None
 ) -> TargetSummary:
-    """Return targets n0, n1, … in these standings."""
+    """Return targets n0, n1, … in these states."""
     named = {f"n{number}": standing for number, standing in enumerate(standings)}
     entries = {name: FAILURE for name, found in named.items() if found is FAILED}
     return TargetSummary(of or artifact(), named, entries, fault)
@@ -99,7 +99,7 @@ def test_available(min_ready: int, standings: tuple[TargetState, ...], *, reache
 
 
 def test_a_missing_artifact_shows_in_three_conditions() -> None:
-    """And nothing counts as downloading."""
+    """No node counts as downloading."""
     missing = TargetSummary(None, {"n0": WAITING}, {})
     status = describe(prefetch(), missing, NOW)
     assert (status.desired_nodes, status.downloading_nodes) == (1, 0)
@@ -109,7 +109,7 @@ def test_a_missing_artifact_shows_in_three_conditions() -> None:
 
 
 def test_degraded_names_nodes_and_reasons() -> None:
-    """A few of many, in order, and no more words than the node had."""
+    """The message lists the first three failures and counts the rest."""
     status = describe(prefetch(), survey(READY), NOW)
     assert condition(status, "Degraded")[:2] == ("False", "NoFailures")
     one = condition(describe(prefetch(), survey(READY, FAILED), NOW), "Degraded")
@@ -146,8 +146,8 @@ def test_lapsed(
     assert words in found[2]
 
 
-def test_a_lapse_says_whether_pins_went() -> None:
-    """Only a pinned prefetch had any."""
+def test_a_lapse_mentions_released_pins() -> None:
+    """Only a pinned prefetch has any."""
 
     def message(*, pinned: bool) -> str:
         wish = prefetch(retention={**TTL, "pinned": pinned})

@@ -1,4 +1,4 @@
-"""Budgets: the measured footprint, the projection, and what both make of a grant."""
+"""Measured and projected usage, and a binding's status."""
 
 from __future__ import annotations
 
@@ -39,15 +39,15 @@ def test_nothing_named_and_nothing_held_are_zero() -> None:
 
 
 @pytest.mark.parametrize("missing", [None, artifact(digest="")])
-def test_one_that_has_not_resolved_hides_the_figure(missing: object) -> None:
+def test_an_unresolved_artifact_makes_usage_unknown(missing: object) -> None:
     """Missing or unresolved, nothing is measured, and the reason names it."""
     found = measure({"a": artifact(), "b": missing}, held)  # type: ignore[dict-item]  # both kinds
     assert found.used_bytes is None
     assert "b has not resolved" in found.unmeasured
 
 
-def test_an_expected_identity_weighs_what_its_holders_learned() -> None:
-    """Without a size of its own it takes the listed one; nobody holding it, it takes nothing."""
+def test_an_expected_digest_takes_its_size_from_the_nodes() -> None:
+    """Usage is zero without entries, and unknown while no entry has a size."""
     expected = artifact(digest_source="Expected", size=0)
     assert measure({"a": expected}, held) == Footprint(2 * SIZE)
     assert measure({"a": expected}, lambda _digest: ()) == Footprint(0)
@@ -58,7 +58,7 @@ def test_an_expected_identity_weighs_what_its_holders_learned() -> None:
 
 
 def test_the_projection_takes_the_most_nodes_per_digest() -> None:
-    """And nothing for what has not resolved."""
+    """Unresolved artifacts count as zero."""
     asks = [
         PrefetchDemand(DIGEST, 10, 2),
         PrefetchDemand(DIGEST, 10, 5),
@@ -98,8 +98,8 @@ def test_a_bindings_status(
     assert status.phase_message == first.message
 
 
-def test_both_sizes_of_a_grant_are_in_one_unit() -> None:
-    """What is taken reads like what is granted, also when it is no round number."""
+def test_usage_and_quota_use_the_same_format() -> None:
+    """Both are in binary units with one decimal."""
     status = account(BINDING, (), Footprint(1999), NOW)
     assert [each.message for each in status.conditions] == [
         "the namespace's content takes 1.9 KiB on nodes",

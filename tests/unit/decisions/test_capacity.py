@@ -30,7 +30,7 @@ def test_nothing_fits_on_a_filesystem_without_a_size() -> None:
 
 
 def test_written_bytes_count_once() -> None:
-    """What a download has written is usage already; what it wrote too much is no credit."""
+    """Written bytes are already in the usage, and an overrun frees nothing."""
     claims = [Reservation(100, 30), Reservation(50, 50), Reservation(10, 25)]
     assert outstanding_bytes(claims) == 70
 
@@ -98,10 +98,10 @@ def test_watermarks_below_a_cap_that_was_read_need_no_note() -> None:
         (KubeletThresholds("99%"), "no room"),
     ],
 )
-def test_an_assumption_is_said_even_when_nothing_is_lowered(
+def test_assumptions_are_reported_even_without_a_cap(
     thresholds: KubeletThresholds | None, said: str
 ) -> None:
-    """A person reads from the message what the cap rests on."""
+    """The note says which threshold was assumed."""
     assert said in effective(Watermarks(2, 1), thresholds, 1000 * GIB).note
 
 

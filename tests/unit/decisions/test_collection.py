@@ -1,4 +1,4 @@
-"""Collection: who is a candidate, and in which order candidates go."""
+"""Which trees, partial downloads and failure records are collected, and in which order."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_trees_in_use_pinned_or_downloading_are_no_candidates() -> None:
 
 
 def test_a_tree_has_ten_minutes_of_grace() -> None:
-    """A candidate from the very second on."""
+    """It is removable after exactly 600 seconds."""
     young, ripe = StoredTree("young", 1, NOW - 599.0), StoredTree("ripe", 1, NOW - 600.0)
     assert chosen(young, ripe) == ["ripe"]
 

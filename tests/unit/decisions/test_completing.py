@@ -42,7 +42,7 @@ def artifact(source: Json = HUB, status: str = "True", reason: str = "Resolved")
 
 
 def patched(body: Json, found: ModelArtifact | None = None) -> Any:
-    """Return what becomes of a Pod's only gap."""
+    """Complete a Pod's only incomplete volume."""
     (gap,) = incomplete_volumes(body)
     return complete(gap, found or artifact(), "team-a")
 
@@ -64,7 +64,7 @@ def patched(body: Json, found: ModelArtifact | None = None) -> Any:
     ],
 )
 def test_other_volumes_are_left_alone(body: Json) -> None:
-    """No volume, another driver's, one that names no artifact, and one with both are no gaps."""
+    """Complete volumes, other drivers' volumes and those without an artifact are skipped."""
     assert incomplete_volumes(body) == ()
 
 
@@ -79,16 +79,16 @@ def test_a_volume_that_names_its_artifact_is_completed() -> None:
 
 
 @pytest.mark.parametrize("missing", ["artifactUID", "manifestDigest"])
-def test_the_missing_half_is_added_to_the_right_one(missing: str) -> None:
-    """One that is there and the artifact's stays, and only the other is written."""
+def test_only_the_missing_attribute_is_added(missing: str) -> None:
+    """A correct existing attribute is kept."""
     half = {key: value for key, value in WHOLE.items() if key != missing}
     (step,) = patched(pod(half))
     assert (step["path"].rpartition("/")[2], step["value"]) == (missing, WHOLE[missing])
 
 
 @pytest.mark.parametrize("given", ["artifactUID", "manifestDigest"])
-def test_a_wrong_half_is_refused_and_never_changed(given: str) -> None:
-    """What the artifact does not have is said with its field."""
+def test_a_wrong_attribute_is_denied(given: str) -> None:
+    """The denial names its field."""
     denial = patched(pod(ALONE | {given: "another"}))
     assert isinstance(denial, Denial)
     assert denial.field == f"spec.volumes[1].csi.volumeAttributes.{given}"

@@ -197,8 +197,8 @@ def test_unusable_thresholds_are_left_out(configuration: dict[str, object]) -> N
 
 
 @pytest.mark.parametrize("answer", [None, [], "x", {}, {"kubeletconfig": []}])
-def test_what_is_no_configuration(answer: object) -> None:
-    """An answer without a configuration is a failed read."""
+def test_a_malformed_configz_is_an_error(answer: object) -> None:
+    """The response must have a kubeletconfig object."""
     with pytest.raises(ValueError, match="kubeletconfig"):
         read_thresholds(answer)
 

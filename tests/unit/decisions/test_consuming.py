@@ -73,7 +73,7 @@ def test_every_source_has_its_own_volume() -> None:
     assert not preferred(pod)
 
 
-def test_one_term_a_digest_unless_a_queue_places_the_pods() -> None:
+def test_one_affinity_term_per_digest_except_under_kueue() -> None:
     """Two volumes of one digest are one term; Kueue's topology leaves no room for it."""
     hosts = {DIGEST: ["a", "b"]}
     twice = [HUB, MountedArtifact("again", "/again", HUB.artifact)]
@@ -124,7 +124,7 @@ def places(value: Any, place: tuple[str | int, ...] = ()) -> Iterator[tuple[str 
 
 
 def test_a_template_has_a_fault_or_becomes_a_pod() -> None:
-    """Whatever stands at any place of it; what has a fault names its place."""
+    """A wrong value in any field is either reported by path or rendered."""
     full = copy.deepcopy(TEMPLATE)
     full["metadata"]["annotations"] = {"a": "b"}
     preferred_terms = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1}]}

@@ -33,5 +33,5 @@ def test_states_are_counted() -> None:
     ],
 )
 def test_percentage(entries: list[ModelEntry], percent: int) -> None:
-    """The mean goes down to a step of five; more than all is all; no size is nothing yet."""
+    """The mean is rounded down to 5%; an overrun counts as 100%, an unknown size as 0%."""
     assert count(entries).downloading_percent == percent

@@ -42,11 +42,11 @@ def deployment(artifact: str, *kinds: str) -> ModelDeployment:
     ],
 )
 def test_flavors(kind: InstanceType, labels: dict[str, str], *, covered: bool) -> None:
-    """An accelerated type goes by its group, a general one by being none and by its group."""
+    """An InstanceType matches by its group, operating system and architecture."""
     assert covers(kind, labels) is covered
 
 
-def test_deployments_tell_instance_types() -> None:
+def test_instance_types_are_derived_from_deployments() -> None:
     """Those of the artifact count, each once, in order."""
     found = [deployment("m", "b", "a"), deployment("m", "b"), deployment("other", "c")]
     assert derive(found, "m") == ("a", "b")

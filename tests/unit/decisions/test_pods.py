@@ -53,7 +53,7 @@ def test_the_volume_is_read_only_and_names_the_artifact() -> None:
     assert "nodePublishSecretRef" not in volume(claimed())["csi"]
 
 
-def test_the_pod_bears_two_labels_and_its_owner() -> None:
+def test_the_pod_has_two_labels_and_an_owner() -> None:
     """Nothing of its prefetch's own labels comes along."""
     metadata = rendered()["metadata"]
     assert metadata["labels"] == {
@@ -78,8 +78,8 @@ def test_names_are_bounded_and_tell_attempts_apart() -> None:
     assert rendered()["metadata"]["name"].startswith("warm-warmup-node-a-")
 
 
-def test_taints_are_tolerated_unless_they_say_that_the_node_is_unwell() -> None:
-    """A dedicated node is warmed; one that is unwell, not ready or on its way out is waited for."""
+def test_only_permanent_taints_are_tolerated() -> None:
+    """Taints of unhealthy, starting or terminating nodes are not."""
     keys = (
         "node.kubernetes.io/unschedulable",
         "node.cloudprovider.kubernetes.io/shutdown",
@@ -103,7 +103,7 @@ def test_taints_are_tolerated_unless_they_say_that_the_node_is_unwell() -> None:
     assert Taint.from_wire({"key": "spot", "effect": "NoExecute"}) == keyed
 
 
-def test_policies_get_what_they_ask_of_every_pod() -> None:
+def test_configured_additions_are_applied() -> None:
     """Labels, annotations and pull Secrets, which replace nothing that the worker needs."""
     asked = PodAdditions(
         {"team": "ml", LABEL_PREFETCH: "x"}, {"owner": "me", ATTEMPT: "9"}, ("registry",)
@@ -116,7 +116,7 @@ def test_policies_get_what_they_ask_of_every_pod() -> None:
     assert body["spec"]["imagePullSecrets"] == [{"name": "registry"}]
 
 
-def test_the_fingerprint_tells_what_would_be_rendered_differently() -> None:
+def test_the_fingerprint_changes_with_the_template() -> None:
     """Image, Secret and tolerated taints; a cordon changes nothing."""
     base = rendering()
     others = {
@@ -176,8 +176,8 @@ def test_only_its_controller_owns_it() -> None:
 
 
 @pytest.mark.parametrize(("code", "phase"), [(0, "Succeeded"), (1, "Failed")])
-def test_an_injected_sidecar_keeps_no_pod_at_work(code: int, phase: str) -> None:
-    """Meshes are asked to stay out; whatever runs on beside our container does not count."""
+def test_an_injected_sidecar_does_not_keep_a_pod_live(code: int, phase: str) -> None:
+    """Injection is disabled by annotation, and only our container decides the phase."""
     body = rendered()
     assert body["metadata"]["annotations"]["sidecar.istio.io/inject"] == "false"
     assert body["metadata"]["annotations"]["linkerd.io/inject"] == "disabled"
@@ -205,8 +205,8 @@ def test_an_injected_sidecar_keeps_no_pod_at_work(code: int, phase: str) -> None
         ({"containerStatuses": [{}], "conditions": [{"lastTransitionTime": None}]}, 30.0),
     ],
 )
-def test_when_it_ended(status: dict[str, Any], finished: float) -> None:
-    """By its container, by a condition such as an eviction's, or at worst since it was made."""
+def test_finish_time(status: dict[str, Any], finished: float) -> None:
+    """It comes from the container, a condition or, failing both, the creation time."""
     body = rendered()
     body["metadata"]["creationTimestamp"] = "1970-01-01T00:00:30Z"
     pod = read(body, phase="Failed", **status)

@@ -48,7 +48,7 @@ def message(status: StoreStatus, kind: str) -> str:
     return found.message
 
 
-def test_a_pool_of_its_own_is_counted_and_added_up() -> None:
+def test_node_count_and_capacity() -> None:
     """Matched nodes alone, and only those that reported have a capacity."""
     nodes = {"a": node("p", total=10), "b": node("p"), "c": PoolNode({}, has_plugin=True)}
     status = describe(store("p", GPU), [store("q", {"pool": "cpu"})], nodes, NOW)
@@ -60,7 +60,7 @@ def test_a_pool_of_its_own_is_counted_and_added_up() -> None:
 
 
 def test_a_pool_without_nodes_is_ready_and_has_no_capacity() -> None:
-    """Nothing to apply is applied."""
+    """The reason is NoNodes."""
     status = describe(store("p", GPU), [], {"c": PoolNode({}, has_plugin=True)}, NOW)
     assert (status.nodes, status.total_bytes) == (0, None)
     assert reasons(status)["Ready"] == ("True", "NoNodes")
@@ -85,7 +85,7 @@ def test_overrides_are_applied_when_every_node_follows_them() -> None:
     assert reasons(describe(pool, [], waiting, NOW))["Ready"] == ("True", "Applied")
 
 
-def test_overlap_is_said_by_both_and_the_later_name_is_overridden() -> None:
+def test_both_stores_report_an_overlap_and_the_first_name_wins() -> None:
     """The winner keeps Applied; the message names a few of many."""
     nodes = {"a": node("a"), "b": node("b", labels={"x": "y"})}
     first, second = store("a", GPU), store("b")
@@ -104,7 +104,7 @@ def test_overlap_is_said_by_both_and_the_later_name_is_overridden() -> None:
 
 
 def test_an_invalid_selector_is_reported() -> None:
-    """It does not even overlap."""
+    """It selects no node."""
     body = {
         "metadata": {"name": "p"},
         "spec": {"nodeSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}},

@@ -95,7 +95,7 @@ def test_an_invalid_prefetch_spec() -> None:
 
 
 def test_references_in_order() -> None:
-    """The artifact first, then the grant, then what the grant allows."""
+    """The artifact is checked first, then the binding, then the permission to pin."""
     pinned = PrefetchSpec("model", "grant", retention=Retention(pinned=True))
     refusing = BindingSpec(("a",), 100)
     nothing = validate_references(pinned, artifact_exists=False, binding=None)
@@ -108,7 +108,7 @@ def test_references_in_order() -> None:
     assert validate_references(SPEC, artifact_exists=True, binding=refusing) == ()
 
 
-def test_targets_stay_inside_the_grant() -> None:
+def test_targets_must_be_in_the_bindings_stores() -> None:
     """One node outside is enough; of many, a few are named."""
     assert validate_targets(SPEC, ["n0", "n1"], NODES, [GPU]) == ()
     (denial,) = validate_targets(SPEC, ["n0", "cpu"], NODES, [GPU])

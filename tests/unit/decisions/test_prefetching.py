@@ -1,4 +1,4 @@
-"""Plans: which Pods come and go, what is pinned, and when to look again."""
+"""Prefetch plans: Pods to create and delete, pins and the requeue delay."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def removed(plan: PrefetchPlan) -> list[str]:
 
 
 def test_every_waiting_target_gets_one_pod() -> None:
-    """Also one that downloads for somebody else; a ready one gets none."""
+    """A node that is already downloading gets one too; a ready node does not."""
     entries = {"node-b": entry(DOWNLOADING), "node-c": entry()}
     planned = plan(facts(entries, targets=("node-a", "node-b", "node-c")), NOW)
     assert made(planned) == [("node-a", 1), ("node-b", 1)]
@@ -73,7 +73,7 @@ def test_many_targets_come_in_batches() -> None:
 
 
 def test_a_replacement_beyond_the_batch_keeps_the_old_pod() -> None:
-    """What ended stays as the record until its successor's turn has come."""
+    """A failed Pod is deleted only when its replacement is created."""
     names = [f"node-{number}" for number in range(PODS_PER_RECONCILE + 1)]
     old = [pod(name, "Failed", finished_at=NOW - HOUR) for name in names]
     planned = plan(facts(pods=old, targets=names), NOW)
@@ -81,15 +81,15 @@ def test_a_replacement_beyond_the_batch_keeps_the_old_pod() -> None:
     assert removed(planned) == [each.metadata.name for each in old[:-1]]
 
 
-def test_one_pod_a_node_is_enough() -> None:
-    """A live one keeps others from being made, and of two the later goes."""
+def test_a_node_has_at_most_one_live_pod() -> None:
+    """Of two live Pods, the later is deleted."""
     assert plan(facts(pods=[pod("node-a", "Pending")]), NOW).make == ()
     planned = plan(facts(pods=[pod("node-a", attempt=2), pod("node-a")]), NOW)
     assert (made(planned), removed(planned)) == ([], ["pod-node-a-2"])
 
 
-def test_pods_of_no_target_or_another_digest_go() -> None:
-    """Terminating ones are going already."""
+def test_pods_of_other_nodes_or_digests_are_deleted() -> None:
+    """Terminating Pods are not deleted again."""
     pods = [
         pod("elsewhere"),
         pod("node-a", attempt=2, digest=OTHER),
@@ -105,14 +105,14 @@ def test_pods_of_no_target_or_another_digest_go() -> None:
 
 
 def test_a_terminating_attempt_does_not_hold_up_the_next() -> None:
-    """It only has the number before."""
+    """The next Pod gets the following attempt number."""
     planned = plan(facts(pods=[pod("node-a", attempt=4, terminating=True)]), NOW)
     assert (made(planned), removed(planned)) == ([("node-a", 5)], [])
 
 
 @pytest.mark.parametrize("phase", ["Failed", "Succeeded"])
-def test_an_ended_attempt_is_replaced_after_its_pause(phase: str) -> None:
-    """Not before; the wait is planned. A success that the node does not show yet counts alike."""
+def test_a_finished_pod_is_replaced_after_its_backoff(phase: str) -> None:
+    """This includes a succeeded Pod whose node does not report Ready."""
     ended = pod("node-a", phase, attempt=2, finished_at=NOW - 15.0)
     planned = plan(facts(pods=[ended]), NOW)
     assert (planned.make, planned.remove) == ((), ())
@@ -121,14 +121,14 @@ def test_an_ended_attempt_is_replaced_after_its_pause(phase: str) -> None:
     assert (made(later), removed(later)) == ([("node-a", 3)], ["pod-node-a-2"])
 
 
-def test_pauses_double_up_to_half_an_hour() -> None:
-    """And no attempt number is too large for that."""
+def test_backoff_doubles_up_to_half_an_hour() -> None:
+    """A huge attempt number does not overflow."""
     assert [pause(number) for number in (1, 2, 3)] == [10.0, 20.0, 40.0]
     assert pause(1) == INITIAL_BACKOFF_SECONDS
     assert pause(50) == pause(10**9) == MAX_BACKOFF_SECONDS
 
 
-def test_an_ended_pod_without_a_time_begins_its_pause_now() -> None:
+def test_backoff_starts_now_without_a_finish_time() -> None:
     """Its end is unknown, so it is taken to be just now."""
     planned = plan(facts(pods=[pod("node-a", "Failed")]), NOW)
     assert planned.requeue_seconds == INITIAL_BACKOFF_SECONDS
@@ -145,8 +145,8 @@ def test_a_failed_nodes_retry_time_is_respected() -> None:
     assert made(plan(facts({"node-a": of_a_wrong_clock}), NOW)) == [("node-a", 1)]
 
 
-def test_settled_targets_are_cleared() -> None:
-    """A Pod that still reads back may end its work; on a lapsed copy it may not."""
+def test_pods_of_ready_and_lapsed_targets_are_deleted() -> None:
+    """A live Pod may finish on a ready node, but not on a lapsed one."""
     pods = [
         pod("node-a", "Succeeded", finished_at=NOW),
         pod("node-a", attempt=2),
@@ -160,16 +160,16 @@ def test_settled_targets_are_cleared() -> None:
     assert removed(lapsed) == ["pod-node-a-1", "pod-node-a-2"]
 
 
-def test_an_outdated_pod_is_replaced_only_while_it_has_not_begun() -> None:
-    """A running one reads with the old image as well as with any."""
+def test_an_outdated_pod_is_replaced_only_while_pending() -> None:
+    """A running Pod is left to finish."""
     pending = pod("node-a", "Pending", fingerprint="before")
     planned = plan(facts(pods=[pending]), NOW)
     assert (made(planned), removed(planned)) == ([("node-a", 2)], ["pod-node-a-1"])
     assert plan(facts(pods=[pod("node-a", fingerprint="before")]), NOW).make == ()
 
 
-def test_nothing_is_made_of_what_cannot_be_mounted() -> None:
-    """Without a rendering Pods are neither made nor replaced, and what ended is left alone."""
+def test_no_pods_for_an_unmountable_artifact() -> None:
+    """Without a fingerprint, Pods are neither created, replaced nor deleted."""
     nothing: dict[str, Any] = {"fingerprints": {}}
     assert plan(facts(**nothing), NOW).make == ()
     pending = [pod("node-a", "Pending", fingerprint="before")]
@@ -178,8 +178,8 @@ def test_nothing_is_made_of_what_cannot_be_mounted() -> None:
     assert plan(facts(pods=ended, **nothing), NOW).requeue_seconds is None
 
 
-def test_a_deadline_follows_progress() -> None:
-    """A download of days is left alone while it moves; one that stands still for long is not."""
+def test_only_a_stalled_pod_is_replaced() -> None:
+    """Any progress restarts the stall timer."""
     pods = [pod("node-a", "Pending")]
     first = plan(facts({"node-a": entry(DOWNLOADING, downloaded_bytes=1)}, pods), NOW)
     assert first.requeue_seconds == STALL_SECONDS
@@ -200,8 +200,8 @@ def test_a_deadline_follows_progress() -> None:
     assert (made(given_up), removed(given_up)) == ([("node-a", 2)], ["pod-node-a-1"])
 
 
-def test_a_pod_that_never_ends_on_a_ready_node_is_given_up() -> None:
-    """Reading back takes its time, and not for ever."""
+def test_a_stalled_pod_on_a_ready_node_is_deleted() -> None:
+    """The stall timer also limits reading the files."""
     pods = [pod("node-a")]
     first = plan(facts({"node-a": entry()}, pods), NOW)
     assert removed(first) == []
@@ -234,7 +234,7 @@ def test_a_pin_needs_retention_permission_and_digest(change: dict[str, Any]) -> 
 
 
 def test_a_revoked_artifact_keeps_its_pins() -> None:
-    """An outage of the hub, or a lost token, is no reason to let content go."""
+    """A hub outage or a lost token does not release content."""
     revoked = artifact(status="False")
     wish = prefetch(retention=PINNED)
     assert pins(facts(prefetch=wish, artifact=revoked), NOW) == frozenset({"node-a"})
@@ -252,7 +252,7 @@ def test_a_revoked_artifact_keeps_its_pins() -> None:
 def test_a_copy_lapses_an_hour_after_its_time(
     used: float | None, more: dict[str, Any], *, lapsed: bool
 ) -> None:
-    """Times are cut to the hour, so that hour is given; what is mounted or was never used stays."""
+    """The extra hour makes up for truncated times; mounted and never used copies stay."""
     last = None if used is None else NOW - used
     wish = prefetch(retention={"pinned": True, "ttlAfterLastUse": "48h"})
     planned = plan(facts({"node-a": entry(last_used_time=last, **more)}, prefetch=wish), NOW)
@@ -295,8 +295,8 @@ def test_a_lapsed_copy_that_was_collected_stays_lapsed() -> None:
         (remembering(ttlAfterLastUse="48h"), ""),
     ],
 )
-def test_a_lapse_is_forgotten_with_what_it_belonged_to(wish: Any, artifact_digest: str) -> None:
-    """A changed prefetch, one without a time to live, and another artifact begin afresh."""
+def test_a_lapse_is_reset_by_a_change(wish: Any, artifact_digest: str) -> None:
+    """A new generation, a removed TTL or an unresolved artifact clears `lapsedNodes`."""
     planned = plan(facts(prefetch=wish, artifact=artifact(digest=artifact_digest)), NOW)
     assert planned.status.lapsed_nodes == ()
     assert planned.status.downloading_nodes == 1

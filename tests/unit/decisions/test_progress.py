@@ -69,7 +69,7 @@ def test_counts_by_state_and_reason() -> None:
 
 
 def test_a_size_may_come_from_the_nodes() -> None:
-    """An expected digest has none of its own; while nobody knows it, nothing has begun."""
+    """An expected digest has no size; progress is 0% until a node reports one."""
     found = artifact(HUB, manifestDigest=DIGEST)
     unknown = measure(found, {"a": entry(ModelState.DOWNLOADING, received=5)}, {})
     assert (unknown.size_bytes, unknown.percent) == (0, 0)

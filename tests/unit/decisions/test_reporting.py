@@ -70,8 +70,8 @@ def test_transition_times_stay_while_the_status_stays() -> None:
     )
 
 
-def test_a_cache_that_fails_is_not_said_to_serve() -> None:
-    """Its trouble comes first, then the configuration's, each named for what it is."""
+def test_a_failing_cache_is_not_ready() -> None:
+    """The message has the cache's error first, then the configuration's."""
     failing = facts(trouble="the disk is gone", skipped="the filesystem failed", cap_note="capped")
     said = "nothing new is mounted or downloaded: the disk is gone"
     skip = "collection skipped: the filesystem failed"
@@ -84,7 +84,7 @@ def test_a_cache_that_fails_is_not_said_to_serve() -> None:
     )
 
 
-def test_times_are_cut() -> None:
+def test_times_are_truncated() -> None:
     """The last use to the hour, the retry to the second; absent ones stay absent."""
     models = facts(entry("a", last_used_time=7322.9, retry_time=61.7), entry("b"))
     cut = content(models, (), now=NOW).models
@@ -112,7 +112,7 @@ def test_a_long_list_is_cut_at_256_and_the_rest_is_counted() -> None:
     assert message(status).startswith("45 more models")
 
 
-def test_the_ready_message_joins_what_there_is_to_know() -> None:
+def test_the_ready_message_joins_its_notes() -> None:
     """Cap note first, then the collection that was skipped."""
     status = content(facts(cap_note="capped", skipped="no configuration yet"), (), now=NOW)
     assert message(status) == "capped; collection skipped: no configuration yet"
@@ -179,8 +179,8 @@ def test_progress_waits_for_its_thresholds_and_nothing_else_does(
         (0, 2**70, "0 B of 1024.0 EiB received"),
     ],
 )
-def test_progress_is_told_in_binary_units(received: int, size: int | None, text: str) -> None:
-    """One decimal, cut down, so that a part never reads as the whole."""
+def test_progress_is_shown_in_binary_units(received: int, size: int | None, text: str) -> None:
+    """Sizes are rounded down to one decimal."""
     digest = "sha256:" + "0f3c" * 16
     assert progress_message(digest, received, size) == f"materializing sha256:0f3c0f3c0f3c: {text}"
 

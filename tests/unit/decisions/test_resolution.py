@@ -1,4 +1,4 @@
-"""An artifact's life: resolved once, checked again, revoked, restored."""
+"""The resolution state machine: resolving, revalidating, revoking and restoring."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_first_refusal(verdict: ResolutionReason) -> None:
 
 
 def test_first_outage_is_retried_every_minute() -> None:
-    """Without an anchor an outage is simply tried again."""
+    """Without an expected digest there is no fallback."""
     life = ArtifactLifecycle().announce()
     for _ in range(3):
         assert life.conclude(DOWN).requeue_seconds == 60
@@ -117,7 +117,7 @@ def test_refusal_revokes_only_when_confirmed() -> None:
     assert replace(life.resolved, last_validated_time=before.last_validated_time) == before
 
 
-def test_a_refused_source_is_kept_where_an_administrator_says_so() -> None:
+def test_a_refused_source_is_kept_if_the_setting_is_keep() -> None:
     """It stays mountable and says why, until the hub has it again or the Setting is taken back."""
     life = settled()
     life.keeps_refused = True
@@ -144,7 +144,7 @@ def test_a_refused_source_is_kept_where_an_administrator_says_so() -> None:
 
 
 def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
-    """There a right was withdrawn; and a digest that differs is never kept."""
+    """Keep applies neither to artifacts with a Secret nor to a digest mismatch."""
     private = {"huggingFace": HUB["huggingFace"] | {"secretRef": {"name": "hf"}}}
     mismatch = StepFailure(ResolutionReason.DIGEST_MISMATCH, "other files")
     for source, refusal in ((private, DENIED), (HUB, mismatch)):
@@ -245,8 +245,8 @@ def test_a_rested_artifact_without_due_time_waits_for_a_change() -> None:
     assert life.plan() == Step(ResolutionAction.REST)
 
 
-def test_stamps_never_lie_in_the_future() -> None:
-    """A clock that was set back shows a refusal as new, not as older than time."""
+def test_a_refusal_slightly_in_the_future_counts_as_new() -> None:
+    """After the clock is set back, confirmation still takes one minute."""
     life = settled()
     life.conclude(DENIED)
     life.now -= 500
@@ -255,7 +255,7 @@ def test_stamps_never_lie_in_the_future() -> None:
 
 @pytest.mark.parametrize("last", [LISTING, DENIED, DOWN])
 def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
-    """What was due in years is due now; the check then stands at the time it is."""
+    """A check that is due years ahead is made now."""
     life = ArtifactLifecycle(now=400 * DAY).announce()
     life.conclude(LISTING)
     life.conclude(last)
@@ -270,10 +270,8 @@ def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
     [(True, ResolutionAction.PROBE), (False, ResolutionAction.RESOLVE)],
     ids=["facts", "nothing"],
 )
-def test_a_status_that_was_taken_away_is_made_again_at_once(
-    action: ResolutionAction, *, left: bool
-) -> None:
-    """What was due in a day was due for another status than the one that stands now."""
+def test_a_cleared_status_is_rebuilt_at_once(action: ResolutionAction, *, left: bool) -> None:
+    """The old schedule does not apply to it."""
     life = settled()
     resolved = life.resolved if left else None
     life.artifact = replace(life.artifact, status=ArtifactStatus(resolved=resolved))
@@ -296,7 +294,7 @@ def test_a_refusal_noted_ahead_of_the_clock_is_confirmed() -> None:
 
 
 def test_conditions_carry_the_generation() -> None:
-    """Each condition says which generation it speaks of; unknown conditions survive."""
+    """Every condition has observedGeneration."""
     status = settled().artifact.status
     assert {condition.observed_generation for condition in status.conditions} == {1}
     assert ArtifactStatus().conditions == ()

@@ -137,7 +137,7 @@ def test_implausible_values(setting: settings.Setting, wrong: list[str], said: s
     assert implausible_values(effective({}, {})) == {}
 
 
-def test_watermarks_are_judged_together() -> None:
+def test_watermarks_are_validated_together() -> None:
     """A pair that crosses is refused even if each value alone would do."""
     values = effective({settings.HIGH_WATERMARK.name: "60"}, {})
     assert check(values) == {
@@ -150,7 +150,7 @@ def test_bandwidth_value() -> None:
     assert parse_bandwidth("200Mi") == 200 * 2**20
 
 
-def test_no_proxy_is_stored_as_every_program_reads_it() -> None:
+def test_no_proxy_is_normalized() -> None:
     """Whatever separates the hosts, the nodes get them with commas."""
     assert parse_no_proxy("Localhost; 10.0.0.* .example.\r\n") == "localhost,10.0.0.0/24,.example"
 

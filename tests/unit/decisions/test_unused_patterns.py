@@ -1,4 +1,4 @@
-"""Patterns that match nothing are named, with the form that does what was meant."""
+"""Warnings and suggestions for patterns that match no file."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ FILES = (
     ],
 )
 def test_pattern_without_a_file(pattern: str, cure: str) -> None:
-    """Whichever list it stands in, it is named, with what its author meant where that shows."""
+    """It is reported in either list, with a suggestion if there is one."""
     for listed, patterns in (
         ("allowPatterns", Patterns(allow=("*.safetensors", pattern))),
         ("ignorePatterns", Patterns(ignore=("*.safetensors", pattern))),
@@ -55,15 +55,15 @@ def test_pattern_without_a_file(pattern: str, cure: str) -> None:
         assert said.endswith(f": {cure}" if cure else "matches no file")
 
 
-def test_folders_of_git_do_not_stand_for_the_root() -> None:
-    """`**/` needs a folder here: what it misses at the root is told, unless it is there anyway."""
+def test_double_star_misses_files_at_the_root() -> None:
+    """This is reported unless another pattern matches them."""
     said = describe_unused(Patterns(allow=("**/*.json",)), FILES)
     assert said.endswith('misses "config.json", which is in no folder: write "*.json"')
     assert describe_unused(Patterns(allow=("**/*.json", "*.json")), FILES) == ""
 
 
-def test_what_does_its_work_is_not_named() -> None:
-    """Nor is an ignore pattern for files that no allow pattern takes."""
+def test_matching_patterns_are_not_reported() -> None:
+    """An ignore pattern may match only files that are not allowed anyway."""
     patterns = Patterns(("*.json", "1_Pooling/", "vocab.txt"), ("*.md", "tokenizer*"))
     assert describe_unused(patterns, FILES) == ""
     assert describe_unused(Patterns(), FILES) == ""
@@ -75,8 +75,8 @@ def test_ignored_altogether() -> None:
     assert said == '"*.md" in allowPatterns matches only files that ignorePatterns leave out'
 
 
-def test_many_are_cut_short() -> None:
-    """Thirty-two bad patterns make no page."""
+def test_at_most_eight_patterns_are_reported() -> None:
+    """The rest is summarized."""
     said = describe_unused(Patterns(ignore=tuple(f"no{i}" for i in range(32))), FILES)
     assert said.count("matches no file") == 8
     assert said.endswith("; and more")

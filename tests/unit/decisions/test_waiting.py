@@ -1,4 +1,4 @@
-"""When a mount call answers: with kubelet's pauses, downloads of any length end during a call."""
+"""How long mount calls wait, simulated with kubelet's backoff."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FIRST_PAUSE, LONGEST_PAUSE = 0.5, 122.0
 
 
 def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[float]]:
-    """Have kubelet ask for a download of steady speed until it is mounted.
+    """Simulate kubelet's calls during a download of constant speed.
 
     Returns:
         How many seconds after its end that is, and how long each call took that was in vain.
@@ -33,32 +33,32 @@ def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[f
 
 
 @pytest.mark.parametrize("known", [True, False])
-def test_a_call_is_there_when_a_download_ends(*, known: bool) -> None:
-    """From a second to three hours, also when the first pause is not known: after a restart."""
+def test_a_download_ends_during_a_call(*, known: bool) -> None:
+    """This holds from one second to three hours, even if the first backoff is unknown."""
     late = {seconds: calls(seconds, known=known)[0] for seconds in range(1, 10_800, 7)}
     assert {seconds: by for seconds, by in late.items() if by > 1} == {}
 
 
-def test_calls_take_half_a_minute_as_a_rule() -> None:
-    """A Pod that is deleted waits for the call: longer ones come in the last minutes alone."""
+def test_calls_usually_take_half_a_minute() -> None:
+    """A call delays its Pod's deletion, so only the last two may be longer."""
     _, lengths = calls(3600)
     assert max(lengths[:-2]) <= 30
 
 
 def test_without_a_known_speed_a_call_takes_half_a_minute() -> None:
-    """And one that was longer already ends at once."""
+    """A call that has already waited longer returns at once."""
     patience = WaitingCall(CALL_SECONDS, 1)
     assert (patience.seconds_left(0, None), patience.seconds_left(31, None)) == (30, 0)
 
 
 def test_a_call_ends_before_its_deadline() -> None:
-    """Whatever the speed promises."""
+    """The estimated download time cannot extend it."""
     assert WaitingCall(CALL_SECONDS, 1).seconds_left(115, 0.1) <= 0
     assert WaitingCall(CALL_SECONDS, 122).seconds_left(115, 1000) <= 0
 
 
-def test_a_caller_in_a_hurry_gets_its_answer_at_once() -> None:
-    """A program with a deadline of its own is no kubelet."""
+def test_a_caller_with_a_short_timeout_does_not_wait() -> None:
+    """Only timeouts like kubelet's are long enough."""
     assert [WaitingCall(seconds, 1).waits for seconds in (0, 30, 120, inf)] == [
         False,
         False,

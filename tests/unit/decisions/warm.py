@@ -1,4 +1,4 @@
-"""Prefetches, artifacts, entries and Pods in one line each, for the tests of what warms nodes."""
+"""Builders of prefetches, artifacts, status entries and warm-up Pods."""
 
 from __future__ import annotations
 

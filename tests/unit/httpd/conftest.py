@@ -17,7 +17,7 @@ GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
 class Serve(Protocol):
-    """Starts a server that the test's end stops."""
+    """Starts a server that is stopped when the test ends."""
 
     def __call__(self, handler: Handler = ..., *, limits: ServerLimits = ...) -> Server: ...
 
@@ -77,7 +77,7 @@ def serve() -> Iterator[Serve]:
 
 @pytest.fixture
 def exchange() -> Exchange:
-    """Return a function that sends bytes, ends its side and returns everything the server says."""
+    """Return a function that sends bytes, half-closes and returns the whole response."""
 
     def say(server: Server, data: bytes) -> bytes:
         with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
@@ -85,7 +85,7 @@ def exchange() -> Exchange:
                 sock.sendall(data)
                 sock.shutdown(socket.SHUT_WR)
             except OSError:
-                pass  # the server has heard enough already; its answer may be waiting
+                pass  # the server closed early; its response may still be readable
             return read_all(sock)
 
     return say

@@ -41,7 +41,7 @@ class Busy:
 
 @pytest.fixture
 def busy() -> Iterator[Busy]:
-    """Return a handler that keeps nobody after the test."""
+    """Yield a handler that is released when the test ends."""
     busy = Busy()
     yield busy
     busy.go.set()

@@ -14,7 +14,7 @@ from spec_tests.waiting import eventually
 from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Serve, read_all
 
 MAX_CONNECTIONS = 4
-# What a client may leave a server waiting in, by what it has sent.
+# What a client has sent before it stalls.
 STALLED_REQUESTS = {
     "silent": b"",
     "within the head": b"GET / HTTP/1.1\r\nHo",
@@ -33,7 +33,7 @@ def stack() -> Iterator[ExitStack]:
 
 
 def answer(request: Request) -> Response:
-    """Answer with little, or with more than a connection holds."""
+    """Respond with two bytes, or with more than the socket buffers hold."""
     return Response(200, [], b"x" * (64 << 20) if request.path == "/large" else b"ok")
 
 

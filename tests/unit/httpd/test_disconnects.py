@@ -17,7 +17,7 @@ from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Feed, Ser
 
 
 def until_refused(server: Server) -> None:
-    """Return once nobody new is let in."""
+    """Wait until the server refuses connections."""
     with suppress(ConnectionError):
         while True:
             socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS).close()
@@ -68,8 +68,8 @@ def test_generator_is_closed_when_the_client_is_gone(serve: Serve) -> None:
 
 
 @pytest.mark.parametrize("kind", ["bytes", "file", "iterator"])
-def test_client_that_takes_nothing_is_dropped(serve: Serve, tmp_path: Path, kind: str) -> None:
-    """A client that does not read is given up after the write timeout, whatever the body."""
+def test_a_client_that_does_not_read_is_dropped(serve: Serve, tmp_path: Path, kind: str) -> None:
+    """The write timeout applies to every kind of body."""
     path = tmp_path / "file"
     with path.open("wb") as file:
         file.truncate(64 * 1024 * 1024)
@@ -99,7 +99,7 @@ def test_client_that_takes_nothing_is_dropped(serve: Serve, tmp_path: Path, kind
 
 
 def test_stop_lets_a_busy_request_finish(serve: Serve) -> None:
-    """Draining waits for an answer under way, and tells the client that it was the last."""
+    """Draining waits for a response in progress, which gets `Connection: close`."""
     arrived, go = threading.Event(), threading.Event()
 
     def handler(_: Request) -> Response:
@@ -142,7 +142,7 @@ def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> Non
         assert idle.recv(1000)
         watching.sendall(b"GET /watch HTTP/1.1\r\nHost: a\r\n\r\n")
         assert feed.asked.wait(PATIENCE_SECONDS)
-        server.stop(drain_seconds=PATIENCE_SECONDS * 100)  # it would take that long, did one wait
+        server.stop(drain_seconds=PATIENCE_SECONDS * 100)  # hangs if any of them delays it
         assert read_all(idle) == read_all(silent) == b""
         assert read_all(watching).endswith(b"0\r\n\r\n")
 
@@ -195,11 +195,11 @@ def test_handler_may_stop_its_server(serve: Serve, caplog: pytest.LogCaptureFixt
 
 
 def test_server_starts_again_on_its_port(serve: Serve, exchange: Exchange) -> None:
-    """A stopped server may be started again, and is found where it was."""
+    """A restarted server keeps its URL."""
     server = serve()
     url = server.url
     server.stop()
-    server.stop()  # a second stop is nothing
+    server.stop()  # idempotent
     server.start()
     assert server.url == url
     assert exchange(server, GET).startswith(b"HTTP/1.1 200 ")
@@ -222,6 +222,6 @@ def test_ipv6(exchange: Exchange) -> None:
             assert read_all(sock).startswith(b"HTTP/1.1 200 ")
 
 
-def test_api_server_is_the_one_to_end_an_idle_connection() -> None:
+def test_idle_timeout_exceeds_the_api_servers() -> None:
     """Idle connections outlive the 90 s after which Go's clients, the API server too, drop them."""
     assert ServerLimits().idle_seconds > 90

@@ -1,4 +1,4 @@
-"""CA bundles as people save them: read, or refused with the cause."""
+"""CA bundles in the common file formats."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ FORMS: dict[str, Callable[[str], bytes]] = {
 
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("pem", [ONE, ONE + TWO], ids=["one", "two"])
-def test_what_people_save_is_read(form: str, pem: str) -> None:
+def test_text_formats_are_read(form: str, pem: str) -> None:
     """Whatever surrounds the certificates, they come out as plain PEM."""
     found = read_certificates(FORMS[form](pem))
     assert found == ((ONE, TWO) if TWO in pem else (ONE,))
@@ -71,7 +71,7 @@ def test_der_is_read() -> None:
 
 @pytest.mark.parametrize("encoding", [Encoding.DER, Encoding.PEM])
 def test_pkcs7_is_read(encoding: Encoding) -> None:
-    """Windows exports a chain so; some tools call it a certificate."""
+    """Windows exports chains as PKCS#7, which some tools label CERTIFICATE."""
     chain = serialize_certificates(
         [load_pem_x509_certificate(p.encode()) for p in (ONE, TWO)], encoding
     )
@@ -94,14 +94,14 @@ def test_pkcs7_is_read(encoding: Encoding) -> None:
         (b"\xfe\xed\xfe\xed" + DER, "holds no certificate"),
     ],
 )
-def test_what_cannot_be_read_is_named(source: str | bytes, said: str) -> None:
-    """Nothing is left out in silence, and no other error escapes."""
+def test_invalid_bundles_are_explained(source: str | bytes, said: str) -> None:
+    """A damaged certificate is a ValueError and is never skipped."""
     with pytest.raises(ValueError, match=said):
         read_certificates(source)
 
 
-def test_every_context_reads_alike() -> None:
-    """Hubs, and the clients and servers of our own certificates."""
+def test_server_and_client_contexts_use_the_parser() -> None:
+    """Both accept a bundle that OpenSSL would reject."""
     bundle = BOM + COMMENT + ONE
     server_context(Authority("Fourth").issue("host", ["host"]), client_ca=bundle)
     Http(ca_pem=bundle, environment={}).close()

@@ -79,7 +79,7 @@ def test_malformed_is_refused(
         (b"Content-Length: +3\r\n", 400),
         (b"Content-Length: -3\r\n", 400),
         (b"Content-Length: 0x3\r\n", 400),
-        (b"Content-Length: \xb2\r\n", 400),  # a digit to str.isdigit, not to anybody else
+        (b"Content-Length: \xb2\r\n", 400),  # a digit only to str.isdigit
         (b"Content-Length:\r\n", 400),
         (b"Content-Length: " + b"1" * 5000 + b"\r\n", 400),
         (b"Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n", 400),
@@ -325,8 +325,8 @@ def test_hostile_bytes_never_kill_the_server(
 
 @pytest.mark.needs("ipv6")
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
-def test_everywhere_is_both_families(address: str) -> None:
-    """Pods have addresses of either family, and what listens everywhere answers at both."""
+def test_the_wildcard_address_is_dual_stack(address: str) -> None:
+    """A Pod's address may be of either family."""
     with (
         Server(echo, name="test", host=everywhere()) as server,
         socket.create_connection((address, server.port), PATIENCE_SECONDS) as sock,

@@ -102,7 +102,7 @@ def test_stop_while_clients_wait() -> None:
 
 
 def test_clients_that_leave_at_once(serve: Serve, exchange: Exchange) -> None:
-    """Connections reset before anybody looks at them harm nobody."""
+    """Connections reset before they are accepted do not affect the server."""
     server = serve()
     for _ in range(50):
         with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as client:

@@ -126,7 +126,7 @@ def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve, exchange: 
 
 
 @pytest.mark.parametrize("pieces", [[b"ab"], [b"ab", b"cd"]])
-def test_iterator_that_breaks_its_length(
+def test_iterator_that_does_not_match_its_length(
     serve: Serve, exchange: Exchange, pieces: list[bytes], caplog: pytest.LogCaptureFixture
 ) -> None:
     """An iterator with a declared length that yields less or more never overruns it."""

@@ -1,4 +1,4 @@
-"""HTTPS, the certificates for it, and clients that speak something else."""
+"""HTTPS, certificates and failed handshakes."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_client_certificate_is_verified_and_optional(
 
 
 def test_foreign_client_certificate_is_refused(server: Server, authority: Authority) -> None:
-    """A certificate of another authority does not get in, and does not count as none."""
+    """A certificate of another CA is rejected, not treated as anonymous."""
     foreign = certificates.Authority("other").issue("ann", client=True)
     with pytest.raises((ssl.SSLError, ConnectionError, http.client.RemoteDisconnected)):
         get(server, client_context(authority, foreign))
@@ -109,8 +109,8 @@ def test_self_signed_is_trusted_as_itself() -> None:
         self_signed([])
 
 
-def test_hosts_are_told_apart(authority: Authority) -> None:
-    """Addresses and names stand in the certificate as what they are."""
+def test_subject_alternative_names_have_the_right_type(authority: Authority) -> None:
+    """Hosts become DNS or IP entries."""
     pair = authority.issue("server", ["10.0.0.1", "::1", "*.svc", "localhost"])
     certificate = x509.load_pem_x509_certificate(pair.certificate_pem.encode())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -124,7 +124,7 @@ def test_hosts_are_told_apart(authority: Authority) -> None:
 def test_keys_leave_no_trace(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A key does not print, and no file of it outlives the making of a context."""
+    """The key is not in the repr, and its temporary file is removed."""
     pair = authority.issue("server", ["localhost"])
     assert "PRIVATE" not in repr(pair)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
@@ -145,7 +145,7 @@ def test_old_tls_is_refused(server: Server, authority: Authority) -> None:
 
 
 def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> None:
-    """A client that would rather speak HTTP/2 is told that this server does not."""
+    """ALPN never selects HTTP/2."""
     context = client_context(authority)
     context.set_alpn_protocols(["h2", "http/1.1"])
     with (

@@ -51,8 +51,8 @@ def test_quantities(text: str | int, amount: Fraction | int) -> None:
 @pytest.mark.parametrize(
     "text", ["", "Gi", "1 Gi", "1gi", "1KiB", "0x1", "1e", "1e9999", "٣", "1" * 65, "1Gi\n", True]
 )
-def test_what_is_no_quantity(text: str | int) -> None:
-    """A text that is no quantity is refused with what one looks like."""
+def test_invalid_quantities(text: str | int) -> None:
+    """The message shows a valid example."""
     with pytest.raises(ValueError, match="200Gi"):
         parse(text)
 
@@ -104,7 +104,7 @@ def test_durations(text: str, seconds: float) -> None:
 @pytest.mark.parametrize(
     "text", ["", "1", "h", "1d", "1h 30m", "1h\n", "9999999h", "1" * 63 + "hh"]
 )
-def test_what_is_no_duration(text: str) -> None:
+def test_invalid_durations(text: str) -> None:
     """Bare numbers, unknown units and centuries are refused."""
     with pytest.raises(ValueError, match=r"duration|longer"):
         parse_duration(text)
@@ -129,7 +129,7 @@ def test_times() -> None:
         parse_time("2026-09-25T08:00:00")
 
 
-def test_overlay_keeps_what_it_does_not_know() -> None:
+def test_overlay_keeps_unknown_fields() -> None:
     """Members of a newer schema survive; a known member that became empty goes."""
     stored = {"known": 1, "emptied": 2, "newer": False}
     assert overlay(stored, {"known": 3, "emptied": 0}) == {"known": 3, "newer": False}

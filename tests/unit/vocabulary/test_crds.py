@@ -118,7 +118,7 @@ def test_artifact_specs_carry_every_field(member: str) -> None:
 
 
 @pytest.mark.parametrize(("plural", "part", "round_trip"), RECORDS)
-def test_records_live_with_the_least(
+def test_records_need_only_required_fields(
     plural: str, part: str, round_trip: Callable[[Json], Json]
 ) -> None:
     """An object with required fields only reads, and nothing optional is written back."""
@@ -236,9 +236,7 @@ def test_expected_digest_pattern_agrees_with_is_digest() -> None:
         ("modelprefetches", {"retention": {"ttlAfterLastUse": "1h30m"}}, ""),
     ],
 )
-def test_units_that_are_none_are_refused_with_the_right_form(
-    plural: str, spec: Json, said: str
-) -> None:
-    """Beside the pattern, which says nothing to people."""
+def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, said: str) -> None:
+    """A CEL rule gives a readable message, which the pattern does not."""
     broken = [str(cause) for cause in Rules(schema(plural)).broken({"spec": spec}, None)]
     assert [said in cause for cause in broken] == ([True] if said else [])

@@ -1,4 +1,4 @@
-"""Every definition is one that an API server establishes: the rules of structural schemas."""
+"""Every CRD has a structural schema, as the API server requires."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def nodes(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[st
 
 
 def faults(path: str, node: dict[str, Any]) -> Iterator[str]:
-    """Say what an API server would refuse in one schema."""
+    """Yield the violations of one schema node."""
     free = node.get("x-kubernetes-int-or-string") or (
         node.get("x-kubernetes-preserve-unknown-fields") and "type" not in node
     )

@@ -170,8 +170,8 @@ def test_impossible_trees_are_refused(entries: list[ManifestEntry], said: str) -
 
 
 @pytest.mark.parametrize("between", ["a-b", "a.txt", "a b", "a!", "a/b", "a/b/c/d", "b"])
-def test_a_file_in_a_folders_place_is_found_whatever_sorts_between(between: str) -> None:
-    """In the order of bytes other names stand between a folder and what lies in it."""
+def test_a_file_and_folder_conflict_is_found_in_any_order(between: str) -> None:
+    """Other names may sort between a folder and its content."""
     with pytest.raises(HubFault, match="'a' is both a file and a directory"):
         Manifest.of(ManifestEntry(path, 1, GIT) for path in ("a", "a/z", between))
 
@@ -195,7 +195,7 @@ def calls_for(paths: list[str]) -> int:
 
 
 def test_a_deep_listing_takes_no_more_steps_than_a_flat_one() -> None:
-    """A listing's author chooses the depth; it must not choose how long we are busy."""
+    """A hostile listing cannot make validation slow through deep paths."""
     flat = [f"{number}-{'x' * 4000}" for number in range(20)]
     deep = [f"{number}/{'d/' * 2000}f" for number in range(20)]
     assert calls_for(deep) == calls_for(flat)
@@ -207,8 +207,8 @@ paths_side_by_side = st.lists(
 
 
 @given(paths_side_by_side)
-def test_folders_are_what_the_paths_lie_in(paths: list[str]) -> None:
-    """Found and counted as if every one had been written down."""
+def test_folders_are_the_ancestors_of_the_paths(paths: list[str]) -> None:
+    """Membership and length agree with an explicit set."""
     known = {str(above) for path in paths for above in PurePosixPath(path).parents} - {"."}
     folders = Folders(ManifestEntry(path, 1, GIT) for path in paths)
     assert len(folders) == len(known)

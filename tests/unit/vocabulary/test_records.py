@@ -1,4 +1,4 @@
-"""What records say of objects beyond their fields."""
+"""Defaults, zero values and unknown fields of the API types."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ def test_secret_values() -> None:
 
 
 def test_garbage_reads_as_a_value_no_check_accepts() -> None:
-    """Bytes that are no text, and base64 that is none, read with the replacement character."""
+    """Invalid UTF-8 and invalid base64 become replacement characters."""
     data = {
         NO_PROXY.name: base64.b64encode(b"a\xff").decode(),
         DOWNLOAD_CONCURRENCY.name: "!",
@@ -48,7 +48,7 @@ def test_garbage_reads_as_a_value_no_check_accepts() -> None:
 
 
 def test_unknown_seeds() -> None:
-    """A slip has the Setting that was meant; a Service's variables and other programs' are none."""
+    """Typos map to the nearest Setting; service links and unrelated variables are ignored."""
     near = {
         "GPUSTACK_HIGH_WATERMARK",
         "GPUSTACK_MODEL_STORE_HIGH_WATERMARKS",
