@@ -65,11 +65,6 @@ class Hashing:
                 "its start"
             )
 
-    @property
-    def resumable(self) -> bool:
-        """Return whether states can be saved and restored here."""
-        return self._make is not None
-
     def start(self, algorithm: str, size_bytes: int) -> Hasher:
         """Begin a file's hash; `gitsha1` puts git's blob header before the content."""
         hasher = self._bare("sha1" if algorithm == "gitsha1" else algorithm)

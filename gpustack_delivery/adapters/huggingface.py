@@ -65,7 +65,6 @@ class HuggingFace:
 
     def __init__(self, endpoint: str, http: Http) -> None:
         self._endpoint = checked_endpoint(endpoint)
-        self._scheme = self._endpoint.partition(":")[0].lower()
         self._http = http
         self._named: tuple[str, frozenset[str]] = ("", frozenset())
 

@@ -74,15 +74,6 @@ class HubSource:
     revision: str = ""
     secret_name: str = ""
 
-    def to_wire(self) -> Json:
-        """Write the source's only member."""
-        fields = {
-            "repository": self.repository,
-            "revision": self.revision,
-            "secretRef": present({"name": self.secret_name}),
-        }
-        return {self.hub.value: present(fields)}
-
 
 @dataclass(frozen=True, slots=True)
 class ClaimSource:
@@ -91,20 +82,12 @@ class ClaimSource:
     claim_name: str
     path: str = ""
 
-    def to_wire(self) -> Json:
-        """Write the source's only member."""
-        return {"persistentVolumeClaim": present({"claimName": self.claim_name, "path": self.path})}
-
 
 @dataclass(frozen=True, slots=True)
 class ImageSource:
     """An image volume, pinned by digest."""
 
     reference: str
-
-    def to_wire(self) -> Json:
-        """Write the source's only member."""
-        return {"image": {"reference": self.reference}}
 
 
 Source: TypeAlias = HubSource | ClaimSource | ImageSource
@@ -142,16 +125,6 @@ class ArtifactSpec:
             tuple(wire.get("allowPatterns") or ()), tuple(wire.get("ignorePatterns") or ())
         )
         return cls(read_source(wire.get("source") or {}), patterns, wire.get("expectedDigest", ""))
-
-    def to_wire(self) -> Json:
-        """Write a spec."""
-        fields = {
-            "source": self.source.to_wire() if self.source else None,
-            "allowPatterns": list(self.patterns.allow),
-            "ignorePatterns": list(self.patterns.ignore),
-            "expectedDigest": self.expected_digest,
-        }
-        return present(fields)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """Durations as Go writes them: `24h`, `1h30m`, `1.5s`, `250ms`.
 
->>> parse_duration("1h30m"), format_duration(5400)
-(5400.0, '1h30m')
+>>> parse_duration("1h30m")
+5400.0
 """
 
 from __future__ import annotations
@@ -40,11 +40,3 @@ def parse_duration(text: str) -> float:
     if seconds > _MAX_SECONDS:
         raise ValueError(f"{text!r} is longer than 292 years")
     return -seconds if text.startswith("-") else seconds
-
-
-def format_duration(seconds: float) -> str:
-    """Return whole seconds in hours, minutes and seconds, the empty parts left out."""
-    minutes, rest = divmod(round(seconds), 60)
-    hours, minutes = divmod(minutes, 60)
-    parts = ((hours, "h"), (minutes, "m"), (rest, "s"))
-    return "".join(f"{amount}{unit}" for amount, unit in parts if amount) or "0s"

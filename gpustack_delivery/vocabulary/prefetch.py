@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from gpustack_delivery.vocabulary.conditions import Conditions, read_conditions, write_conditions
-from gpustack_delivery.vocabulary.duration import format_duration, parse_duration
+from gpustack_delivery.vocabulary.duration import parse_duration
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.selector import Selector
-from gpustack_delivery.vocabulary.wire import overlay, present
+from gpustack_delivery.vocabulary.wire import overlay
 
 PROGRESSING: Final = "Progressing"
 AVAILABLE: Final = "Available"
@@ -40,13 +40,6 @@ class Placement:
             None if selector is None else Selector.from_wire(selector),
         )
 
-    def to_wire(self) -> Json:
-        """Write a placement; an empty selector selects every node and stays."""
-        selector = self.node_selector
-        return present({"instanceTypes": list(self.instance_types)}) | (
-            {} if selector is None else {"nodeSelector": selector.to_wire()}
-        )
-
 
 @dataclass(frozen=True, slots=True)
 class Retention:
@@ -64,11 +57,6 @@ class Retention:
         """
         ttl = wire.get("ttlAfterLastUse")
         return cls(bool(wire.get("pinned")), parse_duration(ttl) if ttl else None)
-
-    def to_wire(self) -> Json:
-        """Write a retention."""
-        ttl = None if self.ttl_seconds is None else format_duration(self.ttl_seconds)
-        return present({"pinned": self.pinned, "ttlAfterLastUse": ttl})
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,20 +78,6 @@ class PrefetchSpec:
             Placement.from_wire(wire.get("placement") or {}),
             wire.get("minReady", 0),
             Retention.from_wire(wire.get("retention") or {}),
-        )
-
-    def to_wire(self) -> Json:
-        """Write a spec."""
-        required = {
-            "artifactRef": {"name": self.artifact_name},
-            "bindingRef": {"name": self.binding_name},
-        }
-        return required | present(
-            {
-                "placement": self.placement.to_wire(),
-                "minReady": self.min_ready,
-                "retention": self.retention.to_wire(),
-            }
         )
 
 

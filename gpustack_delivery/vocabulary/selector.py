@@ -9,9 +9,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
-from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.wire import present
-
 IN: Final = "In"
 NOT_IN: Final = "NotIn"
 EXISTS: Final = "Exists"
@@ -69,18 +66,6 @@ class Selector:
                     for item in expressions
                 ),
             )
-        )
-
-    def to_wire(self) -> Json:
-        """Write the selector, every requirement as an expression."""
-        return present(
-            {
-                "matchExpressions": [
-                    {"key": item.key, "operator": item.operator}
-                    | present({"values": list(item.values)})
-                    for item in self.requirements
-                ]
-            }
         )
 
     @property

@@ -18,7 +18,7 @@ from gpustack_delivery.vocabulary.node_store import Watermarks
 from gpustack_delivery.vocabulary.quantity import format_binary, parse_bytes
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.selector import Selector
-from gpustack_delivery.vocabulary.wire import overlay, present
+from gpustack_delivery.vocabulary.wire import overlay
 
 READY: Final = "Ready"
 SELECTOR_OVERLAP: Final = "SelectorOverlap"
@@ -48,15 +48,6 @@ class StoreSpec:
             download.get("concurrency"),
             download.get("bytesPerSecond"),
         )
-
-    def to_wire(self) -> Json:
-        """Write a spec."""
-        stated = {"concurrency": self.concurrency, "bytesPerSecond": self.bytes_per_second}
-        optional = {
-            "watermarks": self.watermarks.to_wire() if self.watermarks else None,
-            "download": {key: value for key, value in stated.items() if value is not None},
-        }
-        return {"nodeSelector": self.node_selector.to_wire()} | present(optional)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,13 +131,6 @@ class BindingSpec:
             parse_bytes((wire.get("quota") or {}).get("bytes", 0)),
             bool(wire.get("allowPinned")),
         )
-
-    def to_wire(self) -> Json:
-        """Write a spec."""
-        return {
-            "storeRefs": [{"name": name} for name in self.store_names],
-            "quota": {"bytes": format_binary(self.quota_bytes)},
-        } | present({"allowPinned": self.allow_pinned})
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,9 +53,7 @@ def only(library: str) -> Callable[[str], ctypes.CDLL]:
 )
 def hashing(request: pytest.FixtureRequest) -> Hashing:
     """Return resumable hashing with each library."""
-    hashing = Hashing(open_library=only(request.param))
-    assert hashing.resumable
-    return hashing
+    return Hashing(open_library=only(request.param))
 
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
@@ -170,7 +168,6 @@ def test_without_a_library_hashes_are_right_and_cannot_be_saved(
     with caplog.at_level(logging.WARNING):
         plain = Hashing(open_library=nothing)
     assert "no usable libcrypto or libnettle" in caplog.text
-    assert not plain.resumable
     hasher = plain.start(algorithm, 5)
     hasher.update(memoryview(bytearray(b"hello")))
     assert hasher.save() is None
@@ -191,7 +188,7 @@ def test_a_library_that_hashes_wrongly_is_not_used() -> None:
     def open_wrong(name: str) -> ctypes.CDLL:
         return Wrong(ctypes.CDLL(name))  # type: ignore[return-value]  # a stand-in with the one method used
 
-    assert not Hashing(open_library=open_wrong).resumable
+    assert Hashing(open_library=open_wrong).start("sha256", 0).save() is None
 
 
 @pytest.mark.needs("libnettle")

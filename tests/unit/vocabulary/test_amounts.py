@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gpustack_delivery.vocabulary.duration import format_duration, parse_duration
+from gpustack_delivery.vocabulary.duration import parse_duration
 from gpustack_delivery.vocabulary.quantity import format_binary, parse, parse_bytes
 from gpustack_delivery.vocabulary.wire import (
     format_micro_time,
@@ -108,12 +108,6 @@ def test_invalid_durations(text: str) -> None:
     """Bare numbers, unknown units and centuries are refused."""
     with pytest.raises(ValueError, match=r"duration|longer"):
         parse_duration(text)
-
-
-@given(st.integers(0, 10**9))
-def test_duration_format_reads_back(seconds: int) -> None:
-    """Whole seconds survive the round trip."""
-    assert parse_duration(format_duration(seconds)) == pytest.approx(seconds)
 
 
 def test_times() -> None:

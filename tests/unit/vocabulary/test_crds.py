@@ -49,7 +49,7 @@ SHORT_NAMES = {
     "modelstorebindings": "msb",
     "modelprefetches": "mpf",
 }
-# Values a schema's type alone does not tell; a selector is written back in expressions only.
+# Fields whose type alone does not yield a valid value.
 SAMPLES: dict[str, Any] = {
     "ttlAfterLastUse": "72h",
     "expectedDigest": "sha256:" + "0" * 64,
@@ -91,11 +91,8 @@ RECORDS: list[tuple[str, str, Callable[[Json], Json]]] = [
         "status",
         lambda wire: node_store.NodeStoreStatus.from_wire(wire).to_wire(),
     ),
-    ("modelstores", "spec", lambda wire: stores.StoreSpec.from_wire(wire).to_wire()),
     ("modelstores", "status", lambda wire: stores.StoreStatus.from_wire(wire).to_wire()),
-    ("modelstorebindings", "spec", lambda wire: stores.BindingSpec.from_wire(wire).to_wire()),
     ("modelstorebindings", "status", lambda wire: stores.BindingStatus.from_wire(wire).to_wire()),
-    ("modelprefetches", "spec", lambda wire: prefetch.PrefetchSpec.from_wire(wire).to_wire()),
     ("modelprefetches", "status", lambda wire: prefetch.PrefetchStatus.from_wire(wire).to_wire()),
 ]
 
@@ -109,12 +106,33 @@ def test_records_carry_every_field(
     assert round_trip(wire) == wire
 
 
-@pytest.mark.parametrize("member", ["huggingFace", "modelScope", "persistentVolumeClaim", "image"])
-def test_artifact_specs_carry_every_field(member: str) -> None:
-    """An artifact of each kind of source survives its record."""
-    wire = sample("spec", schema("modelartifacts")["properties"]["spec"])
-    wire["source"] = {member: wire["source"][member]}
-    assert artifact.ArtifactSpec.from_wire(wire).to_wire() == wire
+def without_each_field(wire: Json) -> Iterator[Json]:
+    """Yield copies of an object that each lack one field, at any depth."""
+    for name, value in wire.items():
+        yield {key: kept for key, kept in wire.items() if key != name}
+        if isinstance(value, dict):
+            yield from (wire | {name: part} for part in without_each_field(value))
+
+
+@pytest.mark.parametrize(
+    ("plural", "source", "read"),
+    [
+        ("modelartifacts", "huggingFace", artifact.ArtifactSpec.from_wire),
+        ("modelartifacts", "modelScope", artifact.ArtifactSpec.from_wire),
+        ("modelartifacts", "persistentVolumeClaim", artifact.ArtifactSpec.from_wire),
+        ("modelartifacts", "image", artifact.ArtifactSpec.from_wire),
+        ("modelstores", "", stores.StoreSpec.from_wire),
+        ("modelstorebindings", "", stores.BindingSpec.from_wire),
+        ("modelprefetches", "", prefetch.PrefetchSpec.from_wire),
+    ],
+)
+def test_every_spec_field_is_read(plural: str, source: str, read: Callable[[Json], object]) -> None:
+    """These specs are never written, so omitting a field must change the record."""
+    wire = sample("spec", schema(plural)["properties"]["spec"])
+    if source:
+        wire["source"] = {source: wire["source"][source]}
+    for partial in without_each_field(wire):
+        assert read(partial) != read(wire), partial
 
 
 @pytest.mark.parametrize(("plural", "part", "round_trip"), RECORDS)

@@ -45,7 +45,6 @@ def test_unknown_status_members_survive() -> None:
 def test_unknown_source_reads_as_none() -> None:
     """A source of a newer version is nothing this version resolves."""
     assert artifact.ArtifactSpec.from_wire({"source": {"ftp": {}}}).source is None
-    assert artifact.ArtifactSpec(None).to_wire() == {}
 
 
 def test_default_revisions() -> None:
@@ -69,7 +68,7 @@ def test_zero_percent_is_a_measurement() -> None:
 def test_explicit_zero_is_an_override() -> None:
     """A pool's written 0 bytes per second differs from saying nothing."""
     wire = {"nodeSelector": {}, "download": {"bytesPerSecond": 0}}
-    assert stores.StoreSpec.from_wire(wire).to_wire() == wire
+    assert stores.StoreSpec.from_wire(wire).bytes_per_second == 0
     assert stores.StoreSpec.from_wire({"nodeSelector": {}}).bytes_per_second is None
 
 

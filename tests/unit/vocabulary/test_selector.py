@@ -46,12 +46,3 @@ def test_malformed_selectors_select_nothing(requirement: Requirement) -> None:
     selector = Selector((requirement,))
     assert not selector.is_valid
     assert not selector.matches(LABELS)
-
-
-def test_wire_form_means_the_same() -> None:
-    """Labels are written as the expressions they stand for."""
-    selector = Selector.from_wire({"matchLabels": {"zone": "a"}})
-    assert selector.to_wire() == {
-        "matchExpressions": [{"key": "zone", "operator": "In", "values": ["a"]}]
-    }
-    assert Selector.from_wire(selector.to_wire()) == selector
