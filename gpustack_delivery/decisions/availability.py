@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
+from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.vocabulary.artifact import RESOLVED, HubSource, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition, assign, find
 from gpustack_delivery.vocabulary.node_store import ModelEntry
@@ -24,7 +25,7 @@ from gpustack_delivery.vocabulary.prefetch import (
     PrefetchStatus,
 )
 
-_MAX_NAMES_SHOWN: Final = 3
+_MISSING: Final = "the ModelArtifact does not exist in this namespace"
 
 
 class TargetState(Enum):
@@ -104,9 +105,6 @@ def _progressing(summary: TargetSummary, desired: int, ready: int) -> Condition:
     return Condition(PROGRESSING, TRUE, "Delivering", message)
 
 
-_MISSING: Final = "the ModelArtifact does not exist in this namespace"
-
-
 def _available(summary: TargetSummary, ready: int, required: int) -> Condition:
     if summary.artifact is None:
         return Condition(AVAILABLE, FALSE, "ArtifactMissing", _MISSING)
@@ -121,13 +119,9 @@ def _available(summary: TargetSummary, ready: int, required: int) -> Condition:
 def _degraded(summary: TargetSummary) -> Condition:
     failed = summary.named(TargetState.FAILED)
     if failed:
-        causes = [_cause(name, summary.entries[name]) for name in failed[:_MAX_NAMES_SHOWN]]
-        more = (
-            f"; and {len(failed) - _MAX_NAMES_SHOWN} more nodes"
-            if len(failed) > _MAX_NAMES_SHOWN
-            else ""
-        )
-        return Condition(DEGRADED, TRUE, "NodeFailed", "; ".join(causes) + more)
+        causes = [_cause(name, summary.entries[name]) for name in failed]
+        message = abbreviate(causes, separator="; ", rest="; and {} more nodes")
+        return Condition(DEGRADED, TRUE, "NodeFailed", message)
     if summary.artifact is None:
         return Condition(DEGRADED, TRUE, "ArtifactMissing", _MISSING)
     return Condition(DEGRADED, FALSE, "NoFailures", "no target node failed")

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
 
+from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.vocabulary.artifact import DigestSource, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, UNKNOWN, Condition, assign
@@ -26,8 +26,6 @@ from gpustack_delivery.vocabulary.stores import (
     BindingStatus,
     ModelStoreBinding,
 )
-
-_MAX_NAMES_SHOWN: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +113,7 @@ def account(
 
 def _ready(missing: Sequence[str], footprint: Footprint) -> Condition:
     if missing:
-        named = ", ".join(missing[:_MAX_NAMES_SHOWN])
+        named = abbreviate(missing)
         message = f"no ModelStore named {named} exists; nothing can be warmed on its nodes"
         return Condition(READY, FALSE, "StoreMissing", message)
     if footprint.used_bytes is None:
@@ -130,8 +128,8 @@ def _over_quota(binding: ModelStoreBinding, footprint: Footprint) -> Condition:
     quota = amount(binding.spec.quota_bytes)
     if footprint.used_bytes > binding.spec.quota_bytes:
         message = (
-            f"the content takes more than the {quota} granted: remove a prefetch, or have "
-            "the grant enlarged"
+            f"the content takes more than the quota of {quota}: remove a prefetch, or have "
+            "the quota raised"
         )
         return Condition(OVER_QUOTA, TRUE, "PastBudget", message)
-    return Condition(OVER_QUOTA, FALSE, "WithinBudget", f"the grant is {quota}")
+    return Condition(OVER_QUOTA, FALSE, "WithinBudget", f"the quota is {quota}")

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, TypeAlias
 
+from gpustack_delivery.decisions.messages import INVALID_SELECTOR
 from gpustack_delivery.vocabulary.consumers import InstanceType, ModelDeployment
 from gpustack_delivery.vocabulary.prefetch import Placement
 
@@ -54,10 +55,7 @@ def fault_of(placement: Placement) -> str:
     if placement.instance_types and placement.node_selector is not None:
         return f"{BOTH_KINDS}; keep one of them"
     if placement.node_selector is not None and not placement.node_selector.is_valid:
-        return (
-            "placement.nodeSelector holds an expression that is none: operators are In, NotIn, "
-            "Exists and DoesNotExist, and only the first two take values"
-        )
+        return f"placement.{INVALID_SELECTOR}"
     return ""
 
 

@@ -5,11 +5,11 @@ Rules: MP-RES-01, MP-RES-03.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from gpustack_delivery.decisions.configuration import winner
+from gpustack_delivery.decisions.messages import INVALID_SELECTOR, abbreviate
 from gpustack_delivery.decisions.settings import LEAST_BANDWIDTH
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition, assign
 from gpustack_delivery.vocabulary.node_store import NodeModelStore, NodeStoreSpec
@@ -20,8 +20,6 @@ from gpustack_delivery.vocabulary.stores import (
     StoreSpec,
     StoreStatus,
 )
-
-_MAX_NAMES_SHOWN: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,19 +92,17 @@ def _follows(spec: NodeStoreSpec, overrides: StoreSpec) -> bool:
 
 def _ready(store: ModelStore, matched: int, lost: set[str], pending: Sequence[str]) -> Condition:
     if not store.spec.node_selector.is_valid:
-        message = (
-            "nodeSelector holds an expression that is none; operators are In, NotIn, Exists and "
-            "DoesNotExist, and only the first two take values"
-        )
-        return Condition(READY, FALSE, "SelectorInvalid", message)
+        return Condition(READY, FALSE, "SelectorInvalid", INVALID_SELECTOR)
     if not matched:
         return Condition(READY, TRUE, "NoNodes", "no node has the labels of nodeSelector")
     if lost:
-        message = f"{_listed(lost)} comes first by name on some of its nodes and wins them"
+        message = (
+            f"{abbreviate(sorted(lost))} comes first by name on some of its nodes and wins them"
+        )
         return Condition(READY, FALSE, "Overridden", message)
     if pending:
         message = f"{len(pending)} of {matched} nodes do not have the overrides yet"
-        return Condition(READY, FALSE, "Applying", f"{message}: {_listed(pending)}")
+        return Condition(READY, FALSE, "Applying", f"{message}: {abbreviate(pending)}")
     message = f"its nodes, {matched} in all, have the overrides"
     speed = store.spec.bytes_per_second or 0
     if 0 < speed < LEAST_BANDWIDTH:
@@ -117,13 +113,6 @@ def _ready(store: ModelStore, matched: int, lost: set[str], pending: Sequence[st
 def _overlap(overlapping: set[str]) -> Condition:
     if not overlapping:
         return Condition(SELECTOR_OVERLAP, FALSE, "Exclusive", "no other store selects its nodes")
-    message = (
-        f"also selected by {_listed(overlapping)}; the first name in the alphabet wins the nodes"
-    )
+    names = abbreviate(sorted(overlapping))
+    message = f"also selected by {names}; the first name in the alphabet wins the nodes"
     return Condition(SELECTOR_OVERLAP, TRUE, "SharedNodes", message)
-
-
-def _listed(names: Iterable[str]) -> str:
-    ordered = sorted(names)
-    more = f" and {len(ordered) - _MAX_NAMES_SHOWN} more" if len(ordered) > _MAX_NAMES_SHOWN else ""
-    return ", ".join(ordered[:_MAX_NAMES_SHOWN]) + more

@@ -15,6 +15,7 @@ from typing import Final
 
 from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.budget import PrefetchDemand, project
+from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.placement import Nodes, fault_of
 from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.vocabulary.prefetch import PrefetchSpec
@@ -25,11 +26,10 @@ from gpustack_delivery.vocabulary.stores import BindingSpec, StoreSpec
 IMMUTABLE: Final = "is immutable"
 SHRINKS: Final = "cannot shrink"
 STAYS_ON: Final = "cannot go back to false"
-PIN_GRANT: Final = "pinning is an admin-granted capability"
+PIN_NOT_ALLOWED: Final = "pinning is an admin-granted capability"
 OUTSIDE: Final = "the target set leaves the grant"
 TOO_MANY: Final = "asks for more ready nodes than"
 OVER_BUDGET: Final = "the namespace's warm footprint would reach"
-_MAX_NAMES_SHOWN: Final = 3
 
 
 def validate_binding(spec: Json) -> tuple[Denial, ...]:
@@ -64,7 +64,7 @@ def validate_binding_update(old: Json, new: Json) -> tuple[Denial, ...]:
         return denials
     found = []
     if _store_names(old) != _store_names(new):
-        message = f"{IMMUTABLE}; grant other stores by another ModelStoreBinding"
+        message = f"{IMMUTABLE}; create another ModelStoreBinding for other stores"
         found.append(Denial("spec.storeRefs", message))
     if parse(_quota(new)) < parse(_quota(old)):
         message = f"{SHRINKS}: it is {_quota(old)}, and prefetches were admitted under it"
@@ -97,11 +97,11 @@ def validate_references(
     if binding is None:
         message = (
             f"no ModelStoreBinding named {spec.binding_name} exists in this namespace; an "
-            "administrator grants one"
+            "administrator creates one"
         )
         return (Denial("spec.bindingRef.name", message),)
     if spec.retention.pinned and not binding.allow_pinned:
-        message = f"{PIN_GRANT}: the binding {spec.binding_name} does not set allowPinned"
+        message = f"{PIN_NOT_ALLOWED}: the binding {spec.binding_name} does not set allowPinned"
         return (Denial("spec.retention.pinned", message),)
     return ()
 
@@ -122,13 +122,7 @@ def validate_targets(
         name for name in targets if not any(selector.matches(nodes[name]) for selector in selectors)
     ]
     if outside:
-        more = (
-            f" and {len(outside) - _MAX_NAMES_SHOWN} more"
-            if len(outside) > _MAX_NAMES_SHOWN
-            else ""
-        )
-        named = ", ".join(outside[:_MAX_NAMES_SHOWN])
-        message = f"{OUTSIDE}: no granted ModelStore selects {named}{more}"
+        message = f"{OUTSIDE}: no ModelStore of the binding selects {abbreviate(outside)}"
         return (Denial("spec.placement", message),)
     if spec.min_ready > len(targets):
         message = f"{TOO_MANY} there are targets: {spec.min_ready} of {len(targets)}"
@@ -145,7 +139,7 @@ def validate_budget(
         return ()
     message = (
         f"{OVER_BUDGET} {amount(reached)}, more than the {amount(binding.quota_bytes)} that the "
-        f"binding {binding_name} grants: target fewer nodes, or have the grant enlarged"
+        f"binding {binding_name} allows: target fewer nodes, or have its quota raised"
     )
     return (Denial("spec", message),)
 

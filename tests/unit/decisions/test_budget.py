@@ -103,5 +103,5 @@ def test_usage_and_quota_use_the_same_format() -> None:
     status = account(BINDING, (), Footprint(1999), NOW)
     assert [each.message for each in status.conditions] == [
         "the namespace's content takes 1.9 KiB on nodes",
-        "the grant is 1.9 KiB",
+        "the quota is 1.9 KiB",
     ]

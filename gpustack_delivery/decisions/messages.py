@@ -1,0 +1,19 @@
+"""Wording shared by conditions, denials and warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+INVALID_SELECTOR: Final = (
+    "nodeSelector has an invalid expression: operators are In, NotIn, Exists and DoesNotExist, "
+    "and only the first two take values"
+)
+
+
+def abbreviate(
+    items: Sequence[str], *, limit: int = 3, separator: str = ", ", rest: str = " and {} more"
+) -> str:
+    """Join the first items and count the rest: `a, b, c and 2 more`."""
+    shown = separator.join(items[:limit])
+    return shown + rest.format(len(items) - limit) if len(items) > limit else shown
