@@ -10,6 +10,7 @@ import ctypes
 import hashlib
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Any, ClassVar, Final, Protocol, TypeAlias
 
 from gpustack_delivery.adapters.hash_state import BLOCK_BYTES, WORDS, HashState
@@ -78,7 +79,9 @@ class Libcrypto:
         "sha1": _crypto_context(WORDS["sha1"], ("held",)),
     }
 
-    def __init__(self, library: ctypes.CDLL, algorithm: str, state: HashState | None) -> None:
+    def __init__(
+        self, library: ctypes.CDLL, algorithm: str, state: HashState | None = None
+    ) -> None:
         self._algorithm = algorithm
         self._update = library[f"{algorithm.upper()}_Update"]
         self._final = library[f"{algorithm.upper()}_Final"]
@@ -116,7 +119,9 @@ class Libnettle:
     NAMES: ClassVar = ("libnettle.so.8", "libnettle.so.7")
     _CONTEXTS: ClassVar = {name: _nettle_context(words) for name, words in WORDS.items()}
 
-    def __init__(self, library: ctypes.CDLL, algorithm: str, state: HashState | None) -> None:
+    def __init__(
+        self, library: ctypes.CDLL, algorithm: str, state: HashState | None = None
+    ) -> None:
         self._algorithm = algorithm
         self._update = library[f"nettle_{algorithm}_update"]
         self._digest = library[f"nettle_{algorithm}_digest"]
@@ -150,20 +155,13 @@ def find(open_library: Open) -> HashFactory | None:
     for kind in (Libcrypto, Libnettle):
         for name in kind.NAMES:
             try:
-                make = _factory(kind, open_library(name))
+                make = partial(kind, open_library(name))
                 if all(_proves_right(make, algorithm) for algorithm in WORDS):
                     log.debug("hashing by %s", name)
                     return make
             except (OSError, AttributeError, RuntimeError, ValueError) as error:
                 log.debug("library name=%s unusable: %s", name, error)
     return None
-
-
-def _factory(kind: type[Libcrypto | Libnettle], library: ctypes.CDLL) -> HashFactory:
-    def make(algorithm: str, state: HashState | None = None) -> ResumableHash:
-        return kind(library, algorithm, state)
-
-    return make
 
 
 def _proves_right(make: HashFactory, algorithm: str) -> bool:

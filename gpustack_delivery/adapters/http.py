@@ -287,11 +287,10 @@ class _SessionAdapter(HTTPAdapter):
 
 def _pool_manager(proxy: str, context: ssl.SSLContext) -> urllib3.PoolManager:
     options: Any = {"num_pools": _POOLS, "maxsize": _CONNECTIONS, "ssl_context": context}
-    manager = urllib3.PoolManager(**options)
-    if proxy:
-        options.update(proxy_headers=proxy_headers(proxy), proxy_ssl_context=context)
-        manager = urllib3.ProxyManager(proxy, **options)
-    return use_tracked_connections(manager)
+    if not proxy:
+        return use_tracked_connections(urllib3.PoolManager(**options))
+    options.update(proxy_headers=proxy_headers(proxy), proxy_ssl_context=context)
+    return use_tracked_connections(urllib3.ProxyManager(proxy, **options))
 
 
 def _follows(chain: RedirectChain, response: urllib3.HTTPResponse) -> bool:

@@ -160,3 +160,8 @@ def too_large() -> HubFault:
     return HubFault(
         ResolutionReason.MANIFEST_TOO_LARGE, f"the repository has over {MAX_ENTRIES} entries"
     )
+
+
+def revision_not_found() -> HubFault:
+    """Return a `RevisionNotFound` fault."""
+    return HubFault(ResolutionReason.REVISION_NOT_FOUND, "the repository has no such revision")

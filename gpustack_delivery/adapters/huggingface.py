@@ -29,6 +29,7 @@ from gpustack_delivery.adapters.hub_api import (
     decode,
     escaped_repository,
     is_commit,
+    revision_not_found,
     unavailable,
     unexpected_response,
 )
@@ -70,11 +71,11 @@ class HuggingFace:
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
         """Return the commit that a branch, tag or commit names now."""
-        answer = self._call("GET", self._api(repository, "revision", revision), token)
+        answer = self._get(self._api(repository, "revision", revision), token)
         of_revision = not _lacks_call(answer, b"{")
         if not of_revision:
             url = f"{self._endpoint}{API}{escaped_repository(repository)}"
-            of_repository = self._call("GET", url, token)
+            of_repository = self._get(url, token)
             if of_repository.status != 200:
                 raise _refusal(answer)
             answer = of_repository
@@ -112,7 +113,7 @@ class HuggingFace:
     def accepts(self, token: Token) -> bool:
         """Return whether the token is valid."""
         try:
-            answer = self._call("GET", f"{self._endpoint}/api/whoami-v2", token)
+            answer = self._get(f"{self._endpoint}/api/whoami-v2", token)
         except HubFault as fault:
             if isinstance(fault.__cause__, CredentialFault):
                 return False
@@ -145,7 +146,7 @@ class HuggingFace:
         url, read = f"{url}?recursive=true", set[str]()
         before, repeated = b"", 0
         while url and repeated < _MOST_EMPTY:  # some hubs link to empty pages forever
-            answer = self._call("GET", url, token) if read else self._ask(url, token)
+            answer = self._get(url, token) if read else self._ask(url, token)
             if not read and _lacks_call(answer, b"["):
                 raise _CallMissing(f"HTTP {answer.status}")
             if answer.status != 200 and (read or folder):
@@ -225,7 +226,7 @@ class HuggingFace:
 
     def _any_path(self, repository: str, commit: str, token: Token | None) -> str:
         """Return a file's path: the first at the root when there is one, else the first of all."""
-        answer = self._call("GET", self._tree(repository, commit, ""), token)
+        answer = self._get(self._tree(repository, commit, ""), token)
         if _lacks_call(answer, b"["):
             answer = self._ask(self._api(repository, "revision", commit), token)
             paths = list(dict(siblings(decode(_successful(answer), dict))))
@@ -240,13 +241,13 @@ class HuggingFace:
 
     def _ask(self, url: str, token: Token | None) -> HttpResponse:
         """GET a URL; after a 400 or 422, retry without the query."""
-        answer = self._call("GET", url, token)
+        answer = self._get(url, token)
         if answer.status in _BAD_REQUEST:
-            answer = self._call("GET", url.partition("?")[0], token)
+            answer = self._get(url.partition("?")[0], token)
         return answer
 
-    def _call(self, method: str, url: str, token: Token | None) -> HttpResponse:
-        return call(self._http, method, url, token)
+    def _get(self, url: str, token: Token | None) -> HttpResponse:
+        return call(self._http, "GET", url, token)
 
 
 class _CallMissing(Exception):
@@ -281,7 +282,7 @@ def _refusal(answer: HttpResponse) -> HubFault:
     code = answer.headers.get("X-Error-Code", "")
     said = f"HTTP {answer.status}"
     if answer.status == 404 and code == "RevisionNotFound":
-        return HubFault(ResolutionReason.REVISION_NOT_FOUND, "the repository has no such revision")
+        return revision_not_found()
     if code == "GatedRepo":
         return HubFault(
             ResolutionReason.ACCESS_DENIED,

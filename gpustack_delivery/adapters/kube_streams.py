@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Generator, Iterator
+from contextlib import closing, suppress
 from ssl import SSLCertVerificationError
 from typing import Any, Final
 
@@ -24,32 +24,16 @@ class WatchStream:
     """An open watch: one JSON event per line, until it is closed or a read times out."""
 
     def __init__(self, response: Any) -> None:
-        self._response = response
-        self._reading = False
-        self._closed = False
+        self._response = ForwardedResponse(response)
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        self._reading = True
-        try:
-            for line in _lines(self._response):
-                yield read_change(line)
-        except TransportTimeout:
-            return  # nothing happened: whether anybody is there, the next watch finds out
-        except (*TRANSPORT_ERRORS, ValueError) as error:
-            # A read on a socket that `close` has just shut down fails in many ways, all of them
-            # meant.
-            if not self._closed:
-                raise unreachable(error) from None
-        finally:
-            self._response.close()
+        # A timeout may only mean that nothing changed; the next watch detects a dead server.
+        with suppress(ReadTimeout), closing(self._response.lines()) as lines:
+            yield from map(read_change, lines)
 
     def close(self) -> None:
-        """Wake the reader and end the watch; the reader closes the connection, if there is one."""
-        self._closed = True
-        with suppress(ValueError, RuntimeError, OSError):  # it had ended by itself
-            self._response.shutdown()
-        if not self._reading:
-            self._response.close()
+        """End the watch; thread-safe and idempotent."""
+        self._response.close()
 
 
 class ForwardedResponse:
@@ -69,16 +53,16 @@ class ForwardedResponse:
         """Return the whole body and release the connection."""
         return drain(self._response)
 
-    def lines(self) -> Iterator[bytes]:
+    def lines(self) -> Generator[bytes, None, None]:
         """Yield the body's lines as they come."""
         self._reading = True
         try:
             yield from _lines(self._response)
         except TransportTimeout:
             if not self._closed:
-                raise ReadTimeout("the Kubernetes API has nothing to tell") from None
+                raise ReadTimeout("the Kubernetes API sent nothing within the timeout") from None
         except (*TRANSPORT_ERRORS, ValueError) as error:
-            if not self._closed:
+            if not self._closed:  # `close` makes a blocked read fail in various ways
                 raise unreachable(error) from None
         finally:
             self._response.close()

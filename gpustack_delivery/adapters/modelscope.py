@@ -30,6 +30,7 @@ from gpustack_delivery.adapters.hub_api import (
     escaped_repository,
     invalid,
     is_commit,
+    revision_not_found,
     unavailable,
     unexpected_response,
 )
@@ -69,9 +70,7 @@ class ModelScope:
         data = self._data(f"{self._model(repository)}/commits?{query}", token)
         commits = data.get("Commit")
         if not isinstance(commits, list) or not commits:
-            raise HubFault(
-                ResolutionReason.REVISION_NOT_FOUND, "the repository has no such revision"
-            )
+            raise revision_not_found()
         said = commits[0].get("Id") if isinstance(commits[0], dict) else None
         if not is_commit(said):
             raise unavailable("the hub answered without a full commit")
@@ -186,7 +185,7 @@ def _refusal(answer: HttpResponse) -> HubFault:
     code = _code(answer)
     said = f"HTTP {answer.status}, code {code}" if code else f"HTTP {answer.status}"
     if code == _NO_REVISION:
-        return HubFault(ResolutionReason.REVISION_NOT_FOUND, "the repository has no such revision")
+        return revision_not_found()
     if code in _NO_ACCESS or answer.status in {401, 403, 404}:
         return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {said}")
     return unexpected_response(answer, said)

@@ -17,6 +17,7 @@ from gpustack_delivery.redaction import Token
 MAX_REDIRECTS: Final = 10
 _STATUSES: Final = frozenset({301, 302, 303, 307, 308})
 _PORTS: Final = {"http": 80, "https": 443}
+_ASCII: Final = "".join(chr(code) for code in range(0x21, 0x7F))
 _SAME_HUB: Final = {
     "hf.co": "huggingface.co",
     "modelscope.cn": "www.modelscope.cn",
@@ -69,9 +70,6 @@ def _resolve(url: str, location: str) -> str:
     return parts._replace(netloc=parts.netloc.rpartition("@")[2], fragment="").geturl()
 
 
-_ASCII: Final = "".join(chr(code) for code in range(0x21, 0x7F))
-
-
 def same_place(before: str, after: str) -> bool:
     """Return whether a credential may be forwarded: same host and port, and no downgrade.
 
@@ -82,9 +80,7 @@ def same_place(before: str, after: str) -> bool:
     if old.scheme == "https" and new.scheme == "http":
         return False
     if old.scheme == "http" and new.scheme == "https" and old.port is None:
-        old = old._replace(
-            scheme="https"
-        )  # the usual redirect of a whole site, as `requests` has it
+        old = old._replace(scheme="https")  # an upgrade on the default ports, as in `requests`
     return _place(old) == _place(new)
 
 

@@ -50,9 +50,8 @@ class MountedArtifact:
     @property
     def digest(self) -> str:
         """Return the digest that the node plugin delivers, "" if it delivers nothing."""
-        resolved = self.artifact.status.resolved
         of_hub = isinstance(self.artifact.spec.source, HubSource)
-        return resolved.manifest_digest if resolved and of_hub else ""
+        return self.artifact.status.digest if of_hub else ""
 
 
 @dataclass(frozen=True, slots=True)

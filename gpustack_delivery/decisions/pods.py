@@ -100,8 +100,7 @@ class WarmUpTemplate:
     @property
     def digest(self) -> str:
         """Return the digest to be warmed."""
-        resolved = self.artifact.status.resolved
-        return resolved.manifest_digest if resolved else ""
+        return self.artifact.status.digest
 
     @property
     def fingerprint(self) -> str:
@@ -156,14 +155,13 @@ class WarmUpPod:
 
 def volume(artifact: ModelArtifact, name: str = _VOLUME) -> Json:
     """Return the inline volume that mounts a resolved hub artifact read-only."""
-    resolved = artifact.status.resolved
     csi: Json = {
         "driver": DRIVER_NAME,
         "readOnly": True,
         "volumeAttributes": {
             ATTRIBUTE_ARTIFACT: artifact.metadata.name,
             ATTRIBUTE_UID: artifact.metadata.uid,
-            ATTRIBUTE_DIGEST: resolved.manifest_digest if resolved else "",
+            ATTRIBUTE_DIGEST: artifact.status.digest,
         },
     }
     if secret := _secret_name(artifact):

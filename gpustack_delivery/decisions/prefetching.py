@@ -73,8 +73,7 @@ class PrefetchFacts:
     @property
     def digest(self) -> str:
         """Return the artifact's digest, "" until it is resolved."""
-        resolved = self.artifact.status.resolved if self.artifact else None
-        return resolved.manifest_digest if resolved else ""
+        return self.artifact.status.digest if self.artifact else ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,8 +77,7 @@ def uncountable(artifact: ModelArtifact) -> str:
         return "a claim is mounted directly: no node downloads it"
     if isinstance(source, ImageSource):
         return "an image is pulled by the container runtime: no node downloads it here"
-    resolved = artifact.status.resolved
-    if resolved is None or not resolved.manifest_digest:
+    if not artifact.status.digest:
         return "the artifact is not resolved yet: see its conditions"
     return ""
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -174,14 +175,6 @@ def _check_proxy(text: str) -> str:
     return fault
 
 
-def _check_hugging_face(text: str) -> str:
-    return _check_endpoint(text, "huggingface")
-
-
-def _check_model_scope(text: str) -> str:
-    return _check_endpoint(text, "modelscope")
-
-
 def _check_endpoint(text: str, hub: str) -> str:
     if fault := _check_url(text):
         return fault
@@ -212,8 +205,8 @@ def _check_image(text: str) -> str:
 
 
 _PLAUSIBILITY_CHECKS: Final[Mapping[settings.Setting, Callable[[str], str]]] = {
-    settings.HUGGING_FACE_ENDPOINT: _check_hugging_face,
-    settings.MODEL_SCOPE_ENDPOINT: _check_model_scope,
+    settings.HUGGING_FACE_ENDPOINT: partial(_check_endpoint, hub="huggingface"),
+    settings.MODEL_SCOPE_ENDPOINT: partial(_check_endpoint, hub="modelscope"),
     settings.HTTPS_PROXY: _check_proxy,
     settings.DOWNLOAD_BANDWIDTH: _check_bandwidth,
     settings.NO_PROXY: _check_no_proxy,

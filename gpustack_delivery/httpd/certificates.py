@@ -41,7 +41,7 @@ class Authority:
 
     def __init__(self, common_name: str) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+        self._name = _name(common_name)
         usage = x509.KeyUsage(
             digital_signature=True,
             key_cert_sign=True,
@@ -73,18 +73,14 @@ class Authority:
             hosts: DNS names and IP addresses that the server answers to.
         """
         key = ec.generate_private_key(ec.SECP256R1())
-        subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+        subject = _name(common_name)
         authority = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         builder = (
             _builder(subject, self._name, key)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
             .add_extension(authority, critical=False)
-            .add_extension(
-                x509.SubjectAlternativeName([_general_name(host) for host in hosts]), critical=False
-            )
         )
-        return _key_pair(builder.sign(self._key, hashes.SHA256()), key)
+        return _key_pair(_for_server(builder, hosts).sign(self._key, hashes.SHA256()), key)
 
 
 def self_signed(hosts: Sequence[str]) -> KeyPair:
@@ -99,16 +95,11 @@ def self_signed(hosts: Sequence[str]) -> KeyPair:
     if not hosts:
         raise ValueError("a server certificate names at least one host")
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, hosts[0][:64])])
-    builder = (
-        _builder(name, name, key)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        .add_extension(
-            x509.SubjectAlternativeName([_general_name(host) for host in hosts]), critical=False
-        )
+    name = _name(hosts[0][:64])
+    builder = _builder(name, name, key).add_extension(
+        x509.BasicConstraints(ca=True, path_length=0), critical=True
     )
-    return _key_pair(builder.sign(key, hashes.SHA256()), key)
+    return _key_pair(_for_server(builder, hosts).sign(key, hashes.SHA256()), key)
 
 
 def hosts_of(certificate_pem: str) -> frozenset[str]:
@@ -177,6 +168,16 @@ def _builder(
         .not_valid_after(_NOT_AFTER)
         .add_extension(identifier, critical=False)
     )
+
+
+def _for_server(builder: x509.CertificateBuilder, hosts: Sequence[str]) -> x509.CertificateBuilder:
+    usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
+    names = x509.SubjectAlternativeName([_general_name(host) for host in hosts])
+    return builder.add_extension(usage, critical=False).add_extension(names, critical=False)
+
+
+def _name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
 def _general_name(host: str) -> x509.GeneralName:

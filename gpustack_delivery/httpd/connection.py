@@ -12,11 +12,12 @@ import ssl
 import struct
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any
 
 from gpustack_delivery.httpd import writing
+from gpustack_delivery.httpd.accepting import ConnectionPoller
 from gpustack_delivery.httpd.body_budget import BodyBudget
 from gpustack_delivery.httpd.messages import (
     Body,
@@ -31,20 +32,6 @@ from gpustack_delivery.redaction import describe_defect
 
 _LINGER_SECONDS = 2.0
 _log = logging.getLogger(__name__)
-
-
-class DisconnectWatcher(Protocol):
-    """Reports client disconnects and server shutdown."""
-
-    @property
-    def stopping(self) -> bool:
-        """Whether the server takes no new requests."""
-
-    def watch(self, sock: socket.socket, close: Callable[[], None]) -> None:
-        """Call `close` from another thread when the other end hangs up or the server stops."""
-
-    def forget(self, sock: socket.socket) -> None:
-        """Stop watching a socket."""
 
 
 class Connection:
@@ -84,7 +71,7 @@ class Connection:
         """When it began to wait for its client (monotonic); None while a request is handled."""
         return self._waiting_since
 
-    def run(self, handler: Handler, disconnects: DisconnectWatcher) -> None:
+    def run(self, handler: Handler, poller: ConnectionPoller) -> None:
         """Serve until the connection ends. Never raises."""
         graceful = True
         try:
@@ -92,7 +79,7 @@ class Connection:
             if self._tls is not None:
                 self._handshake(self._tls)
             reader = RequestReader(self._sock, self._limits)
-            while self._serve_one(reader, handler, disconnects):
+            while self._serve_one(reader, handler, poller):
                 pass
         except writing.IncompleteBody as error:
             graceful = False
@@ -142,7 +129,7 @@ class Connection:
             secure.do_handshake()
         except ssl.SSLError as error:
             if error.reason == "HTTP_REQUEST":
-                response = _plain(400, "this port speaks HTTPS")
+                response = _text_response(400, "this port speaks HTTPS")
                 framed = writing.frame(response, to_head=False, http_1_0=True, keep_alive=False)
                 # Bypasses TLS, since the client sent plain HTTP.
                 socket.socket.sendall(secure, framed.head + b"this port speaks HTTPS\n")
@@ -150,9 +137,7 @@ class Connection:
             raise
         self._certificate = secure.getpeercert() or None
 
-    def _serve_one(
-        self, reader: RequestReader, handler: Handler, disconnects: DisconnectWatcher
-    ) -> bool:
+    def _serve_one(self, reader: RequestReader, handler: Handler, poller: ConnectionPoller) -> bool:
         """Serve one request; return whether to keep the connection alive."""
         try:
             head = self._next_head(reader)
@@ -161,12 +146,12 @@ class Connection:
             with self._body_budget.hold(self, head.length):
                 response = self._handle(head, reader, handler)
         except HttpError as error:
-            self._send(_error_response(error), None, disconnects)
+            self._send(_error_response(error), None, poller)
             self._linger()
             return False
         if response is None:
             return False
-        keep_alive = self._send(response, head, disconnects)
+        keep_alive = self._send(response, head, poller)
         if not keep_alive and reader.pending:
             self._linger()
         return keep_alive
@@ -216,27 +201,25 @@ class Connection:
             self._waiting_since = None
             return not self._aborted
 
-    def _send(
-        self, response: Response, head: RequestHead | None, disconnects: DisconnectWatcher
-    ) -> bool:
+    def _send(self, response: Response, head: RequestHead | None, poller: ConnectionPoller) -> bool:
         """Send a response, close its body and return whether to keep the connection alive."""
         body, done = response.body, response.done
         try:
-            framed = self._frame(response, head, disconnects)
+            framed = self._frame(response, head, poller)
         except Exception as error:  # noqa: BLE001 - an invalid response becomes a 500
             _close_body(body)
             _log.error("a handler's answer cannot be sent: %s", describe_defect(error))
             response = _internal_error()
-            framed = self._frame(response, head, disconnects)
+            framed = self._frame(response, head, poller)
         self._sock.settimeout(self._limits.write_seconds)
         watched = response.live and not framed.silent
         try:
             if watched:
-                disconnects.watch(self._sock, lambda: _close_body(body))
+                poller.watch(self._sock, lambda: _close_body(body))
             writing.transmit(self._sock, response, framed, self._wait_for_client)
         finally:
             if watched:
-                disconnects.forget(self._sock)
+                poller.forget(self._sock)
             _close_body(response.body)
             if done is not None:
                 done()
@@ -247,13 +230,13 @@ class Connection:
         self._waiting_since = time.monotonic()
 
     def _frame(
-        self, response: Response, head: RequestHead | None, disconnects: DisconnectWatcher
+        self, response: Response, head: RequestHead | None, poller: ConnectionPoller
     ) -> writing.ResponseFraming:
         return writing.frame(
             response,
             to_head=head is not None and head.method == "HEAD",
             http_1_0=head is not None and head.http_1_0,
-            keep_alive=head is not None and head.keep_alive and not disconnects.stopping,
+            keep_alive=head is not None and head.keep_alive and not poller.stopping,
         )
 
     def _linger(self) -> None:
@@ -301,17 +284,17 @@ def _call_handler(handler: Handler, request: Request) -> Response:
 
 
 def _internal_error() -> Response:
-    return _plain(500, "this request failed; the server's log says why")
+    return _text_response(500, "this request failed; the server's log says why")
 
 
 def _error_response(error: HttpError) -> Response:
-    response = _plain(error.status, str(error))
+    response = _text_response(error.status, str(error))
     if error.retry_seconds:
         response.headers.append(("Retry-After", str(error.retry_seconds)))
     return response
 
 
-def _plain(status: int, message: str) -> Response:
+def _text_response(status: int, message: str) -> Response:
     return Response(
         status, [("Content-Type", "text/plain; charset=utf-8")], f"{message}\n".encode()
     )

@@ -230,6 +230,11 @@ class ArtifactStatus:
         return overlay(stored, fields)
 
     @property
+    def digest(self) -> str:
+        """The resolved manifest digest, or "" if there is none."""
+        return self.resolved.manifest_digest if self.resolved else ""
+
+    @property
     def is_resolved(self) -> bool:
         """Whether the artifact is mountable: Resolved=True and `status.resolved` is set."""
         return self.resolved is not None and holds(self.conditions, RESOLVED)
