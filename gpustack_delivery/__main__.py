@@ -31,9 +31,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         sys.stdout.flush()
         return status
     except ConfigurationFault as fault:
-        return _complain(name, str(fault), 2)
+        return _report_error(name, str(fault), 2)
     except DeliveryError as error:
-        return _complain(name, str(error), 1)
+        return _report_error(name, str(error), 1)
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
@@ -57,7 +57,7 @@ def _overview() -> argparse.ArgumentParser:
     return parser
 
 
-def _complain(name: str, message: str, status: int) -> int:
+def _report_error(name: str, message: str, status: int) -> int:
     sys.stderr.write(f"gpustack-delivery {name}: {one_line(message)}\n")
     return status
 

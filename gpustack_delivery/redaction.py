@@ -44,7 +44,7 @@ class Token:
 
     def __init__(self, value: str) -> None:
         self._value = value
-        _in_use[id(self)] = self
+        _live_tokens[id(self)] = self
 
     @classmethod
     def of_text(cls, text: str) -> Self:
@@ -73,7 +73,7 @@ class Token:
         raise TypeError("a Token is kept in memory only and cannot be pickled or copied")
 
 
-_in_use: Final[WeakValueDictionary[int, Token]] = WeakValueDictionary()
+_live_tokens: Final[WeakValueDictionary[int, Token]] = WeakValueDictionary()
 
 
 def redacted_url(url: str) -> str:
@@ -87,7 +87,7 @@ def withhold(text: str) -> str:
     """Redact the value of every live Token, and anything that looks like a credential."""
     for pattern, instead in _PATTERNS:
         text = pattern.sub(instead, text)
-    for value in {token.reveal().strip() for token in list(_in_use.values())}:
+    for value in {token.reveal().strip() for token in list(_live_tokens.values())}:
         if len(value) >= _SHORTEST_VALUE:
             text = text.replace(value, WITHHELD)
     return text

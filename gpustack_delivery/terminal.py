@@ -146,7 +146,7 @@ def one_line(message: str) -> str:
     return f"{text[: _LONGEST_LINE // 2]} […] {text[-_LONGEST_LINE // 2 :]}"
 
 
-class _Guarded:
+class _RedactingStream:
     """Wraps a text stream and redacts what is written to it."""
 
     def __init__(self, stream: TextIO) -> None:
@@ -174,5 +174,5 @@ def guard_streams() -> None:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
-    if not isinstance(sys.stderr, _Guarded):
-        sys.stderr = _Guarded(sys.stderr)
+    if not isinstance(sys.stderr, _RedactingStream):
+        sys.stderr = _RedactingStream(sys.stderr)

@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple
 from gpustack_delivery.adapters.host import SystemClock
 from gpustack_delivery.adapters.open_requests import OpenRequest, current_request
 
-NEXT_SECONDS: Final = 0.25
-_REMEMBERED: Final = 256
+ATTEMPT_DELAY_SECONDS: Final = 0.25
+_MAX_FAILED_ADDRESSES: Final = 256
 
 _clock: Final = SystemClock()
 
@@ -36,7 +36,7 @@ class _Address(NamedTuple):
 _Attempt = tuple[socket.socket, _Address]
 
 
-def connected(
+def open_connection(
     address: tuple[str, int], seconds: float | None, options: Iterable[tuple[int, int, int]]
 ) -> tuple[socket.socket, Any]:
     """Return a TCP connection and its peer's address; the thread's `OpenRequest` can abort this.
@@ -54,16 +54,16 @@ def connected(
     addresses = [_Address(family, kind, number, where) for family, kind, number, _, where in found]
     race = _Race(tuple(options), current_request())
     try:
-        connection, winner = race.run(_unreliable.last(_alternating(addresses)), seconds)
+        connection, winner = race.run(_failed_addresses.last(_alternating(addresses)), seconds)
     finally:
         race.close()
     connection.settimeout(seconds)
     return connection, winner.sockaddr
 
 
-def distrust(sockaddr: Any) -> None:
+def deprioritize(sockaddr: Any) -> None:
     """Try an address last from now on: it connected, and then timed out."""
-    _unreliable.add(sockaddr)
+    _failed_addresses.add(sockaddr)
 
 
 class _Race:
@@ -84,17 +84,17 @@ class _Race:
         Raises:
             OSError: all attempts failed or timed out.
         """
-        due = inf if seconds is None else _clock.monotonic() + seconds
+        deadline = inf if seconds is None else _clock.monotonic() + seconds
         waiting = list(addresses)
         while waiting or self._running:
             if waiting:
                 self._start(waiting.pop(0))
             if not self._running:
                 continue
-            left = due - _clock.monotonic()
+            left = deadline - _clock.monotonic()
             if left <= 0:
                 raise self._failure or TimeoutError("timed out")
-            if winner := self._wait(min(left, NEXT_SECONDS) if waiting else left):
+            if winner := self._wait(min(left, ATTEMPT_DELAY_SECONDS) if waiting else left):
                 return winner
         raise self._failure or OSError("the name has no address")
 
@@ -118,7 +118,7 @@ class _Race:
         self._poll.register(number, select.POLLOUT)
         begun = connection.connect_ex(address.sockaddr)
         if begun not in {0, errno.EINPROGRESS}:
-            self._lost(number, begun)
+            self._fail(number, begun)
 
     def _wait(self, seconds: float) -> _Attempt | None:
         """Wait until an attempt ends or the timeout passes; return the one that connected."""
@@ -127,20 +127,20 @@ class _Race:
             connection, address = self._running[number]
             self._track(connection)
             if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                self._lost(number, code)
+                self._fail(number, code)
                 continue
             started = list(self._running)
             overtaken = started[: started.index(number)]
-            _unreliable.add(*(self._running[other][1].sockaddr for other in overtaken))
-            _unreliable.discard(address.sockaddr)
+            _failed_addresses.add(*(self._running[other][1].sockaddr for other in overtaken))
+            _failed_addresses.discard(address.sockaddr)
             return self._running.pop(number)
         return None
 
-    def _lost(self, number: int, code: int) -> None:
+    def _fail(self, number: int, code: int) -> None:
         connection, address = self._running.pop(number)
         self._poll.unregister(number)
         connection.close()
-        _unreliable.add(address.sockaddr)
+        _failed_addresses.add(address.sockaddr)
         self._failure = OSError(code, os.strerror(code))
 
     def _track(self, *connections: socket.socket) -> None:
@@ -157,7 +157,7 @@ class _Race:
             raise OSError(errno.ECANCELED, "the request was aborted")
 
 
-class _Unreliable:
+class _FailedAddresses:
     """Addresses whose last attempt failed or lost the race."""
 
     def __init__(self) -> None:
@@ -176,7 +176,7 @@ class _Unreliable:
             for sockaddr in sockaddrs:
                 self._failed.pop(sockaddr, None)
                 self._failed[sockaddr] = None
-            for oldest in list(self._failed)[:-_REMEMBERED]:
+            for oldest in list(self._failed)[:-_MAX_FAILED_ADDRESSES]:
                 del self._failed[oldest]
 
     def discard(self, sockaddr: Any) -> None:
@@ -185,7 +185,7 @@ class _Unreliable:
             self._failed.pop(sockaddr, None)
 
 
-_unreliable: Final = _Unreliable()
+_failed_addresses: Final = _FailedAddresses()
 
 
 def _alternating(addresses: Sequence[_Address]) -> list[_Address]:

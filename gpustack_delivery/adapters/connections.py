@@ -12,10 +12,10 @@ import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.util.ssl_ import create_urllib3_context, resolve_cert_reqs
 
-from gpustack_delivery.adapters.connecting import connected, distrust
+from gpustack_delivery.adapters.connecting import deprioritize, open_connection
 from gpustack_delivery.adapters.deadlines import DeadlineResponse, time_left
 from gpustack_delivery.adapters.open_requests import TlsSocket, current_request
-from gpustack_delivery.adapters.tls import accept_usual
+from gpustack_delivery.adapters.tls import relax_verification
 
 
 def use_tracked_connections(manager: urllib3.PoolManager) -> urllib3.PoolManager:
@@ -38,27 +38,29 @@ class _TrackedConnection:
         self._peer_address = None
         seconds = time_left(self.timeout)
         options = self.socket_options or ()
-        connection, self._peer_address = connected((self._dns_host, self.port), seconds, options)
+        connection, self._peer_address = open_connection(
+            (self._dns_host, self.port), seconds, options
+        )
         return connection
 
     def connect(self) -> None:
-        with self._distrusted_on_timeout():
+        with self._deprioritized_on_timeout():
             super().connect()  # type: ignore[misc]  # a mixin
 
     def getresponse(self) -> Any:
         open_request = current_request()
         if open_request is not None:
             open_request.wait_on(self.sock)
-        with self._distrusted_on_timeout():
+        with self._deprioritized_on_timeout():
             return super().getresponse()  # type: ignore[misc]  # a mixin
 
     @contextmanager
-    def _distrusted_on_timeout(self) -> Iterator[None]:
+    def _deprioritized_on_timeout(self) -> Iterator[None]:
         try:
             yield
         except TimeoutError:
             if self._peer_address:
-                distrust(self._peer_address)
+                deprioritize(self._peer_address)
             raise
 
 
@@ -75,7 +77,9 @@ class _TlsConnection(_TrackedConnection, HTTPSConnection):
 
     def _own_context(self) -> ssl.SSLContext:
         """Return urllib3's default context, with an abortable handshake."""
-        context = accept_usual(create_urllib3_context(cert_reqs=resolve_cert_reqs(self.cert_reqs)))
+        context = relax_verification(
+            create_urllib3_context(cert_reqs=resolve_cert_reqs(self.cert_reqs))
+        )
         context.sslsocket_class = TlsSocket
         if not (self.ca_certs or self.ca_cert_dir or self.ca_cert_data):
             context.load_default_certs()

@@ -17,29 +17,29 @@ from typing import Any, Final
 
 from gpustack_delivery.adapters.host import SystemClock
 
-_DUE: Final[ContextVar[float | None]] = ContextVar("due", default=None)
+_DEADLINE: Final[ContextVar[float | None]] = ContextVar("deadline", default=None)
 _clock: Final = SystemClock()
 
 
 @contextmanager
-def due_in(seconds: float) -> Iterator[None]:
+def deadline_in(seconds: float) -> Iterator[None]:
     """Set one deadline for all responses that this thread reads in the block.
 
     A later read raises TimeoutError; one in progress is limited by the socket timeout.
     """
-    entered = _DUE.set(_clock.monotonic() + seconds)
+    entered = _DEADLINE.set(_clock.monotonic() + seconds)
     try:
         yield
     finally:
-        _DUE.reset(entered)
+        _DEADLINE.reset(entered)
 
 
 def time_left(seconds: float | None) -> float | None:
     """Cap a timeout at this thread's deadline; None is unlimited."""
-    due = _DUE.get()
-    if due is None:
+    deadline = _DEADLINE.get()
+    if deadline is None:
         return seconds
-    left = max(due - _clock.monotonic(), 0.001)
+    left = max(deadline - _clock.monotonic(), 0.001)
     return left if seconds is None else min(seconds, left)
 
 
@@ -48,9 +48,9 @@ class DeadlineResponse(HTTPResponse):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        due = _DUE.get()
-        if due is not None:
-            self.fp = io.BufferedReader(_DeadlineReader(self.fp.detach(), due))
+        deadline = _DEADLINE.get()
+        if deadline is not None:
+            self.fp = io.BufferedReader(_DeadlineReader(self.fp.detach(), deadline))
 
     def begin(self) -> None:
         """Read the status line and headers, skipping 1xx responses (`http.client` skips only 100).
@@ -93,15 +93,15 @@ class _LineReader:
 class _DeadlineReader(io.RawIOBase):
     """A raw stream that raises TimeoutError after a deadline."""
 
-    def __init__(self, raw: io.RawIOBase, due: float) -> None:
+    def __init__(self, raw: io.RawIOBase, deadline: float) -> None:
         self._raw = raw
-        self._due = due
+        self._deadline = deadline
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, view: Any) -> int | None:
-        if _clock.monotonic() > self._due:
+        if _clock.monotonic() > self._deadline:
             raise TimeoutError("the answer took too long")
         return self._raw.readinto(view)
 

@@ -38,18 +38,18 @@ def advertised_commit(http: Http, repository: str, revision: str, token: Token |
         headers["Authorization"] = f"Basic {credentials}"
     url = f"{repository}/info/refs?service=git-upload-pack"
     try:
-        answer = call(http, "GET", url, None, headers=headers)
+        response = call(http, "GET", url, None, headers=headers)
     except HubFault as fault:
         raise unavailable(
             f"git: {fault}", answered=fault.answered, pause_seconds=fault.pause_seconds
         ) from fault
-    if answer.status != 200:
-        lacking = answer.status in {404, 405, 501}
-        cure = ", no list of refs: a mirror without it needs a full commit as revision"
-        raise unexpected_response(answer, f"git: HTTP {answer.status}{cure if lacking else ''}")
-    if not answer.headers.get("Content-Type", "").startswith(_MEDIA_TYPE):
+    if response.status != 200:
+        lacking = response.status in {404, 405, 501}
+        hint = ", no list of refs: a mirror without it needs a full commit as revision"
+        raise unexpected_response(response, f"git: HTTP {response.status}{hint if lacking else ''}")
+    if not response.headers.get("Content-Type", "").startswith(_MEDIA_TYPE):
         raise unavailable(_UNREADABLE)
-    refs = _refs(answer.body)
+    refs = _refs(response.body)
     for name in (f"refs/tags/{revision}^{{}}", f"refs/tags/{revision}", f"refs/heads/{revision}"):
         if name in refs:
             return refs[name]

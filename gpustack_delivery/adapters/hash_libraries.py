@@ -156,7 +156,7 @@ def find(open_library: Open) -> HashFactory | None:
         for name in kind.NAMES:
             try:
                 make = partial(kind, open_library(name))
-                if all(_proves_right(make, algorithm) for algorithm in WORDS):
+                if all(_passes_self_test(make, algorithm) for algorithm in WORDS):
                     log.debug("hashing by %s", name)
                     return make
             except (OSError, AttributeError, RuntimeError, ValueError) as error:
@@ -164,7 +164,7 @@ def find(open_library: Open) -> HashFactory | None:
     return None
 
 
-def _proves_right(make: HashFactory, algorithm: str) -> bool:
+def _passes_self_test(make: HashFactory, algorithm: str) -> bool:
     """Hash a text in pieces, saving and restoring between them, and compare with `hashlib`."""
     text = bytes(range(251)) * 3
     hasher = make(algorithm)

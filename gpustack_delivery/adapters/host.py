@@ -26,10 +26,10 @@ from gpustack_delivery.ports import FilesystemUsage, Mount
 
 _ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
 _TABLE_READS: Final = 20
-PATIENCE_SECONDS: Final = 2.0
+LOCK_TIMEOUT_SECONDS: Final = 2.0
 _PIECE_BYTES: Final = 64 << 10
-_REMEMBERED_LINES: Final = 4096
-_HARMLESS: Final = os.ST_RDONLY | os.ST_NOSUID | os.ST_NODEV
+_CACHED_LINES: Final = 4096
+_REQUIRED_FLAGS: Final = os.ST_RDONLY | os.ST_NOSUID | os.ST_NODEV
 
 
 class SystemClock:
@@ -95,7 +95,7 @@ class KernelMounts:
 
     def __init__(self, table_file: Path = Path("/proc/self/mountinfo")) -> None:
         self._table_file = table_file
-        self._steady = threading.Lock()
+        self._lock = threading.Lock()
 
     def table(self) -> tuple[Mount, ...]:
         """Return every live mount in mount order.
@@ -132,7 +132,7 @@ class KernelMounts:
                 if error.errno != errno.ENOSYS:
                     raise
                 kernel.attach_by_stages(source, target)
-        if not _is_harmless(target):
+        if not _has_required_flags(target):
             self.unmount(target)
             raise HostFault(
                 "the kernel did not keep the mount read-only, so it was taken off again",
@@ -155,12 +155,12 @@ class KernelMounts:
         Otherwise eight concurrent mounts exhaust the retries of `table`. Correctness does not
         depend on the lock, so it times out in case its holder hangs on a dead filesystem.
         """
-        ours = self._steady.acquire(timeout=PATIENCE_SECONDS)
+        locked = self._lock.acquire(timeout=LOCK_TIMEOUT_SECONDS)
         try:
             yield
         finally:
-            if ours:
-                self._steady.release()
+            if locked:
+                self._lock.release()
 
 
 def _mount_of(path: Path) -> tuple[bytes, int]:
@@ -188,14 +188,14 @@ def _device_of(mount: bytes, number: int) -> str:
     return f"{os.major(number)}:{os.minor(number)}"
 
 
-def _is_harmless(target: Path) -> bool:
+def _has_required_flags(target: Path) -> bool:
     """Return whether a mount is read-only, nosuid and nodev; False if statvfs fails."""
     with suppress(OSError):
-        return os.statvfs(target).f_flag & _HARMLESS == _HARMLESS
+        return os.statvfs(target).f_flag & _REQUIRED_FLAGS == _REQUIRED_FLAGS
     return False
 
 
-@lru_cache(_REMEMBERED_LINES)  # most lines are unchanged between reads
+@lru_cache(_CACHED_LINES)  # most lines are unchanged between reads
 def _parse_line(line: bytes) -> Mount:
     """Parse the first six fields of a mountinfo line."""
     _, _, device, root, target, options = line.split(b" ")[:6]

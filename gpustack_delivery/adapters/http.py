@@ -25,7 +25,7 @@ from urllib3.exceptions import HTTPError
 
 from gpustack_delivery.adapters.body_reader import BodyReader
 from gpustack_delivery.adapters.connections import use_tracked_connections
-from gpustack_delivery.adapters.deadlines import due_in
+from gpustack_delivery.adapters.deadlines import deadline_in
 from gpustack_delivery.adapters.open_requests import OpenRequest, released, tracked_by
 from gpustack_delivery.adapters.proxies import ProxyRule
 from gpustack_delivery.adapters.rate_limits import RateLimits
@@ -91,7 +91,7 @@ class ResponseStream:
         Raises:
             TransportFault: the connection broke, timed out, or ended before the body did.
         """
-        with _failures():
+        with _as_transport_faults():
             if self._response.chunked:
                 data = self._response.read1(len(view), decode_content=False) or b""
                 view[: len(data)] = data
@@ -179,7 +179,7 @@ class Http:
             TransportFault: no response, a timeout, or a body over the limit.
         """
         chain = RedirectChain(url, token)
-        with _failures(), released(), due_in(self._timeout):
+        with _as_transport_faults(), released(), deadline_in(self._timeout):
             while True:
                 self._check_rate_limit(chain)
                 proxy = self._proxies.proxy_for(chain.url)
@@ -213,7 +213,7 @@ class Http:
             TransportFault: no response, or the request was aborted.
         """
         chain = RedirectChain(url, token)
-        with tracked_by(open_request), _failures():
+        with tracked_by(open_request), _as_transport_faults():
             while True:
                 self._check_rate_limit(chain)
                 response = self._manager(self._proxies.proxy_for(chain.url)).urlopen(
@@ -315,7 +315,7 @@ def _read_body(raw: Any, limit_bytes: int) -> bytes:
 
 
 @contextmanager
-def _failures() -> Iterator[None]:
+def _as_transport_faults() -> Iterator[None]:
     """Convert transport errors to `TransportFault`.
 
     The causes are not chained: their texts hold URLs, and those may be signed.

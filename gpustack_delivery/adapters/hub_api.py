@@ -66,12 +66,12 @@ def call(
         HubFault: `SourceUnavailable` for a transport error, `AccessDenied` for a token that is not
             a valid header value.
     """
-    with _as_verdicts():
+    with _as_hub_faults():
         return http.call(method, url, token=token, follow=follow, headers=headers)
 
 
 @contextmanager
-def _as_verdicts() -> Iterator[None]:
+def _as_hub_faults() -> Iterator[None]:
     try:
         yield
     except CredentialFault as fault:
@@ -82,31 +82,31 @@ def _as_verdicts() -> Iterator[None]:
         raise unavailable(str(fault), detail=fault.detail, answered=False) from fault
 
 
-def ask_for_head(http: Http, url: str, token: Token | None) -> HttpResponse:
+def head_file(http: Http, url: str, token: Token | None) -> HttpResponse:
     """Send a HEAD without following redirects; if HEAD is unsupported, GET the first byte.
 
     Raises:
         HubFault: as `call`.
     """
     plain = {"Accept-Encoding": "identity"}  # so that Content-Length is the file's size
-    answer = call(http, "HEAD", url, token, follow=False, headers=plain)
-    if answer.status not in _NO_HEAD or "X-Error-Code" in answer.headers:
-        return answer
+    response = call(http, "HEAD", url, token, follow=False, headers=plain)
+    if response.status not in _NO_HEAD or "X-Error-Code" in response.headers:
+        return response
     first = {"Range": "bytes=0-0", **plain}
-    with _as_verdicts():
-        answer = http.call("GET", url, token=token, follow=False, headers=first, limit_bytes=0)
+    with _as_hub_faults():
+        response = http.call("GET", url, token=token, follow=False, headers=first, limit_bytes=0)
     # 416 is an empty file; the hub checks access before the range.
-    return replace(answer, status=200) if answer.status in {206, 416} else answer
+    return replace(response, status=200) if response.status in {206, 416} else response
 
 
-def decode(answer: HttpResponse, shape: type) -> Any:
+def decode(response: HttpResponse, shape: type) -> Any:
     """Return the JSON of an answer, which must be a list or an object as `shape` says.
 
     Raises:
         HubFault: `SourceUnavailable` when it is anything else.
     """
     try:
-        value = json.loads(answer.body)
+        value = json.loads(response.body)
     except (ValueError, RecursionError):
         value = None
     if not isinstance(value, shape):
@@ -137,16 +137,16 @@ def unavailable(
     )
 
 
-def unexpected_response(answer: HttpResponse, said: str) -> HubFault:
+def unexpected_response(response: HttpResponse, status_text: str) -> HubFault:
     """Return the fault for a response that is neither a success nor a denial.
 
     Args:
-        said: the status, and the hub's own code if it has one.
+        status_text: the status, and the hub's own code if it has one.
     """
     return unavailable(
-        explained(answer.status, said),
-        answered=answer.status < 500,
-        pause_seconds=answer.pause_seconds,
+        explained(response.status, status_text),
+        answered=response.status < 500,
+        pause_seconds=response.pause_seconds,
     )
 
 

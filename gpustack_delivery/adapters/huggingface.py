@@ -23,11 +23,11 @@ from urllib.parse import quote
 from gpustack_delivery.adapters.http import CredentialFault, Http, HttpResponse
 from gpustack_delivery.adapters.hub_api import (
     INACCESSIBLE,
-    ask_for_head,
     call,
     checked_endpoint,
     decode,
     escaped_repository,
+    head_file,
     is_commit,
     revision_not_found,
     unavailable,
@@ -47,10 +47,10 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 _BAD_REQUEST: Final = frozenset({400, 422})
-_UNKNOWN_CALL: Final = _BAD_REQUEST | {204, 404, 405, 410, 501}
+_UNIMPLEMENTED: Final = _BAD_REQUEST | {204, 404, 405, 410, 501}
 _SPACE: Final = b"\xef\xbb\xbf \t\r\n"
-_MOST_EMPTY: Final = 10
-_DEFAULT: Final = "main"
+_MAX_EMPTY_PAGES: Final = 10
+_DEFAULT_BRANCH: Final = "main"
 
 
 class HuggingFace:
@@ -67,22 +67,22 @@ class HuggingFace:
     def __init__(self, endpoint: str, http: Http) -> None:
         self._endpoint = checked_endpoint(endpoint)
         self._http = http
-        self._named: tuple[str, frozenset[str]] = ("", frozenset())
+        self._revision_files: tuple[str, frozenset[str]] = ("", frozenset())
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
         """Return the commit that a branch, tag or commit names now."""
-        answer = self._get(self._api(repository, "revision", revision), token)
-        of_revision = not _lacks_call(answer, b"{")
+        response = self._get(self._api(repository, "revision", revision), token)
+        of_revision = not _lacks_endpoint(response, b"{")
         if not of_revision:
             url = f"{self._endpoint}{API}{escaped_repository(repository)}"
             of_repository = self._get(url, token)
             if of_repository.status != 200:
-                raise _refusal(answer)
-            answer = of_repository
-        details = decode(_successful(answer), dict)
+                raise _refusal(response)
+            response = of_repository
+        details = decode(_successful(response), dict)
         commit, names = details.get("sha"), frozenset(dict(siblings(details)))
-        self._named = str(commit), names
-        if is_commit(commit) and (of_revision or revision == _DEFAULT):
+        self._revision_files = str(commit), names
+        if is_commit(commit) and (of_revision or revision == _DEFAULT_BRANCH):
             return str(commit)
         return self._commit_of_file(repository, revision, min(names, default=""), token)
 
@@ -94,34 +94,34 @@ class HuggingFace:
         for folder in tree.to_list():
             try:
                 self._list_folder(tree, self._tree(repository, commit, folder), folder, token)
-            except _CallMissing as missing:
+            except _EndpointMissing as missing:
                 if folder:
                     raise unavailable(
                         f"the hub names folders but does not list them: {missing}"
                     ) from None
                 return self._list_by_revision(repository, commit, token, str(missing))
-        self._compare(commit, tree.files)
+        self._check_complete(commit, tree.files)
         return tuple(tree.files)
 
     def probe(self, repository: str, commit: str, token: Token | None) -> None:
         """Check download access with a HEAD of one file, following no redirect."""
         url = self.file_url(repository, commit, self._any_path(repository, commit, token))
-        answer = ask_for_head(self._http, url, token)
-        if not 200 <= answer.status < 400:
-            raise _refusal(answer)
+        response = head_file(self._http, url, token)
+        if not 200 <= response.status < 400:
+            raise _refusal(response)
 
     def accepts(self, token: Token) -> bool:
         """Return whether the token is valid."""
         try:
-            answer = self._get(f"{self._endpoint}/api/whoami-v2", token)
+            response = self._get(f"{self._endpoint}/api/whoami-v2", token)
         except HubFault as fault:
             if isinstance(fault.__cause__, CredentialFault):
                 return False
             raise
-        if answer.status == 401:
+        if response.status == 401:
             return False
-        if not 200 <= answer.status < 300:
-            raise _refusal(answer)
+        if not 200 <= response.status < 300:
+            raise _refusal(response)
         return True
 
     def file_url(self, repository: str, commit: str, path: str) -> str:
@@ -141,36 +141,36 @@ class HuggingFace:
         """Add the entries below a folder, from all pages.
 
         Raises:
-            _CallMissing: the hub has no `tree` endpoint.
+            _EndpointMissing: the hub has no `tree` endpoint.
         """
         url, read = f"{url}?recursive=true", set[str]()
         before, repeated = b"", 0
-        while url and repeated < _MOST_EMPTY:  # some hubs link to empty pages forever
-            answer = self._get(url, token) if read else self._ask(url, token)
-            if not read and _lacks_call(answer, b"["):
-                raise _CallMissing(f"HTTP {answer.status}")
-            if answer.status != 200 and (read or folder):
+        while url and repeated < _MAX_EMPTY_PAGES:  # some hubs link to empty pages forever
+            response = self._get(url, token) if read else self._get_with_optional_query(url, token)
+            if not read and _lacks_endpoint(response, b"["):
+                raise _EndpointMissing(f"HTTP {response.status}")
+            if response.status != 200 and (read or folder):
                 # Not a denial: an earlier request with this credential succeeded.
                 raise unexpected_response(
-                    answer, f"HTTP {answer.status} for a later part of the list of files"
+                    response, f"HTTP {response.status} for a later part of the list of files"
                 )
-            page = decode(_successful(answer), list)
-            repeated = repeated + 1 if answer.body == before else 0
+            page = decode(_successful(response), list)
+            repeated = repeated + 1 if response.body == before else 0
             if url in read or (repeated and page):
                 raise unavailable("the hub repeats a page: it does not know the parameter cursor")
             read.add(url)
-            before = answer.body
+            before = response.body
             tree.count(len(page))
             for item in page:
                 add_entry(tree, item, folder)
-            url = next_page(self._endpoint, answer)
+            url = next_page(self._endpoint, response)
 
     def _list_by_revision(
         self, repository: str, commit: str, token: Token | None, why: str
     ) -> tuple[ManifestEntry, ...]:
         """List files from the revision's details, for hubs without `tree`."""
         url = self._api(repository, "revision", commit) + "?blobs=true"
-        details = decode(_successful(self._ask(url, token)), dict)
+        details = decode(_successful(self._get_with_optional_query(url, token)), dict)
         files = {name: read_sibling(item) for name, item in siblings(details)}
         whole = files and len(files) == len(details["siblings"])
         if details.get("sha") != commit or not whole:
@@ -184,23 +184,23 @@ class HuggingFace:
         self, repository: str, commit: str, path: str, token: Token | None
     ) -> ManifestEntry:
         """Read a file's size and digest with a HEAD request."""
-        answer = ask_for_head(self._http, self.file_url(repository, commit, path), token)
-        if answer.status in {401, 403}:
-            raise _refusal(answer)
-        entry = read_head(path, answer.headers) if 200 <= answer.status < 400 else None
+        response = head_file(self._http, self.file_url(repository, commit, path), token)
+        if response.status in {401, 403}:
+            raise _refusal(response)
+        entry = read_head(path, response.headers) if 200 <= response.status < 400 else None
         if entry is None:
-            said = f"nor the digest of a file: HTTP {answer.status}"
+            status_text = f"nor the digest of a file: HTTP {response.status}"
             raise unexpected_response(
-                answer, f"the hub does not know the call that lists files (tree), {said}"
+                response, f"the hub does not know the call that lists files (tree), {status_text}"
             )
         return entry
 
-    def _compare(self, commit: str, files: list[ManifestEntry]) -> None:
+    def _check_complete(self, commit: str, files: list[ManifestEntry]) -> None:
         """Reject a listing that is a proper subset of the files that `resolve` saw.
 
         That happens when a proxy drops the `Link` header, leaving only the first page.
         """
-        named_at, names = self._named
+        named_at, names = self._revision_files
         listed = {entry.path for entry in files}
         if named_at == commit and listed < names:
             missing = names - listed
@@ -217,7 +217,7 @@ class HuggingFace:
             return revision
         if path:
             url = self.file_url(repository, quote(revision, safe=""), path)
-            head = ask_for_head(self._http, url, token)
+            head = head_file(self._http, url, token)
             if "X-Error-Code" in head.headers:
                 raise _refusal(head)
             if is_commit(commit := head.headers.get("X-Repo-Commit", "")):
@@ -226,12 +226,14 @@ class HuggingFace:
 
     def _any_path(self, repository: str, commit: str, token: Token | None) -> str:
         """Return a file's path: the first at the root when there is one, else the first of all."""
-        answer = self._get(self._tree(repository, commit, ""), token)
-        if _lacks_call(answer, b"["):
-            answer = self._ask(self._api(repository, "revision", commit), token)
-            paths = list(dict(siblings(decode(_successful(answer), dict))))
+        response = self._get(self._tree(repository, commit, ""), token)
+        if _lacks_endpoint(response, b"["):
+            response = self._get_with_optional_query(
+                self._api(repository, "revision", commit), token
+            )
+            paths = list(dict(siblings(decode(_successful(response), dict))))
         else:
-            page = decode(_successful(answer), list)
+            page = decode(_successful(response), list)
             paths = [entry.path for item in page if (entry := read_entry(item)) is not None]
         if not paths:
             paths = [entry.path for entry in self.list_tree(repository, commit, token)]
@@ -239,18 +241,18 @@ class HuggingFace:
             raise HubFault(ResolutionReason.EMPTY_MANIFEST, "the commit holds no file")
         return min(paths)
 
-    def _ask(self, url: str, token: Token | None) -> HttpResponse:
+    def _get_with_optional_query(self, url: str, token: Token | None) -> HttpResponse:
         """GET a URL; after a 400 or 422, retry without the query."""
-        answer = self._get(url, token)
-        if answer.status in _BAD_REQUEST:
-            answer = self._get(url.partition("?")[0], token)
-        return answer
+        response = self._get(url, token)
+        if response.status in _BAD_REQUEST:
+            response = self._get(url.partition("?")[0], token)
+        return response
 
     def _get(self, url: str, token: Token | None) -> HttpResponse:
         return call(self._http, "GET", url, token)
 
 
-class _CallMissing(Exception):
+class _EndpointMissing(Exception):
     """The hub does not implement an endpoint."""
 
 
@@ -259,35 +261,35 @@ def _escaped(path: str) -> str:
     return "/".join(quote(part, safe="", errors="surrogatepass") for part in path.split("/"))
 
 
-def _lacks_call(answer: HttpResponse, begins: bytes) -> bool:
+def _lacks_endpoint(response: HttpResponse, first_byte: bytes) -> bool:
     """Return whether the endpoint seems unimplemented; real errors have `X-Error-Code`.
 
     Args:
-        begins: the first byte of the expected JSON.
+        first_byte: the first byte of the expected JSON.
     """
-    if "X-Error-Code" in answer.headers:
+    if "X-Error-Code" in response.headers:
         return False
     # Some servers answer unknown paths with 200 and their home page or an empty body.
-    other = answer.status == 200 and not answer.body.lstrip(_SPACE).startswith(begins)
-    return other or answer.status in _UNKNOWN_CALL
+    other = response.status == 200 and not response.body.lstrip(_SPACE).startswith(first_byte)
+    return other or response.status in _UNIMPLEMENTED
 
 
-def _successful(answer: HttpResponse) -> HttpResponse:
-    if answer.status != 200:
-        raise _refusal(answer)
-    return answer
+def _successful(response: HttpResponse) -> HttpResponse:
+    if response.status != 200:
+        raise _refusal(response)
+    return response
 
 
-def _refusal(answer: HttpResponse) -> HubFault:
-    code = answer.headers.get("X-Error-Code", "")
-    said = f"HTTP {answer.status}"
-    if answer.status == 404 and code == "RevisionNotFound":
+def _refusal(response: HttpResponse) -> HubFault:
+    code = response.headers.get("X-Error-Code", "")
+    status_text = f"HTTP {response.status}"
+    if response.status == 404 and code == "RevisionNotFound":
         return revision_not_found()
     if code == "GatedRepo":
         return HubFault(
             ResolutionReason.ACCESS_DENIED,
-            f"the repository is gated and this credential has no access, {said}",
+            f"the repository is gated and this credential has no access, {status_text}",
         )
-    if answer.status in {401, 403, 404}:
-        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {said}")
-    return unexpected_response(answer, said)
+    if response.status in {401, 403, 404}:
+        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {status_text}")
+    return unexpected_response(response, status_text)

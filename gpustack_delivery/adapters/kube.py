@@ -42,7 +42,7 @@ REQUEST_SECONDS: Final = 30.0
 WATCH_SILENCE_SECONDS: Final = 150.0
 # One immediate retry, for a connection that the server has just closed. Retry-After is left to the
 # caller, because urllib3's sleep cannot be interrupted.
-_AGAIN: Final = urllib3.util.Retry(1, redirect=False, respect_retry_after_header=False)
+_RETRY_ONCE: Final = urllib3.util.Retry(1, redirect=False, respect_retry_after_header=False)
 
 
 def connect(
@@ -88,13 +88,13 @@ class KubeClient:
     def __init__(
         self,
         identity: Kubeconfig | ServiceAccount,
-        patience_seconds: float = REQUEST_SECONDS,
+        timeout_seconds: float = REQUEST_SECONDS,
         open_requests: OpenRequests | None = None,
     ) -> None:
         self._identity = identity
-        self._timeouts = patience_seconds
+        self._timeout_seconds = timeout_seconds
         self._open_requests = open_requests or OpenRequests()
-        self._adopt()
+        self._use_identity()
 
     def within(self, seconds: float) -> KubeClient:
         """Return a client that shares the connections, with another timeout except for watches."""
@@ -105,7 +105,7 @@ class KubeClient:
         """Return the namespace that the kubeconfig's context names, or the Pod's own."""
         return self._identity.namespace or "default"
 
-    def _adopt(self) -> None:
+    def _use_identity(self) -> None:
         self._base = self._identity.settings.host.rstrip("/")
         self._pool = self._identity.pool
 
@@ -222,7 +222,7 @@ class KubeClient:
 
     def _object(self, call: _Call) -> Json:
         with self._abortable():
-            body = decode(drain(self._send(call, seconds=self._timeouts)))
+            body = decode(drain(self._send(call, seconds=self._timeout_seconds)))
         if body is None:
             raise Unreachable("the Kubernetes API answered something that is not a JSON object")
         return body
@@ -242,15 +242,15 @@ class KubeClient:
 
     def _authorized(self, forwarded: ForwardedRequest, seconds: float) -> Any:
         """Send a request with our credentials; after a 401, reload them and retry once."""
-        response = self._try(forwarded, seconds)
+        response = self._request(forwarded, seconds)
         if response.status == 401 and self._identity.reload():
             drain(response)
             self._pool.clear()
-            self._adopt()
-            response = self._try(forwarded, seconds)
+            self._use_identity()
+            response = self._request(forwarded, seconds)
         return response
 
-    def _try(self, forwarded: ForwardedRequest, seconds: float) -> Any:
+    def _request(self, forwarded: ForwardedRequest, seconds: float) -> Any:
         headers, server = dict(forwarded.headers), forwarded.server or self._base
         if bearer := self._identity.authorization():
             headers["Authorization"] = bearer.reveal()
@@ -261,7 +261,7 @@ class KubeClient:
                 body=forwarded.body or None,
                 headers=headers,
                 timeout=seconds,
-                retries=_AGAIN,
+                retries=_RETRY_ONCE,
                 redirect=False,
                 preload_content=False,
             )

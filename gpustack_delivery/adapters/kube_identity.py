@@ -49,7 +49,7 @@ class Kubeconfig:
         settings = client.Configuration()
         settings.host = ""  # the library's default would hide a missing server
         try:
-            with _captured_log() as said:
+            with _captured_log() as messages:
                 config.load_kube_config(  # type: ignore[no-untyped-call]  # the library is untyped
                     self._path,
                     context=self._context or None,
@@ -65,7 +65,7 @@ class Kubeconfig:
                 f"the kubeconfig {kubeconfig_fault(self._path, self._context)}"
             )
         if not (settings.api_key or settings.cert_file):
-            why = "; ".join(said) or "it ended without one"
+            why = "; ".join(messages) or "it ended without one"
             if fault := plugin_fault(self._path, why, self._context):
                 raise ConfigurationFault(f"the kubeconfig {fault}")
         elif _header(settings) is None:
@@ -126,7 +126,7 @@ class ServiceAccount:
         except (OSError, UnicodeDecodeError) as error:
             message = "the service account token cannot be read"
             raise Unreachable(message, detail=type(error).__name__) from None
-        if not _fits(token):
+        if not _is_header_value(token):
             raise Unreachable("the service account token is one that no header can carry")
         return Token(f"Bearer {token}")
 
@@ -134,18 +134,18 @@ class ServiceAccount:
 @contextmanager
 def _captured_log() -> Iterator[list[str]]:
     """Capture the credential plugin errors that the library sends to the root logger."""
-    said: list[str] = []
+    messages: list[str] = []
 
     def keep(record: logging.LogRecord) -> bool:
         if record.module != "kube_config":
             return True
-        said.append(" ".join(record.getMessage().split()))
+        messages.append(" ".join(record.getMessage().split()))
         return False
 
     root = logging.getLogger()
     root.addFilter(keep)
     try:
-        yield said
+        yield messages
     finally:
         root.removeFilter(keep)
 
@@ -157,10 +157,10 @@ def _header(settings: client.Configuration) -> str | None:
     this allows a trailing newline in a token file.
     """
     value = (settings.get_api_key_with_prefix("BearerToken", "authorization") or "").strip()
-    return value if _fits(value) else None
+    return value if _is_header_value(value) else None
 
 
-def _fits(value: str) -> bool:
+def _is_header_value(value: str) -> bool:
     return value.isascii() and value.isprintable()
 
 

@@ -27,43 +27,43 @@ class _KubeconfigError(Exception):
     """A problem, worded to follow `the kubeconfig`."""
 
 
-def kubeconfig_fault(named: str, context: str = "") -> str:
+def kubeconfig_fault(paths: str, context: str = "") -> str:
     """Return why a kubeconfig is unusable, worded to follow `the kubeconfig`.
 
     Args:
-        named: one path, or several with colons between them, as in $KUBECONFIG.
+        paths: one path, or several with colons between them, as in $KUBECONFIG.
         context: the context to use, the current one unless given.
     """
     try:
-        _judge(*_read_all(named, context))
-    except _KubeconfigError as wrong:
-        return str(wrong)
+        _validate(*_read_all(paths, context))
+    except _KubeconfigError as error:
+        return str(error)
     return (
-        f"{named} cannot be used: compare the user and the cluster of its current context with "
+        f"{paths} cannot be used: compare the user and the cluster of its current context with "
         "the documentation of kubeconfig files"
     )
 
 
-def context_namespace(named: str, context: str = "") -> str:
+def context_namespace(paths: str, context: str = "") -> str:
     """Return the namespace of a usable kubeconfig's context, "" where it names none."""
     try:
-        _, merged = _read_all(named, context)
-        _, found = _find(named, merged, "contexts", merged.get("current-context", ""))
+        _, merged = _read_all(paths, context)
+        _, found = _find(paths, merged, "contexts", merged.get("current-context", ""))
     except _KubeconfigError:  # the library accepted the file, so assume no namespace
         return ""
     return str(found.get("namespace") or "")
 
 
-def plugin_fault(named: str, said: str, context: str = "") -> str:
+def plugin_fault(paths: str, output: str, context: str = "") -> str:
     """Return why the credential plugin gave no credential; "" if there is no plugin.
 
     Args:
-        named: as for `kubeconfig_fault`.
-        said: the plugin's error output.
+        paths: as for `kubeconfig_fault`.
+        output: the plugin's error output.
         context: as for `kubeconfig_fault`.
     """
     try:
-        where, user = _judge(*_read_all(named, context))
+        where, user = _validate(*_read_all(paths, context))
     except _KubeconfigError:  # the library accepted the file, so it just has no user
         return ""
     plugin = user.get("exec")
@@ -75,15 +75,15 @@ def plugin_fault(named: str, said: str, context: str = "") -> str:
     if shutil.which(program) is None:
         hint = " ".join(str(plugin.get("installHint") or "install it").split())
         return f"{where} needs the credential plugin {command!r}, which is not installed: {hint}"
-    return f"{where} has the credential plugin {command!r}, which gave no credential: {said}"
+    return f"{where} has the credential plugin {command!r}, which gave no credential: {output}"
 
 
-def _read_all(named: str, context: str) -> tuple[str, Mapping[str, Any]]:
+def _read_all(paths: str, context: str) -> tuple[str, Mapping[str, Any]]:
     """Return the last existing file and the merged content of all files."""
-    files = [Path(path).expanduser() for path in named.split(os.pathsep) if path]
+    files = [Path(path).expanduser() for path in paths.split(os.pathsep) if path]
     present = [str(file) for file in files if os.path.lexists(file)]
     if not present:
-        raise _KubeconfigError(f"{named} does not exist: name one that does")
+        raise _KubeconfigError(f"{paths} does not exist: name one that does")
     merged: dict[str, Any] = {}
     for file in present:
         _merge(merged, file, _read(file))
@@ -140,7 +140,7 @@ def _entries(file: str, key: str, listed: object) -> Iterator[tuple[str, Mapping
         yield name, entry
 
 
-def _judge(file: str, merged: Mapping[str, Any]) -> tuple[str, Mapping[str, Any]]:
+def _validate(file: str, merged: Mapping[str, Any]) -> tuple[str, Mapping[str, Any]]:
     """Validate the current context; return the file that defines its user, and the user."""
     current = merged.get("current-context")
     if not isinstance(current, str) or not current:
@@ -160,9 +160,9 @@ def _judge(file: str, merged: Mapping[str, Any]) -> tuple[str, Mapping[str, Any]
         raise _KubeconfigError(
             f"{where} is wrong at `server` of the cluster {context['cluster']!r}: it {fault}"
         )
-    _judge_files(where, cluster)
+    _validate_files(where, cluster)
     where, user = _find(where, merged, "users", context["user"])
-    _judge_files(where, user)
+    _validate_files(where, user)
     return where, user
 
 
@@ -175,7 +175,7 @@ def _find(
     return found
 
 
-def _judge_files(file: str, entry: Mapping[str, Any]) -> None:
+def _validate_files(file: str, entry: Mapping[str, Any]) -> None:
     """Validate an entry's file references and inline data."""
     for key in (*_FILES, *_DATA, "token"):
         if key in entry and not isinstance(entry[key], str):

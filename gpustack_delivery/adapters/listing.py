@@ -18,7 +18,7 @@ class Tree:
     def __init__(self) -> None:
         self.files: list[ManifestEntry] = []
         self._folders: set[str] = set()
-        self._opened: set[str] = set()
+        self._populated: set[str] = set()
         self._counted = 0
 
     def to_list(self) -> Iterator[str]:
@@ -28,11 +28,11 @@ class Tree:
             HubFault: the caller listed a folder and found nothing in it.
         """
         yield ""
-        while waiting := sorted(self._folders - self._opened):
+        while waiting := sorted(self._folders - self._populated):
             for folder in waiting:
-                if folder not in self._opened:  # an earlier listing may have included it
+                if folder not in self._populated:  # an earlier listing may have included it
                     yield folder
-                if folder not in self._opened:
+                if folder not in self._populated:
                     raise unavailable(
                         f"the hub names the folder {folder!a:.200} but lists no file in it"
                     )
@@ -49,18 +49,18 @@ class Tree:
 
     def add_file(self, entry: ManifestEntry, listed: str) -> None:
         """Add a file from the listing of the folder `listed`."""
-        self._open_above(entry.path, listed)
+        self._mark_ancestors(entry.path, listed)
         self.files.append(entry)
 
     def add_folder(self, path: str, listed: str) -> None:
         """Add a folder from the listing of the folder `listed`."""
-        self._open_above(path, listed)
+        self._mark_ancestors(path, listed)
         self._folders.add(path)
 
-    def _open_above(self, path: str, listed: str) -> None:
+    def _mark_ancestors(self, path: str, listed: str) -> None:
         if listed and not path.startswith(f"{listed}/"):
             raise unavailable(f"the hub cannot list the folder {listed!a:.200} by itself")
         while path := path.rpartition("/")[0]:
-            if path in self._opened:
+            if path in self._populated:
                 break
-            self._opened.add(path)
+            self._populated.add(path)

@@ -23,11 +23,11 @@ from gpustack_delivery.adapters.git_refs import advertised_commit
 from gpustack_delivery.adapters.http import CredentialFault, Http, HttpResponse
 from gpustack_delivery.adapters.hub_api import (
     INACCESSIBLE,
-    ask_for_head,
     call,
     checked_endpoint,
     decode,
     escaped_repository,
+    head_file,
     invalid,
     is_commit,
     revision_not_found,
@@ -71,15 +71,15 @@ class ModelScope:
         commits = data.get("Commit")
         if not isinstance(commits, list) or not commits:
             raise revision_not_found()
-        said = commits[0].get("Id") if isinstance(commits[0], dict) else None
-        if not is_commit(said):
+        commit = commits[0].get("Id") if isinstance(commits[0], dict) else None
+        if not is_commit(commit):
             raise unavailable("the hub answered without a full commit")
         git = advertised_commit(
             self._http, f"{self._endpoint}/{escaped_repository(repository)}.git", revision, token
         )
-        if git != said:
-            raise unavailable(f"the hub names commit {said}, git names {git}")
-        return str(said)
+        if git != commit:
+            raise unavailable(f"the hub names commit {commit}, git names {git}")
+        return str(commit)
 
     def list_tree(
         self, repository: str, commit: str, token: Token | None
@@ -88,9 +88,9 @@ class ModelScope:
         tree = Tree()
         for folder in tree.to_list():
             try:
-                items = self._items(repository, commit, token, folder, deep=True)
+                items = self._items(repository, commit, token, folder, recursive=True)
                 if len(items) >= PAGE_ENTRIES:
-                    items = self._items(repository, commit, token, folder, deep=False)
+                    items = self._items(repository, commit, token, folder, recursive=False)
             except HubFault as fault:
                 if folder and fault.reason is ResolutionReason.ACCESS_DENIED:
                     # Not a denial: an earlier request with this credential succeeded.
@@ -108,30 +108,30 @@ class ModelScope:
 
     def probe(self, repository: str, commit: str, token: Token | None) -> None:
         """Check download access with a HEAD of one file, following no redirect."""
-        items = self._items(repository, commit, token, "", deep=False)
+        items = self._items(repository, commit, token, "", recursive=False)
         paths = [_path(item) for item in items if _kind(item) == "blob"]
         if not paths:
             paths = [entry.path for entry in self.list_tree(repository, commit, token)]
         if not paths:
             raise HubFault(ResolutionReason.EMPTY_MANIFEST, "the commit holds no file")
         url = self.file_url(repository, commit, min(paths))
-        answer = ask_for_head(self._http, url, token)
-        if answer.status != 200 and not 300 <= answer.status < 400:
-            raise _refusal(answer)
+        response = head_file(self._http, url, token)
+        if response.status != 200 and not 300 <= response.status < 400:
+            raise _refusal(response)
 
     def accepts(self, token: Token) -> bool:
         """Return whether the token is valid."""
         try:
             url = f"{self._endpoint}/openapi/v1/users/me"
-            answer = call(self._http, "GET", url, token, follow=False)
+            response = call(self._http, "GET", url, token, follow=False)
         except HubFault as fault:
             if isinstance(fault.__cause__, CredentialFault):
                 return False
             raise
-        if answer.status in {401, 403}:
+        if response.status in {401, 403}:
             return False
-        if answer.status != 200:
-            raise unexpected_response(answer, f"HTTP {answer.status}")
+        if response.status != 200:
+            raise unexpected_response(response, f"HTTP {response.status}")
         return True
 
     def file_url(self, repository: str, commit: str, path: str) -> str:
@@ -143,12 +143,12 @@ class ModelScope:
         return f"{self._endpoint}/api/v1/models/{escaped_repository(repository)}"
 
     def _items(
-        self, repository: str, commit: str, token: Token | None, root: str, *, deep: bool
+        self, repository: str, commit: str, token: Token | None, root: str, *, recursive: bool
     ) -> list[Any]:
         query = {"Revision": commit}
         if root:
             query["Root"] = root
-        if deep:
+        if recursive:
             query["Recursive"] = "true"
         encoded = urlencode(query, errors="surrogatepass")
         data = self._data(f"{self._model(repository)}/repo/files?{encoded}", token)
@@ -160,35 +160,35 @@ class ModelScope:
         return items
 
     def _data(self, url: str, token: Token | None) -> dict[str, Any]:
-        answer = call(self._http, "GET", url, token)
-        if answer.status != 200:
-            raise _refusal(answer)
-        envelope = decode(answer, dict)
-        if _code(answer) != 200:
-            raise _refusal(answer)
+        response = call(self._http, "GET", url, token)
+        if response.status != 200:
+            raise _refusal(response)
+        envelope = decode(response, dict)
+        if _code(response) != 200:
+            raise _refusal(response)
         data = envelope.get("Data")
         if not isinstance(data, dict):
             raise unavailable("the hub's answer holds no data")
         return data
 
 
-def _code(answer: HttpResponse) -> int:
+def _code(response: HttpResponse) -> int:
     """Return the envelope's code, 0 when there is no envelope."""
     try:
-        code = json.loads(answer.body)["Code"]
+        code = json.loads(response.body)["Code"]
     except (ValueError, TypeError, KeyError, RecursionError):
         return 0
     return code if type(code) is int else 0
 
 
-def _refusal(answer: HttpResponse) -> HubFault:
-    code = _code(answer)
-    said = f"HTTP {answer.status}, code {code}" if code else f"HTTP {answer.status}"
+def _refusal(response: HttpResponse) -> HubFault:
+    code = _code(response)
+    status_text = f"HTTP {response.status}, code {code}" if code else f"HTTP {response.status}"
     if code == _NO_REVISION:
         return revision_not_found()
-    if code in _NO_ACCESS or answer.status in {401, 403, 404}:
-        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {said}")
-    return unexpected_response(answer, said)
+    if code in _NO_ACCESS or response.status in {401, 403, 404}:
+        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {status_text}")
+    return unexpected_response(response, status_text)
 
 
 def _kind(item: Any) -> str:

@@ -21,17 +21,17 @@ _LINK: Final = re.compile(r"<([^<>]*)>([^<]*)")
 _NEXT: Final = re.compile(r';\s*rel\s*=\s*"?([^";]*)"?', re.IGNORECASE)
 
 
-def next_page(endpoint: str, answer: HttpResponse) -> str:
+def next_page(endpoint: str, response: HttpResponse) -> str:
     """Return the URL of the next page, or "" after the last one.
 
     Raises:
         HubFault: the link cannot be read, or leads to another host.
     """
-    target = _next_link(answer.headers.get("Link", ""))
+    target = _next_link(response.headers.get("Link", ""))
     if not target:
         return ""
     try:
-        url = urljoin(answer.url, target)
+        url = urljoin(response.url, target)
         own = same_place(endpoint, url) and urlsplit(endpoint).scheme == urlsplit(url).scheme
         known = urlsplit(url).hostname in _PUBLIC | {urlsplit(endpoint).hostname}
     except (ValueError, KeyError):

@@ -13,7 +13,7 @@ import ssl
 from contextlib import closing
 from typing import Final
 
-from gpustack_delivery.adapters.deadlines import DeadlineResponse, due_in
+from gpustack_delivery.adapters.deadlines import DeadlineResponse, deadline_in
 from gpustack_delivery.errors import HostFault
 
 PATH: Final = "/model/downloads"
@@ -40,7 +40,7 @@ class PluginPort:
         )
         connection.response_class = DeadlineResponse
         try:
-            with closing(connection), due_in(timeout_seconds):
+            with closing(connection), deadline_in(timeout_seconds):
                 connection.request("GET", PATH, headers={"Accept": "application/json"})
                 response = connection.getresponse()
                 if response.status != 200:

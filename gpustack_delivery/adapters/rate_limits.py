@@ -18,13 +18,13 @@ from urllib.parse import urlsplit
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 
-LONGEST_SECONDS: Final = 3600.0
+MAX_PAUSE_SECONDS: Final = 3600.0
 """The cap on the pause that a server can ask for."""
 
 _PARAMETER: Final = re.compile(r"\b(r|t|remaining|reset)\s*=\s*(\d{1,12})\b")
 _SECONDS: Final = re.compile(r'[\s"]*(\d{1,20}(?:\.\d+)?)\s*s?[\s"]*(?:,.*)?')
 _EPOCH: Final = 10**9  # a larger reset value is a Unix time, not a duration
-_SPENT: Final = 429
+_TOO_MANY_REQUESTS: Final = 429
 
 
 def asked_pause(headers: Mapping[str, str], now: float) -> float:
@@ -39,7 +39,7 @@ def asked_pause(headers: Mapping[str, str], now: float) -> float:
     ends = [int(end) + 1.0 for left, end in _windows(headers) if int(left) == 0]
     windows = [end - sent if end > _EPOCH else end for end in ends]
     seconds = max(windows) if windows else _retry_after(headers.get("Retry-After"), sent)
-    return min(max(seconds, 0.0), LONGEST_SECONDS)
+    return min(max(seconds, 0.0), MAX_PAUSE_SECONDS)
 
 
 def _windows(headers: Mapping[str, str]) -> Iterator[tuple[str, str]]:
@@ -82,7 +82,7 @@ class RateLimits:
 
     def left(self, url: str, token: Token | None) -> float:
         """Return the seconds until a request to a URL is allowed, or 0."""
-        key = _counted_as(url, token)
+        key = _bucket(url, token)
         with self._lock:
             left = self._until.get(key, 0.0) - self._clock.monotonic()
             if left <= 0:
@@ -95,13 +95,13 @@ class RateLimits:
         """Record a response and return how many seconds it asks the client to wait."""
         seconds = asked_pause(headers, self._clock.now())
         # Except on a 429, Retry-After applies only to the request that got it.
-        if seconds and (status == _SPENT or "Retry-After" not in headers):
+        if seconds and (status == _TOO_MANY_REQUESTS or "Retry-After" not in headers):
             with self._lock:
-                self._until[_counted_as(url, token)] = self._clock.monotonic() + seconds
+                self._until[_bucket(url, token)] = self._clock.monotonic() + seconds
         return seconds
 
 
-def _counted_as(url: str, token: Token | None) -> tuple[str, bool, int]:
+def _bucket(url: str, token: Token | None) -> tuple[str, bool, int]:
     """Return a request's rate limit bucket: server, API or download, and credential."""
     parts = urlsplit(url)
     return parts.netloc, "/api/" in parts.path, hash(token)

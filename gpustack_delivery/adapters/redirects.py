@@ -18,7 +18,7 @@ MAX_REDIRECTS: Final = 10
 _STATUSES: Final = frozenset({301, 302, 303, 307, 308})
 _PORTS: Final = {"http": 80, "https": 443}
 _ASCII: Final = "".join(chr(code) for code in range(0x21, 0x7F))
-_SAME_HUB: Final = {
+_HUB_ALIASES: Final = {
     "hf.co": "huggingface.co",
     "modelscope.cn": "www.modelscope.cn",
     "modelscope.ai": "www.modelscope.ai",
@@ -81,10 +81,10 @@ def same_place(before: str, after: str) -> bool:
         return False
     if old.scheme == "http" and new.scheme == "https" and old.port is None:
         old = old._replace(scheme="https")  # an upgrade on the default ports, as in `requests`
-    return _place(old) == _place(new)
+    return _host_and_port(old) == _host_and_port(new)
 
 
-def _place(parts: SplitResult) -> tuple[str | None, int]:
+def _host_and_port(parts: SplitResult) -> tuple[str | None, int]:
     """Return host and port; hub aliases apply only to https, which authenticates the host."""
     host, port = parts.hostname, parts.port or _PORTS[parts.scheme]
-    return (_SAME_HUB.get(host or "", host) if parts.scheme == "https" else host), port
+    return (_HUB_ALIASES.get(host or "", host) if parts.scheme == "https" else host), port

@@ -21,7 +21,7 @@ from typing import Final
 from gpustack_delivery.adapters.host import SystemClock
 from gpustack_delivery.waiting import wait_until
 
-ORDERLY_SECONDS: Final = 5.0
+GRACE_SECONDS: Final = 5.0
 _SIGNALS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
 _clock: Final = SystemClock()  # the termination grace period is real time
 
@@ -43,7 +43,7 @@ class Shutdown:
         self.on_signal: Callable[[], None] = _nothing
         self.on_timeout: Callable[[], None] = _nothing
         self._changed = threading.Condition()
-        self.requested = self._over = False
+        self.requested = self._closed = False
         self._thread = threading.Thread(target=self._listen, name="shutdown", daemon=True)
 
     def start(self) -> None:
@@ -59,7 +59,7 @@ class Shutdown:
     def close(self) -> None:
         """Stop the signal thread."""
         with self._changed:
-            self._over = True
+            self._closed = True
             self._changed.notify_all()
             if not self.requested:  # the thread is alive, and cannot exit while we hold the lock
                 signal.pthread_kill(self._thread.ident or 0, signal.SIGTERM)
@@ -68,14 +68,14 @@ class Shutdown:
     def _listen(self) -> None:
         signal.sigwait(_SIGNALS)
         with self._changed:
-            if self._over:
+            if self._closed:
                 return
             self.requested = True
             self._changed.notify_all()
         self.on_signal()
-        deadline = _clock.monotonic() + ORDERLY_SECONDS
+        deadline = _clock.monotonic() + GRACE_SECONDS
         with self._changed:
-            if wait_until(_clock, self._changed, lambda: self._over, deadline):
+            if wait_until(_clock, self._changed, lambda: self._closed, deadline):
                 return
         self.on_timeout()
 

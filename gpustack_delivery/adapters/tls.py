@@ -20,7 +20,7 @@ _CAUSES: Final = {
 }
 
 
-def accept_usual(context: ssl.SSLContext) -> ssl.SSLContext:
+def relax_verification(context: ssl.SSLContext) -> ssl.SSLContext:
     """Turn strict mode off, trust an intermediate CA without its root, and return the context."""
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

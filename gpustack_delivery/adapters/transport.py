@@ -20,7 +20,7 @@ from urllib.parse import unquote, urlsplit
 
 from gpustack_delivery.adapters.open_requests import TlsSocket
 from gpustack_delivery.adapters.redirects import RedirectChain
-from gpustack_delivery.adapters.tls import accept_usual, certificate_fault
+from gpustack_delivery.adapters.tls import certificate_fault, relax_verification
 from gpustack_delivery.errors import ConfigurationFault, Fault
 from gpustack_delivery.httpd.pem import read_certificates
 
@@ -29,7 +29,7 @@ _MODEL_SCOPE: Final = "/api/v1/models/"
 _BREAKS_COOKIE: Final = re.compile(r'[",;\\]')
 
 
-_MEANINGS: Final = {
+_STATUS_HINTS: Final = {
     402: "the account must pay first, or has used up what it may download",
     405: "the server does not know this call",
     429: "the rate limit is used up",
@@ -37,9 +37,9 @@ _MEANINGS: Final = {
 }
 
 
-def explained(status: int, said: str) -> str:
+def explained(status: int, message: str) -> str:
     """Prefix a message with the meaning of its status code, if that is not obvious."""
-    return ", ".join(filter(None, (_MEANINGS.get(status), said)))
+    return ", ".join(filter(None, (_STATUS_HINTS.get(status), message)))
 
 
 class TransportFault(Fault):
@@ -117,7 +117,7 @@ def tls_context(ca_pem: str, *, verify: bool) -> ssl.SSLContext:
     Raises:
         ConfigurationFault: the bundle holds no certificate, or a damaged one.
     """
-    context = accept_usual(ssl.create_default_context())
+    context = relax_verification(ssl.create_default_context())
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.sslsocket_class = TlsSocket
     if ca_pem:
@@ -133,29 +133,31 @@ def tls_context(ca_pem: str, *, verify: bool) -> ssl.SSLContext:
 
 def transport_fault(error: Exception) -> TransportFault:
     """Summarize a transport error; the detail has only class names and errno codes."""
-    kinds = list(_causes(error))
-    names = [type(kind).__name__ for kind in kinds]
-    refused = next((kind for kind in kinds if isinstance(kind, ssl.SSLCertVerificationError)), None)
+    causes = list(_causes(error))
+    names = [type(cause).__name__ for cause in causes]
+    refused = next(
+        (cause for cause in causes if isinstance(cause, ssl.SSLCertVerificationError)), None
+    )
     codes = [
-        errno.errorcode.get(kind.errno or 0, "") for kind in kinds if isinstance(kind, OSError)
+        errno.errorcode.get(cause.errno or 0, "") for cause in causes if isinstance(cause, OSError)
     ]
     if not _TIMEOUTS.isdisjoint(names):
-        words = "a timeout"
+        summary = "a timeout"
     elif refused is not None:
-        words = certificate_fault(refused)
+        summary = certificate_fault(refused)
     elif "SSLError" in names:
-        words = "a TLS failure"
-    elif any(isinstance(kind, socket.gaierror) for kind in kinds):
-        words = "a host name that cannot be resolved"
-    elif any(isinstance(kind, ConnectionRefusedError) for kind in kinds):
-        words = "a connection that was refused"
+        summary = "a TLS failure"
+    elif any(isinstance(cause, socket.gaierror) for cause in causes):
+        summary = "a host name that cannot be resolved"
+    elif any(isinstance(cause, ConnectionRefusedError) for cause in causes):
+        summary = "a connection that was refused"
     else:
-        words = "a connection failure"
+        summary = "a connection failure"
     if "ProxyError" in names:
-        refusals = filter(None, (_REFUSED_TUNNEL.match(str(kind)) for kind in kinds))
-        answer = next(refusals, None)
-        words = f"the proxy answered HTTP {answer[1]}" if answer else f"the proxy: {words}"
-    return TransportFault(words, detail=" ".join([">".join(names), *filter(None, codes)]))
+        refusals = filter(None, (_REFUSED_TUNNEL.match(str(cause)) for cause in causes))
+        tunnel = next(refusals, None)
+        summary = f"the proxy answered HTTP {tunnel[1]}" if tunnel else f"the proxy: {summary}"
+    return TransportFault(summary, detail=" ".join([">".join(names), *filter(None, codes)]))
 
 
 # http.client reports a proxy's status only in this message; the rest of it is untrusted.

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from gpustack_delivery.decisions.configuration import winner
 from gpustack_delivery.decisions.messages import INVALID_SELECTOR, abbreviate
-from gpustack_delivery.decisions.settings import LEAST_BANDWIDTH
+from gpustack_delivery.decisions.settings import MIN_PLAUSIBLE_BANDWIDTH
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition, assign
 from gpustack_delivery.vocabulary.node_store import NodeModelStore, NodeStoreSpec
 from gpustack_delivery.vocabulary.stores import (
@@ -105,7 +105,7 @@ def _ready(store: ModelStore, matched: int, lost: set[str], pending: Sequence[st
         return Condition(READY, FALSE, "Applying", f"{message}: {abbreviate(pending)}")
     message = f"its nodes, {matched} in all, have the overrides"
     speed = store.spec.bytes_per_second or 0
-    if 0 < speed < LEAST_BANDWIDTH:
+    if 0 < speed < MIN_PLAUSIBLE_BANDWIDTH:
         message += f"; each downloads {speed} bytes per second: 100 MiB are 104857600"
     return Condition(READY, TRUE, "Applied", message)
 

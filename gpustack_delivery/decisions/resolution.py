@@ -202,7 +202,7 @@ def conclude(
         if keeps_refused and public and status.resolved and outcome.reason in _KEEPABLE:
             return _keep(status, outcome, now)
         return _refused(spec, status, outcome, now, interval_seconds)
-    resolved = status.resolved or _first_facts(outcome, now)
+    resolved = status.resolved or _first_resolution(outcome, now)
     if resolved.digest_source is DigestSource.HUB:
         resolved = replace(resolved, last_validated_time=float(int(now)))
     again = interval_seconds if isinstance(spec.source, HubSource) else None
@@ -220,7 +220,7 @@ def announce(artifact: ModelArtifact, now: float) -> ArtifactStatus:
     return with_resolved(status, UNKNOWN, "Resolving", "the source has not been asked yet", now)
 
 
-def _first_facts(outcome: ResolvedRevision | StepSuccess, now: float) -> Resolved:
+def _first_resolution(outcome: ResolvedRevision | StepSuccess, now: float) -> Resolved:
     if isinstance(outcome, StepSuccess):
         return Resolved(resolved_time=float(int(now)))
     return Resolved(

@@ -39,7 +39,7 @@ MAX_HIGH_PERCENT: Final = 95
 MAX_CONCURRENCY: Final = 64
 MIN_INTERVAL_SECONDS: Final = 60.0
 _MAX_BYTES: Final = 2**63 - 1
-LEAST_BANDWIDTH: Final = 2**16  # at which a model of one GB takes four hours
+MIN_PLAUSIBLE_BANDWIDTH: Final = 2**16  # at which a model of one GB takes four hours
 _PAGE_OF_HUB: Final = re.compile(
     r"/api/(?:models|v1)\b|/[{%$]|/[^/]+/[^/]+/(?:tree|blob|resolve|summary)\b"
 )
@@ -114,7 +114,7 @@ def parse_bandwidth(text: str) -> int:
         amount = quantity.parse(text)
     except ValueError:
         raise ValueError("must be a quantity of bytes per second such as 200Mi, or 0") from None
-    whole = amount.denominator == 1 or amount > LEAST_BANDWIDTH  # 0.1Gi is as good as whole
+    whole = amount.denominator == 1 or amount > MIN_PLAUSIBLE_BANDWIDTH  # 0.1Gi is as good as whole
     if amount < 0 or not whole or amount > _MAX_BYTES:
         thousandth = "; m is a thousandth, M a million" if text.endswith("m") else ""
         raise ValueError(f"must be a whole number of bytes per second, not negative{thousandth}")
@@ -155,7 +155,7 @@ _PARSERS: Final[Mapping[settings.Setting, Callable[[str], object]]] = {
 
 def _check_bandwidth(text: str) -> str:
     speed = parse_bandwidth(text)
-    if not 0 < speed < LEAST_BANDWIDTH:
+    if not 0 < speed < MIN_PLAUSIBLE_BANDWIDTH:
         return ""
     return f"would be {speed} bytes per second: write 100Mi for 100 MiB per second, 0 for no limit"
 

@@ -16,8 +16,8 @@ from unicodedata import normalize
 
 from gpustack_delivery.vocabulary.patterns import Patterns, matches
 
-_MOST_NAMED: Final = 8
-_MOST_PATHS: Final = 2_000  # suggestions are tested against this many paths
+_MAX_REPORTED: Final = 8
+_MAX_PATHS: Final = 2_000  # suggestions are tested against this many paths
 _SEPARATORS: Final = re.compile(r"[\s,;|]+")
 _BRACES: Final = re.compile(r"\{([^{}]*)\}")
 _QUOTES: Final = "'\"`\u2018\u2019\u201c\u201d\ufeff\u200b"
@@ -29,8 +29,8 @@ def describe_unused(patterns: Patterns, paths: Sequence[str]) -> str:
 
     Ignore patterns are tested against all paths, whether allowed or not.
     """
-    found = [*islice(_describe_each(patterns, paths), _MOST_NAMED + 1)]
-    return "; ".join(found[:_MOST_NAMED] + ["and more"] * (len(found) > _MOST_NAMED))
+    found = [*islice(_describe_each(patterns, paths), _MAX_REPORTED + 1)]
+    return "; ".join(found[:_MAX_REPORTED] + ["and more"] * (len(found) > _MAX_REPORTED))
 
 
 def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
@@ -49,12 +49,12 @@ def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
     """Return a warning about one pattern, or ""."""
     if _matches_any(pattern, paths):
         return _describe_missed_root(pattern, paths, listed)
-    some = paths[:_MOST_PATHS]
+    some = paths[:_MAX_PATHS]
     if pattern.startswith("!"):
         return "matches no file: a ! in front makes no exception"
-    for meant in _near(pattern):
-        if all(_matches_any(one, some) for one in meant):
-            return f"matches no file: write {' and '.join(map(_quote, meant))}"
+    for correction in _corrections(pattern):
+        if all(_matches_any(one, some) for one in correction):
+            return f"matches no file: write {' and '.join(map(_quote, correction))}"
     folded = pattern.casefold()
     other_case = next((path for path in some if matches(folded, path.casefold())), "")
     return "matches no file" + (f": case counts, as in {_quote(other_case)}" if other_case else "")
@@ -71,7 +71,7 @@ def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[s
     return f"misses {_quote(found)}, which is in no folder: write {_quote(rest)}" if found else ""
 
 
-def _near(pattern: str) -> Iterator[Sequence[str]]:
+def _corrections(pattern: str) -> Iterator[Sequence[str]]:
     """Yield corrections for the syntax of other tools, the closest first."""
     plain = normalize("NFKC", pattern).strip().strip(_QUOTES).strip().replace("\\", "/")
     plain = re.sub(r"^(\.?/)+", "", plain)

@@ -174,10 +174,10 @@ def _send_measured(sock: socket.socket, pieces: Iterator[bytes], length: int | N
     for piece in pieces:
         sent += len(piece)
         if length is not None and sent > length:
-            raise IncompleteBody(f"it was to have {length} bytes and wanted to be longer")
+            raise IncompleteBody(f"it is longer than the declared {length} bytes")
         _send_piece(sock, piece)
     if length is not None and sent < length:
-        raise IncompleteBody(f"it was to have {length} bytes and ended after {sent}")
+        raise IncompleteBody(f"it ended after {sent} of the declared {length} bytes")
 
 
 def _copy_file(sock: socket.socket, part: FileSlice) -> None:
@@ -203,7 +203,7 @@ def _sendfile(sock: socket.socket, part: FileSlice) -> None:
             size = os.sendfile(target, source, offset, min(end - offset, _SENDFILE_BYTES))
         except BlockingIOError:
             if not writable.poll(None if timeout is None else timeout * 1000):
-                raise TimeoutError("the client takes nothing") from None
+                raise TimeoutError("the client stopped reading") from None
             continue
         if size == 0:
             raise IncompleteBody(f"its file ended {end - offset} bytes early")

@@ -25,7 +25,7 @@ from typing import Final, Self
 from gpustack_delivery.errors import HubFault, ResolutionReason
 
 HEADER: Final = "gpustack-manifest v1"
-MOST_BYTES: Final = (1 << 63) - 1
+MAX_TOTAL_BYTES: Final = (1 << 63) - 1
 """The largest integer in a Kubernetes object."""
 
 _FILE_DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}|gitsha1:[0-9a-f]{40}")
@@ -156,8 +156,8 @@ def _check(entry: ManifestEntry) -> None:
 
 
 def _check_layout(entries: list[ManifestEntry]) -> None:
-    if sum(entry.size_bytes for entry in entries) > MOST_BYTES:
-        raise _invalid(f"the files are more than {MOST_BYTES} bytes together")
+    if sum(entry.size_bytes for entry in entries) > MAX_TOTAL_BYTES:
+        raise _invalid(f"the files are more than {MAX_TOTAL_BYTES} bytes together")
     for one, next_one in pairwise(entries):
         if one.path == next_one.path:
             raise _invalid(f"the path {repr(one.path)[:200]} is listed twice")

@@ -20,7 +20,7 @@ from typing import Any, Final
 SECRET_NAME: Final = "gpustack-settings"  # noqa: S105 - an object's name
 _SEED_PREFIX: Final = "GPUSTACK_"
 # The service link variables that Kubernetes injects into Pods.
-_OF_A_SERVICE: Final = re.compile(r".*(_SERVICE_HOST|_SERVICE_PORT(_\w+)?|_PORT(_\d+_\w+)?)")
+_SERVICE_LINK: Final = re.compile(r".*(_SERVICE_HOST|_SERVICE_PORT(_\w+)?|_PORT(_\d+_\w+)?)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +153,7 @@ def read_unknown_seeds(variables: Iterable[str]) -> dict[str, Setting | None]:
     found: dict[str, Setting | None] = {}
     for variable in sorted(set(variables) - seeds):
         prefixed = variable.startswith(_SEED_PREFIX)
-        if prefixed and _OF_A_SERVICE.fullmatch(variable):
+        if prefixed and _SERVICE_LINK.fullmatch(variable):
             continue
         name = variable.removeprefix(_SEED_PREFIX).lower().replace("_", "-")
         near = get_close_matches(name, named, 1, 0.55 if prefixed else 0.95)

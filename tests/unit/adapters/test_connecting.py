@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.adapters import connecting
-from gpustack_delivery.adapters.connecting import connected
+from gpustack_delivery.adapters.connecting import open_connection
 from gpustack_delivery.adapters.http import Http, TransportFault
 from gpustack_delivery.adapters.open_requests import OpenRequest, tracked_by
 
@@ -25,23 +25,23 @@ class Host:
 
     def __init__(self, stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
         self._stack = stack
-        self.places: list[tuple[str, int]] = []
+        self.addresses: list[tuple[str, int]] = []
         monkeypatch.setattr(socket, "getaddrinfo", self._resolve)
 
     def _resolve(self, *_: object, **__: object) -> list[tuple[object, ...]]:
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", place) for place in self.places]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", place) for place in self.addresses]
 
     def closed(self) -> socket.socket:
         """Add an address that refuses connections until `listen` is called."""
         listener = self._stack.enter_context(socket.socket())
         listener.bind(("127.0.0.1", 0))
-        self.places.append(listener.getsockname())
+        self.addresses.append(listener.getsockname())
         return listener
 
     def good(self) -> int:
         """Add an address that accepts connections; return its port."""
         self.closed().listen()
-        return self.places[-1][1]
+        return self.addresses[-1][1]
 
     def dead(self) -> None:
         """Add an address that drops connections, because its backlog is full."""
@@ -49,20 +49,20 @@ class Host:
         for _ in range(4):
             filler = self._stack.enter_context(socket.socket())
             filler.settimeout(0.0)
-            filler.connect_ex(self.places[-1])
+            filler.connect_ex(self.addresses[-1])
 
 
 @pytest.fixture
 def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[Host]:
     """Return a host without addresses, and clear the remembered failures."""
-    monkeypatch.setattr(connecting, "_unreliable", connecting._Unreliable())
+    monkeypatch.setattr(connecting, "_failed_addresses", connecting._FailedAddresses())
     with ExitStack() as stack:
         yield Host(stack, monkeypatch)
 
 
-def reached(seconds: float | None = 60.0) -> int:
+def connected_port(seconds: float | None = 60.0) -> int:
     """Connect; return the port that answered."""
-    connection, address = connected((HOST, 1), seconds, ())
+    connection, address = open_connection((HOST, 1), seconds, ())
     with connection:
         assert connection.getpeername() == address
     return int(address[1])
@@ -77,9 +77,9 @@ def test_the_reachable_address_is_found_and_remembered(
     host.closed()
     host.dead()
     good = host.good()
-    assert reached(seconds) == good
-    monkeypatch.setattr(connecting, "NEXT_SECONDS", 3600.0)
-    assert reached(seconds) == good
+    assert connected_port(seconds) == good
+    monkeypatch.setattr(connecting, "ATTEMPT_DELAY_SECONDS", 3600.0)
+    assert connected_port(seconds) == good
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
@@ -90,7 +90,7 @@ def test_an_address_that_timed_out_is_tried_last(host: Host, scheme: str) -> Non
     for port in (*mute, *mute):
         with pytest.raises(TransportFault, match="a timeout"):
             http.call("GET", f"{scheme}://{HOST}/")
-        assert reached() != port
+        assert connected_port() != port
     http.close()
 
 
@@ -98,9 +98,9 @@ def test_a_failed_address_is_retried(host: Host) -> None:
     """A remembered failure only lowers an address's priority."""
     listener = host.closed()
     with pytest.raises(ConnectionRefusedError):
-        reached()
+        connected_port()
     listener.listen()
-    assert reached() == listener.getsockname()[1]
+    assert connected_port() == listener.getsockname()[1]
 
 
 def test_address_families_are_interleaved() -> None:
@@ -121,7 +121,7 @@ def test_all_addresses_share_one_timeout(host: Host, monkeypatch: pytest.MonkeyP
         host.dead()
     host.good()
     with pytest.raises(TimeoutError):
-        reached(60.0)
+        connected_port(60.0)
 
 
 def test_a_refusal_is_reported_rather_than_a_timeout(host: Host) -> None:
@@ -129,7 +129,7 @@ def test_a_refusal_is_reported_rather_than_a_timeout(host: Host) -> None:
     host.closed()
     host.dead()
     with pytest.raises(ConnectionRefusedError):
-        reached(0.5)
+        connected_port(0.5)
 
 
 def test_an_abort_ends_every_attempt(host: Host) -> None:
@@ -139,7 +139,7 @@ def test_an_abort_ends_every_attempt(host: Host) -> None:
     open_request = OpenRequest()
     threading.Timer(0.5, open_request.abort).start()
     with tracked_by(open_request), pytest.raises(OSError, match="aborted") as caught:
-        reached(None)
+        connected_port(None)
     assert caught.value.errno == errno.ECANCELED
 
 

@@ -124,10 +124,10 @@ def test_a_hung_mount_call_blocks_no_other(
             answering.wait()
         seen.append(paths[-1])
 
-    monkeypatch.setattr(host, "PATIENCE_SECONDS", 0.01)
+    monkeypatch.setattr(host, "LOCK_TIMEOUT_SECONDS", 0.01)
     monkeypatch.setattr(kernel, "attach_read_only", hanging)
     monkeypatch.setattr(kernel, "unmount", hanging)
-    monkeypatch.setattr(host, "_is_harmless", lambda target: True)
+    monkeypatch.setattr(host, "_has_required_flags", lambda target: True)
 
     def use(target: Path) -> None:
         if call == "unmount":

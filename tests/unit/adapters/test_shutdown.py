@@ -35,15 +35,15 @@ def test_repeated_signals_shut_down_once(number: signal.Signals) -> None:
 
 def test_on_timeout_runs_after_the_grace_period(monkeypatch: pytest.MonkeyPatch) -> None:
     """It does not run without a signal."""
-    monkeypatch.setattr(adapter, "ORDERLY_SECONDS", 0.0)
-    hurried = threading.Event()
+    monkeypatch.setattr(adapter, "GRACE_SECONDS", 0.0)
+    timed_out = threading.Event()
     with shutdown_signals() as shutdown:
-        shutdown.on_timeout = hurried.set
-    assert not hurried.is_set()
+        shutdown.on_timeout = timed_out.set
+    assert not timed_out.is_set()
     with shutdown_signals() as shutdown:
-        shutdown.on_timeout = hurried.set
+        shutdown.on_timeout = timed_out.set
         signal.pthread_kill(listener(), signal.SIGTERM)
-        eventually(hurried.is_set, "the timeout")
+        eventually(timed_out.is_set, "the timeout")
 
 
 def test_new_threads_block_the_signals() -> None:

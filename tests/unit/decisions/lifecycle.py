@@ -104,6 +104,6 @@ HEALTHY = "True/Resolved False/Healthy"
 
 def settled(**facts: Any) -> ArtifactLifecycle:
     """Return an artifact the hub resolved at 1000."""
-    life = ArtifactLifecycle(**facts).announce()
-    life.conclude(LISTING)
-    return life
+    lifecycle = ArtifactLifecycle(**facts).announce()
+    lifecycle.conclude(LISTING)
+    return lifecycle

@@ -24,11 +24,11 @@ TTL = {"ttlAfterLastUse": "48h"}
 FAILURE = entry(ModelState.FAILED, reason="DigestMismatch", message="a file differs")
 
 
-def survey(
-    *standings: TargetState, fault: str = "", of: ModelArtifact | None = None
+def summary(
+    *states: TargetState, fault: str = "", of: ModelArtifact | None = None
 ) -> TargetSummary:
     """Return targets n0, n1, … in these states."""
-    named = {f"n{number}": standing for number, standing in enumerate(standings)}
+    named = {f"n{number}": state for number, state in enumerate(states)}
     entries = {name: FAILURE for name, found in named.items() if found is FAILED}
     return TargetSummary(of or artifact(), named, entries, fault)
 
@@ -43,27 +43,27 @@ def condition(status: PrefetchStatus, kind: str) -> tuple[str, str, str]:
 @pytest.mark.parametrize(
     ("found", "progressing"),
     [
-        (survey(READY, READY), ("False", "Delivered", "2 of 2 nodes are ready")),
-        (survey(READY, LAPSED), ("False", "Delivered", "1 of 2 nodes are ready")),
-        (survey(READY, WAITING), ("True", "Delivering", "1 of 2 nodes are ready")),
-        (survey(READY, FAILED), ("True", "Delivering", "1 of 2 nodes are ready")),
-        (survey(fault="both"), ("False", "PlacementInvalid", "both")),
+        (summary(READY, READY), ("False", "Delivered", "2 of 2 nodes are ready")),
+        (summary(READY, LAPSED), ("False", "Delivered", "1 of 2 nodes are ready")),
+        (summary(READY, WAITING), ("True", "Delivering", "1 of 2 nodes are ready")),
+        (summary(READY, FAILED), ("True", "Delivering", "1 of 2 nodes are ready")),
+        (summary(fault="both"), ("False", "PlacementInvalid", "both")),
         (
-            survey(),
+            summary(),
             ("False", "NoTargets", "no node is a target; nothing is delivered until one is"),
         ),
         (
-            survey(WAITING, of=artifact(digest="", status="False")),
+            summary(WAITING, of=artifact(digest="", status="False")),
             ("True", "Delivering", "waiting for the ModelArtifact to resolve: Why"),
         ),
         (
-            survey(
+            summary(
                 WAITING, of=replace(artifact(), status=replace(artifact().status, conditions=()))
             ),
             ("True", "Delivering", "waiting for the ModelArtifact to resolve"),
         ),
         (
-            survey(WAITING, of=claimed()),
+            summary(WAITING, of=claimed()),
             (
                 "True",
                 "Delivering",
@@ -78,7 +78,7 @@ def test_progressing(found: TargetSummary, progressing: tuple[str, str, str]) ->
 
 
 @pytest.mark.parametrize(
-    ("min_ready", "standings", "reached"),
+    ("min_ready", "states", "reached"),
     [
         (0, (READY, READY), True),
         (0, (READY, WAITING), False),
@@ -88,10 +88,10 @@ def test_progressing(found: TargetSummary, progressing: tuple[str, str, str]) ->
         (0, (), False),
     ],
 )
-def test_available(min_ready: int, standings: tuple[TargetState, ...], *, reached: bool) -> None:
+def test_available(min_ready: int, states: tuple[TargetState, ...], *, reached: bool) -> None:
     """A minReady of 0 or above the target count means all; without targets it is unavailable."""
     status, reason, _ = condition(
-        describe(prefetch(minReady=min_ready), survey(*standings), NOW), "Available"
+        describe(prefetch(minReady=min_ready), summary(*states), NOW), "Available"
     )
     assert (status, reason) == (
         ("True", "MinReadyReached") if reached else ("False", "NotEnoughNodes")
@@ -110,18 +110,18 @@ def test_a_missing_artifact_shows_in_three_conditions() -> None:
 
 def test_degraded_names_nodes_and_reasons() -> None:
     """The message lists the first three failures and counts the rest."""
-    status = describe(prefetch(), survey(READY), NOW)
+    status = describe(prefetch(), summary(READY), NOW)
     assert condition(status, "Degraded")[:2] == ("False", "NoFailures")
-    one = condition(describe(prefetch(), survey(READY, FAILED), NOW), "Degraded")
+    one = condition(describe(prefetch(), summary(READY, FAILED), NOW), "Degraded")
     assert one == ("True", "NodeFailed", "n1: DigestMismatch: a file differs")
-    many = condition(describe(prefetch(), survey(*[FAILED] * 5), NOW), "Degraded")[2]
+    many = condition(describe(prefetch(), summary(*[FAILED] * 5), NOW), "Degraded")[2]
     assert many.endswith("n2: DigestMismatch: a file differs; and 2 more nodes")
     silent = TargetSummary(artifact(), {"n0": FAILED}, {"n0": entry(ModelState.FAILED)})
     assert condition(describe(prefetch(), silent, NOW), "Degraded")[2] == "n0: failed"
 
 
 @pytest.mark.parametrize(
-    ("spec", "standings", "status", "reason", "words"),
+    ("spec", "states", "status", "reason", "words"),
     [
         ({}, (READY, WAITING), "False", "NoLapsedCopies", "no copy lapsed"),
         ({}, (READY, LAPSED), "True", "RetentionTTLExpired", "1 of 2 target node copies lapsed"),
@@ -138,10 +138,10 @@ def test_degraded_names_nodes_and_reasons() -> None:
     ],
 )
 def test_lapsed(
-    spec: dict[str, Any], standings: tuple[TargetState, ...], status: str, reason: str, words: str
+    spec: dict[str, Any], states: tuple[TargetState, ...], status: str, reason: str, words: str
 ) -> None:
     """True only when the lapsed copies alone would close the gap."""
-    found = condition(describe(prefetch(retention=TTL, **spec), survey(*standings), NOW), "Lapsed")
+    found = condition(describe(prefetch(retention=TTL, **spec), summary(*states), NOW), "Lapsed")
     assert found[:2] == (status, reason)
     assert words in found[2]
 
@@ -150,8 +150,8 @@ def test_a_lapse_mentions_released_pins() -> None:
     """Only a pinned prefetch has any."""
 
     def message(*, pinned: bool) -> str:
-        wish = prefetch(retention={**TTL, "pinned": pinned})
-        return condition(describe(wish, survey(LAPSED), NOW), "Lapsed")[2]
+        subject = prefetch(retention={**TTL, "pinned": pinned})
+        return condition(describe(subject, summary(LAPSED), NOW), "Lapsed")[2]
 
     assert message(pinned=True).endswith("; their pins were released")
     assert "pins" not in message(pinned=False)
@@ -159,7 +159,7 @@ def test_a_lapse_mentions_released_pins() -> None:
 
 def test_counts_and_observed_generation() -> None:
     """Each target state has its own field in the status."""
-    status = describe(prefetch(), survey(READY, WAITING, WAITING, FAILED, LAPSED), NOW)
+    status = describe(prefetch(), summary(READY, WAITING, WAITING, FAILED, LAPSED), NOW)
     assert (status.desired_nodes, status.ready_nodes, status.downloading_nodes) == (5, 1, 2)
     assert (status.lapsed_nodes, status.observed_generation) == (("n4",), 1)
     assert ModelPrefetch.from_wire({"status": status.to_wire()}).status == status
@@ -167,6 +167,6 @@ def test_counts_and_observed_generation() -> None:
 
 def test_the_status_is_stable() -> None:
     """Transition times stay, so a prefetch at rest is not written."""
-    wish = prefetch()
-    status = describe(wish, survey(READY, FAILED), NOW)
-    assert describe(replace(wish, status=status), survey(READY, FAILED), NOW + 60) == status
+    subject = prefetch()
+    status = describe(subject, summary(READY, FAILED), NOW)
+    assert describe(replace(subject, status=status), summary(READY, FAILED), NOW + 60) == status

@@ -43,8 +43,8 @@ def artifact(source: Json = HUB, status: str = "True", reason: str = "Resolved")
 
 def patched(body: Json, found: ModelArtifact | None = None) -> Any:
     """Complete a Pod's only incomplete volume."""
-    (gap,) = incomplete_volumes(body)
-    return complete(gap, found or artifact(), "team-a")
+    (volume,) = incomplete_volumes(body)
+    return complete(volume, found or artifact(), "team-a")
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_a_volume_that_names_its_artifact_is_completed() -> None:
         {"op": "add", "path": f"{base}/volumeAttributes/artifactUID", "value": "u-1"},
         {"op": "add", "path": f"{base}/volumeAttributes/manifestDigest", "value": DIGEST},
     ]
-    assert [gap.index for gap in incomplete_volumes(pod(WHOLE, ALONE, ALONE))] == [2, 3]
+    assert [volume.index for volume in incomplete_volumes(pod(WHOLE, ALONE, ALONE))] == [2, 3]
 
 
 @pytest.mark.parametrize("missing", ["artifactUID", "manifestDigest"])
@@ -128,8 +128,8 @@ def test_an_artifact_that_cannot_be_mounted_is_refused_in_one_line(
 
 def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in() -> None:
     """Nothing is said about other namespaces."""
-    (gap,) = incomplete_volumes(pod(ALONE))
-    denial = complete(gap, None, "team-b")
+    (volume,) = incomplete_volumes(pod(ALONE))
+    denial = complete(volume, None, "team-b")
     assert isinstance(denial, Denial)
     assert denial.message.startswith("there is no ModelArtifact tiny in the Pod's namespace team-b")
 
@@ -137,8 +137,8 @@ def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in()
 @pytest.mark.parametrize("name", ["", "team-a/tiny", "../secrets/hub", "Tiny", "tiny\n"])
 def test_an_invalid_name_is_never_looked_up(name: str) -> None:
     """A path or an empty text in place of a name has a fault of its own."""
-    (gap,) = incomplete_volumes(pod({"artifact": name}))
-    fault = name_fault(gap)
+    (volume,) = incomplete_volumes(pod({"artifact": name}))
+    fault = name_fault(volume)
     assert fault is not None
     assert "without the namespace" in fault.message
     assert name_fault(incomplete_volumes(pod(ALONE))[0]) is None

@@ -93,9 +93,9 @@ def test_only_permanent_taints_are_tolerated() -> None:
         "ebs.csi.aws.com/agent-not-ready",
         "model.csi.gpustack.ai/agent-not-ready",
     )
-    unwell = [Taint(key, effect="NoSchedule") for key in keys]
+    transient = [Taint(key, effect="NoSchedule") for key in keys]
     keyed = Taint("spot", effect="NoExecute")
-    body = warm_up(prefetch(), "node-a", 1, rendering("image", DEDICATED, keyed, *unwell))
+    body = warm_up(prefetch(), "node-a", 1, rendering("image", DEDICATED, keyed, *transient))
     assert body["spec"]["tolerations"] == [
         {"key": "dedicated", "operator": "Equal", "value": "gpu", "effect": "NoSchedule"},
         {"key": "spot", "operator": "Equal", "effect": "NoExecute"},

@@ -22,7 +22,7 @@ from gpustack_delivery.vocabulary.selector import Selector
 from gpustack_delivery.vocabulary.stores import BindingSpec, StoreSpec
 from tests.unit.decisions.warm import DIGEST, OTHER
 
-GRANT: dict[str, Any] = {"storeRefs": [{"name": "a"}, {"name": "b"}], "quota": {"bytes": "1Gi"}}
+BINDING: dict[str, Any] = {"storeRefs": [{"name": "a"}, {"name": "b"}], "quota": {"bytes": "1Gi"}}
 SPEC = PrefetchSpec("model", "grant")
 ALLOWED = BindingSpec(("a",), 100, allow_pinned=True)
 NODES = {f"n{number}": {"pool": "gpu"} for number in range(5)} | {"cpu": {}}
@@ -48,7 +48,7 @@ def fields(denials: tuple[Denial, ...]) -> list[str]:
 )
 def test_a_binding_needs_stores_and_a_quota(change: dict[str, Any], wrong: list[str]) -> None:
     """It names at least one store, and its quota is positive."""
-    assert fields(validate_binding({**GRANT, **change})) == wrong
+    assert fields(validate_binding({**BINDING, **change})) == wrong
 
 
 def test_stores_must_exist() -> None:
@@ -70,7 +70,7 @@ def test_stores_must_exist() -> None:
 )
 def test_a_binding_never_shrinks(old: dict[str, Any], new: dict[str, Any], beginning: str) -> None:
     """Stores stay in their order, the budget does not fall, pinning is not taken back."""
-    (denial,) = validate_binding_update({**GRANT, **old}, {**GRANT, **new})
+    (denial,) = validate_binding_update({**BINDING, **old}, {**BINDING, **new})
     assert denial.message.startswith(beginning)
 
 
@@ -79,7 +79,7 @@ def test_a_binding_never_shrinks(old: dict[str, Any], new: dict[str, Any], begin
 )
 def test_a_binding_may_grow(new: dict[str, Any]) -> None:
     """Another spelling of the same budget is no change."""
-    assert validate_binding_update(GRANT, {**GRANT, **new}) == ()
+    assert validate_binding_update(BINDING, {**BINDING, **new}) == ()
 
 
 def test_an_invalid_prefetch_spec() -> None:
@@ -100,8 +100,8 @@ def test_references_in_order() -> None:
     refusing = BindingSpec(("a",), 100)
     nothing = validate_references(pinned, artifact_exists=False, binding=None)
     assert fields(nothing) == ["spec.artifactRef.name"]
-    no_grant = validate_references(pinned, artifact_exists=True, binding=None)
-    assert fields(no_grant) == ["spec.bindingRef.name"]
+    no_binding = validate_references(pinned, artifact_exists=True, binding=None)
+    assert fields(no_binding) == ["spec.bindingRef.name"]
     (denial,) = validate_references(pinned, artifact_exists=True, binding=refusing)
     assert denial.message.startswith("pinning is an admin-granted capability")
     assert validate_references(pinned, artifact_exists=True, binding=ALLOWED) == ()

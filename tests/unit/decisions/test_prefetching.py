@@ -155,8 +155,8 @@ def test_pods_of_ready_and_lapsed_targets_are_deleted() -> None:
     ready = plan(facts({"node-a": entry()}, pods), NOW)
     assert removed(ready) == ["pod-node-a-1"]
     old = entry(last_used_time=NOW - 100 * HOUR)
-    wish = prefetch(retention={"ttlAfterLastUse": "48h"})
-    lapsed = plan(facts({"node-a": old}, pods, prefetch=wish), NOW)
+    subject = prefetch(retention={"ttlAfterLastUse": "48h"})
+    lapsed = plan(facts({"node-a": old}, pods, prefetch=subject), NOW)
     assert removed(lapsed) == ["pod-node-a-1", "pod-node-a-2"]
 
 
@@ -212,10 +212,10 @@ def test_a_stalled_pod_on_a_ready_node_is_deleted() -> None:
 def test_pins_come_before_the_copy() -> None:
     """Every target is pinned from the start, whatever its entry says."""
     entries = {"node-b": entry(FAILED)}
-    wish = prefetch(retention=PINNED)
-    planned = plan(facts(entries, targets=NODES, prefetch=wish), NOW)
+    subject = prefetch(retention=PINNED)
+    planned = plan(facts(entries, targets=NODES, prefetch=subject), NOW)
     assert planned.pinned == frozenset(NODES)
-    assert pins(facts(entries, targets=NODES, prefetch=wish), NOW) == frozenset(NODES)
+    assert pins(facts(entries, targets=NODES, prefetch=subject), NOW) == frozenset(NODES)
 
 
 @pytest.mark.parametrize(
@@ -236,8 +236,8 @@ def test_a_pin_needs_retention_permission_and_digest(change: dict[str, Any]) -> 
 def test_a_revoked_artifact_keeps_its_pins() -> None:
     """A hub outage or a lost token does not release content."""
     revoked = artifact(status="False")
-    wish = prefetch(retention=PINNED)
-    assert pins(facts(prefetch=wish, artifact=revoked), NOW) == frozenset({"node-a"})
+    subject = prefetch(retention=PINNED)
+    assert pins(facts(prefetch=subject, artifact=revoked), NOW) == frozenset({"node-a"})
 
 
 @pytest.mark.parametrize(
@@ -254,8 +254,8 @@ def test_a_copy_lapses_an_hour_after_its_time(
 ) -> None:
     """The extra hour makes up for truncated times; mounted and never used copies stay."""
     last = None if used is None else NOW - used
-    wish = prefetch(retention={"pinned": True, "ttlAfterLastUse": "48h"})
-    planned = plan(facts({"node-a": entry(last_used_time=last, **more)}, prefetch=wish), NOW)
+    subject = prefetch(retention={"pinned": True, "ttlAfterLastUse": "48h"})
+    planned = plan(facts({"node-a": entry(last_used_time=last, **more)}, prefetch=subject), NOW)
     assert (planned.pinned == frozenset()) is lapsed
     assert (planned.status.lapsed_nodes == ("node-a",)) is lapsed
     assert planned.status.ready_nodes == (0 if lapsed else 1)
@@ -264,15 +264,15 @@ def test_a_copy_lapses_an_hour_after_its_time(
 
 def test_the_next_lapse_is_waited_for() -> None:
     """The earliest of all copies counts."""
-    wish = prefetch(retention={"ttlAfterLastUse": "1h"})
+    subject = prefetch(retention={"ttlAfterLastUse": "1h"})
     entries = {
         "node-a": entry(last_used_time=NOW),
         "node-b": entry(last_used_time=NOW - HOUR),
     }
-    assert plan(facts(entries, targets=NODES, prefetch=wish), NOW).requeue_seconds == HOUR
+    assert plan(facts(entries, targets=NODES, prefetch=subject), NOW).requeue_seconds == HOUR
 
 
-def remembering(generation: int = 1, **retention: Any) -> Any:
+def with_lapsed_node(generation: int = 1, **retention: Any) -> Any:
     """Return a prefetch whose status remembers a lapse under a generation."""
     status = {"observedGeneration": generation, "lapsedNodes": ["node-a"]}
     return prefetch(status=status, retention=retention)
@@ -280,23 +280,23 @@ def remembering(generation: int = 1, **retention: Any) -> Any:
 
 def test_a_lapsed_copy_that_was_collected_stays_lapsed() -> None:
     """It is not warmed again until somebody uses the content there."""
-    wish = remembering(ttlAfterLastUse="48h")
-    gone = plan(facts(prefetch=wish), NOW)
+    subject = with_lapsed_node(ttlAfterLastUse="48h")
+    gone = plan(facts(prefetch=subject), NOW)
     assert (gone.make, gone.status.lapsed_nodes) == ((), ("node-a",))
-    back = plan(facts({"node-a": entry(DOWNLOADING)}, prefetch=wish), NOW)
+    back = plan(facts({"node-a": entry(DOWNLOADING)}, prefetch=subject), NOW)
     assert back.status.lapsed_nodes == ()
 
 
 @pytest.mark.parametrize(
-    ("wish", "artifact_digest"),
+    ("subject", "artifact_digest"),
     [
-        (remembering(0, ttlAfterLastUse="48h"), DIGEST),
-        (remembering(), DIGEST),
-        (remembering(ttlAfterLastUse="48h"), ""),
+        (with_lapsed_node(0, ttlAfterLastUse="48h"), DIGEST),
+        (with_lapsed_node(), DIGEST),
+        (with_lapsed_node(ttlAfterLastUse="48h"), ""),
     ],
 )
-def test_a_lapse_is_reset_by_a_change(wish: Any, artifact_digest: str) -> None:
+def test_a_lapse_is_reset_by_a_change(subject: Any, artifact_digest: str) -> None:
     """A new generation, a removed TTL or an unresolved artifact clears `lapsedNodes`."""
-    planned = plan(facts(prefetch=wish, artifact=artifact(digest=artifact_digest)), NOW)
+    planned = plan(facts(prefetch=subject, artifact=artifact(digest=artifact_digest)), NOW)
     assert planned.status.lapsed_nodes == ()
     assert planned.status.downloading_nodes == 1

@@ -28,20 +28,20 @@ from tests.unit.decisions.lifecycle import (
 
 def test_announcement_comes_first() -> None:
     """Before any contact the artifact says that it is being resolved, and nothing else."""
-    life = ArtifactLifecycle()
-    assert life.plan().action is ResolutionAction.ANNOUNCE
-    life.announce()
-    assert life.condition_summary == "Unknown/Resolving"
-    assert life.artifact.status.observed_generation == 1
-    assert life.plan() == Step(ResolutionAction.RESOLVE)
+    lifecycle = ArtifactLifecycle()
+    assert lifecycle.plan().action is ResolutionAction.ANNOUNCE
+    lifecycle.announce()
+    assert lifecycle.condition_summary == "Unknown/Resolving"
+    assert lifecycle.artifact.status.observed_generation == 1
+    assert lifecycle.plan() == Step(ResolutionAction.RESOLVE)
 
 
 def test_first_resolution() -> None:
     """A listing becomes the resolution, healthy, to be checked again after the interval."""
-    life = settled()
-    assert life.condition_summary == HEALTHY
-    assert life.resolved == Resolved(1000, DIGEST, DigestSource.HUB, COMMIT, 10, 999, 1000)
-    assert life.plan() == Step(ResolutionAction.REST, wait_seconds=DAY)
+    lifecycle = settled()
+    assert lifecycle.condition_summary == HEALTHY
+    assert lifecycle.resolved == Resolved(1000, DIGEST, DigestSource.HUB, COMMIT, 10, 999, 1000)
+    assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=DAY)
 
 
 @pytest.mark.parametrize(
@@ -56,91 +56,93 @@ def test_first_resolution() -> None:
 )
 def test_first_refusal(verdict: ResolutionReason) -> None:
     """What the hub refuses at first is not resolved, and asked again in ten minutes."""
-    life = ArtifactLifecycle().announce()
-    conclusion = life.conclude(StepFailure(verdict, "why"))
-    assert life.condition_summary == f"False/{verdict} True/{verdict}"
+    lifecycle = ArtifactLifecycle().announce()
+    conclusion = lifecycle.conclude(StepFailure(verdict, "why"))
+    assert lifecycle.condition_summary == f"False/{verdict} True/{verdict}"
     assert conclusion.requeue_seconds == 600
-    assert life.artifact.status.resolved is None
-    life.now += 600
-    assert life.plan().action is ResolutionAction.RESOLVE
+    assert lifecycle.artifact.status.resolved is None
+    lifecycle.now += 600
+    assert lifecycle.plan().action is ResolutionAction.RESOLVE
 
 
 def test_first_outage_is_retried_every_minute() -> None:
     """Without an expected digest there is no fallback."""
-    life = ArtifactLifecycle().announce()
+    lifecycle = ArtifactLifecycle().announce()
     for _ in range(3):
-        assert life.conclude(DOWN).requeue_seconds == 60
-        assert life.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
-        life.now += 60
-    life.conclude(LISTING)
-    assert life.condition_summary == HEALTHY
+        assert lifecycle.conclude(DOWN).requeue_seconds == 60
+        assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
+        lifecycle.now += 60
+    lifecycle.conclude(LISTING)
+    assert lifecycle.condition_summary == HEALTHY
 
 
 def test_probe_after_the_interval() -> None:
     """A healthy artifact is probed, and success moves the validation time alone."""
-    life = settled()
-    before = life.artifact.status
-    life.now += DAY
-    assert life.plan().action is ResolutionAction.PROBE
-    life.conclude(StepSuccess())
-    assert life.resolved == replace(before.resolved or life.resolved, last_validated_time=87400)
-    assert life.artifact.status.conditions == before.conditions
+    lifecycle = settled()
+    before = lifecycle.artifact.status
+    lifecycle.now += DAY
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.resolved == replace(
+        before.resolved or lifecycle.resolved, last_validated_time=87400
+    )
+    assert lifecycle.artifact.status.conditions == before.conditions
 
 
 def test_a_shorter_interval_holds_at_once() -> None:
     """A changed interval counts from the last check on, whatever was noted before."""
-    life = settled()
-    life.interval = 60
-    life.now += 60
-    assert life.plan().action is ResolutionAction.PROBE
+    lifecycle = settled()
+    lifecycle.interval = 60
+    lifecycle.now += 60
+    assert lifecycle.plan().action is ResolutionAction.PROBE
 
 
 def test_refusal_revokes_only_when_confirmed() -> None:
     """The first refusal degrades; the same a minute later revokes; success restores everything."""
-    life = settled()
-    before = life.resolved
-    life.now += DAY
-    assert life.conclude(DENIED).requeue_seconds == 60
-    assert life.condition_summary == "True/Resolved True/AccessDenied"
-    life.now += 30
-    assert life.plan() == Step(ResolutionAction.REST, wait_seconds=30)
-    assert life.conclude(DENIED).requeue_seconds == 30
-    assert life.condition_summary == "True/Resolved True/AccessDenied"
-    life.now += 30
-    assert life.plan().action is ResolutionAction.PROBE
-    assert life.conclude(DENIED).requeue_seconds == 600
-    assert life.condition_summary == "False/AccessDenied True/AccessDenied"
-    assert life.plan() == Step(ResolutionAction.REST, wait_seconds=600)
-    life.now += 600
-    life.conclude(StepSuccess())
-    assert life.condition_summary == HEALTHY
-    assert replace(life.resolved, last_validated_time=before.last_validated_time) == before
+    lifecycle = settled()
+    before = lifecycle.resolved
+    lifecycle.now += DAY
+    assert lifecycle.conclude(DENIED).requeue_seconds == 60
+    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
+    lifecycle.now += 30
+    assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=30)
+    assert lifecycle.conclude(DENIED).requeue_seconds == 30
+    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
+    lifecycle.now += 30
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+    assert lifecycle.conclude(DENIED).requeue_seconds == 600
+    assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
+    assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=600)
+    lifecycle.now += 600
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.condition_summary == HEALTHY
+    assert replace(lifecycle.resolved, last_validated_time=before.last_validated_time) == before
 
 
 def test_a_refused_source_is_kept_if_the_setting_is_keep() -> None:
     """It stays mountable and says why, until the hub has it again or the Setting is taken back."""
-    life = settled()
-    life.keeps_refused = True
-    assert life.conclude(DENIED).requeue_seconds == 60
-    assert life.condition_summary == "True/Resolved True/AccessDenied"
+    lifecycle = settled()
+    lifecycle.keeps_refused = True
+    assert lifecycle.conclude(DENIED).requeue_seconds == 60
+    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
     for _ in range(2):
-        life.now += 600
-        assert life.conclude(DENIED).requeue_seconds == 600
-        assert life.condition_summary == "True/Resolved True/SourceRefused"
-    life.conclude(StepSuccess())
-    assert life.condition_summary == HEALTHY
-    life.conclude(DENIED)
-    life.now += 60
-    life.conclude(DENIED)
-    life.keeps_refused = False
-    assert life.conclude(DENIED).requeue_seconds == 60
-    life.now += 60
-    life.conclude(DENIED)
-    assert life.condition_summary == "False/AccessDenied True/AccessDenied"
-    life.keeps_refused = True
-    life.now += 600
-    life.conclude(DENIED)
-    assert life.condition_summary == "True/Resolved True/SourceRefused"
+        lifecycle.now += 600
+        assert lifecycle.conclude(DENIED).requeue_seconds == 600
+        assert lifecycle.condition_summary == "True/Resolved True/SourceRefused"
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.condition_summary == HEALTHY
+    lifecycle.conclude(DENIED)
+    lifecycle.now += 60
+    lifecycle.conclude(DENIED)
+    lifecycle.keeps_refused = False
+    assert lifecycle.conclude(DENIED).requeue_seconds == 60
+    lifecycle.now += 60
+    lifecycle.conclude(DENIED)
+    assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
+    lifecycle.keeps_refused = True
+    lifecycle.now += 600
+    lifecycle.conclude(DENIED)
+    assert lifecycle.condition_summary == "True/Resolved True/SourceRefused"
 
 
 def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
@@ -148,30 +150,30 @@ def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
     private = {"huggingFace": HUB["huggingFace"] | {"secretRef": {"name": "hf"}}}
     mismatch = StepFailure(ResolutionReason.DIGEST_MISMATCH, "other files")
     for source, refusal in ((private, DENIED), (HUB, mismatch)):
-        life = ArtifactLifecycle(source, keeps_refused=True).announce()
-        life.conclude(LISTING)
-        life.conclude(refusal)
-        life.now += 60
-        life.conclude(refusal)
-        assert life.condition_summary.startswith("False/"), refusal
+        lifecycle = ArtifactLifecycle(source, keeps_refused=True).announce()
+        lifecycle.conclude(LISTING)
+        lifecycle.conclude(refusal)
+        lifecycle.now += 60
+        lifecycle.conclude(refusal)
+        assert lifecycle.condition_summary.startswith("False/"), refusal
 
 
 def test_another_reason_starts_its_own_minute() -> None:
     """A refusal of another kind must be confirmed by itself."""
-    life = settled()
-    life.conclude(DENIED)
-    life.now += 61
-    life.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
-    assert life.condition_summary == "True/Resolved True/RevisionNotFound"
-    life.now += 10
+    lifecycle = settled()
+    lifecycle.conclude(DENIED)
+    lifecycle.now += 61
+    lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
+    assert lifecycle.condition_summary == "True/Resolved True/RevisionNotFound"
+    lifecycle.now += 10
     assert (
-        life.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone")).requeue_seconds
+        lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone")).requeue_seconds
         == 50
     )
-    assert life.condition_summary == "True/Resolved True/RevisionNotFound"
-    life.now += 50
-    life.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
-    assert life.condition_summary == "False/RevisionNotFound True/RevisionNotFound"
+    assert lifecycle.condition_summary == "True/Resolved True/RevisionNotFound"
+    lifecycle.now += 50
+    lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
+    assert lifecycle.condition_summary == "False/RevisionNotFound True/RevisionNotFound"
 
 
 @pytest.mark.parametrize(
@@ -179,60 +181,60 @@ def test_another_reason_starts_its_own_minute() -> None:
 )
 def test_outages_never_revoke(refusal: StepFailure) -> None:
     """However long the hub or the API fails, the artifact stays mountable."""
-    life = settled()
+    lifecycle = settled()
     for _ in range(5):
-        assert life.conclude(refusal).requeue_seconds == 60
-        assert life.condition_summary == f"True/Resolved True/{refusal.reason}"
-        life.now += 3600
-    life.conclude(StepSuccess())
-    assert life.condition_summary == HEALTHY
+        assert lifecycle.conclude(refusal).requeue_seconds == 60
+        assert lifecycle.condition_summary == f"True/Resolved True/{refusal.reason}"
+        lifecycle.now += 3600
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.condition_summary == HEALTHY
 
 
 def test_missing_secret_revokes_at_once() -> None:
     """A Secret that is gone needs no confirmation; its return is noticed at once."""
-    life = settled(credential=SecretLookup("7"))
-    life.credential = SecretLookup(refusal=NO_SECRET)
-    assert life.plan() == Step(ResolutionAction.SETTLE, NO_SECRET)
-    assert life.conclude(NO_SECRET).requeue_seconds == 600
-    assert life.condition_summary == "False/SecretNotFound True/SecretNotFound"
-    life.credential = SecretLookup("9")
-    assert life.plan().action is ResolutionAction.PROBE
-    life.conclude(StepSuccess())
-    assert life.condition_summary == HEALTHY
+    lifecycle = settled(credential=SecretLookup("7"))
+    lifecycle.credential = SecretLookup(refusal=NO_SECRET)
+    assert lifecycle.plan() == Step(ResolutionAction.SETTLE, NO_SECRET)
+    assert lifecycle.conclude(NO_SECRET).requeue_seconds == 600
+    assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
+    lifecycle.credential = SecretLookup("9")
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.condition_summary == HEALTHY
 
 
 def test_missing_secret_before_the_first_resolution() -> None:
     """A Secret may come later than its artifact."""
-    life = ArtifactLifecycle(credential=SecretLookup(refusal=NO_SECRET)).announce()
-    life.conclude(NO_SECRET)
-    assert life.condition_summary == "False/SecretNotFound True/SecretNotFound"
-    life.credential = SecretLookup("1")
-    assert life.plan().action is ResolutionAction.RESOLVE
+    lifecycle = ArtifactLifecycle(credential=SecretLookup(refusal=NO_SECRET)).announce()
+    lifecycle.conclude(NO_SECRET)
+    assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
+    lifecycle.credential = SecretLookup("1")
+    assert lifecycle.plan().action is ResolutionAction.RESOLVE
 
 
 def test_unreadable_secret_before_the_first_resolution() -> None:
     """An API that cannot be read says nothing about the artifact: it stays being resolved."""
-    life = ArtifactLifecycle().announce()
-    assert life.conclude(UNREADABLE).requeue_seconds == 60
-    assert life.condition_summary == "Unknown/Resolving True/SourceUnavailable"
+    lifecycle = ArtifactLifecycle().announce()
+    assert lifecycle.conclude(UNREADABLE).requeue_seconds == 60
+    assert lifecycle.condition_summary == "Unknown/Resolving True/SourceUnavailable"
 
 
 def test_a_changed_secret_is_used_at_once() -> None:
     """A new Secret version does not wait for the interval, nor for a pause after a refusal."""
-    life = settled(credential=SecretLookup("7"))
-    assert life.plan().action is ResolutionAction.REST
-    life.credential = SecretLookup("8")
-    assert life.plan().action is ResolutionAction.PROBE
+    lifecycle = settled(credential=SecretLookup("7"))
+    assert lifecycle.plan().action is ResolutionAction.REST
+    lifecycle.credential = SecretLookup("8")
+    assert lifecycle.plan().action is ResolutionAction.PROBE
 
 
 def test_after_a_restart() -> None:
     """Healthy public sources wait for their turn, private and unhealthy ones are asked at once."""
-    life = settled()
-    life.schedule = None
-    assert life.plan() == Step(ResolutionAction.REST, wait_seconds=DAY)
-    life.conclude(DENIED)
-    life.schedule = None
-    assert life.plan().action is ResolutionAction.PROBE
+    lifecycle = settled()
+    lifecycle.schedule = None
+    assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=DAY)
+    lifecycle.conclude(DENIED)
+    lifecycle.schedule = None
+    assert lifecycle.plan().action is ResolutionAction.PROBE
     private = settled(credential=SecretLookup("7"))
     private.schedule = None
     assert private.plan().action is ResolutionAction.PROBE
@@ -240,29 +242,29 @@ def test_after_a_restart() -> None:
 
 def test_a_rested_artifact_without_due_time_waits_for_a_change() -> None:
     """A schedule without a due time causes no request."""
-    life = ArtifactLifecycle().announce()
-    life.schedule = Schedule(None, "")
-    assert life.plan() == Step(ResolutionAction.REST)
+    lifecycle = ArtifactLifecycle().announce()
+    lifecycle.schedule = Schedule(None, "")
+    assert lifecycle.plan() == Step(ResolutionAction.REST)
 
 
 def test_a_refusal_slightly_in_the_future_counts_as_new() -> None:
     """After the clock is set back, confirmation still takes one minute."""
-    life = settled()
-    life.conclude(DENIED)
-    life.now -= 500
-    assert life.conclude(DENIED).requeue_seconds == 60
+    lifecycle = settled()
+    lifecycle.conclude(DENIED)
+    lifecycle.now -= 500
+    assert lifecycle.conclude(DENIED).requeue_seconds == 60
 
 
 @pytest.mark.parametrize("last", [LISTING, DENIED, DOWN])
 def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
     """A check that is due years ahead is made now."""
-    life = ArtifactLifecycle(now=400 * DAY).announce()
-    life.conclude(LISTING)
-    life.conclude(last)
-    life.now = DAY
-    assert life.plan().action is ResolutionAction.PROBE
-    life.conclude(StepSuccess())
-    assert life.plan().wait_seconds == life.interval
+    lifecycle = ArtifactLifecycle(now=400 * DAY).announce()
+    lifecycle.conclude(LISTING)
+    lifecycle.conclude(last)
+    lifecycle.now = DAY
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.plan().wait_seconds == lifecycle.interval
 
 
 @pytest.mark.parametrize(
@@ -272,25 +274,25 @@ def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
 )
 def test_a_cleared_status_is_rebuilt_at_once(action: ResolutionAction, *, left: bool) -> None:
     """The old schedule does not apply to it."""
-    life = settled()
-    resolved = life.resolved if left else None
-    life.artifact = replace(life.artifact, status=ArtifactStatus(resolved=resolved))
-    assert life.plan().action is ResolutionAction.ANNOUNCE
-    life.announce()
-    assert life.plan().action is action
+    lifecycle = settled()
+    resolved = lifecycle.resolved if left else None
+    lifecycle.artifact = replace(lifecycle.artifact, status=ArtifactStatus(resolved=resolved))
+    assert lifecycle.plan().action is ResolutionAction.ANNOUNCE
+    lifecycle.announce()
+    assert lifecycle.plan().action is action
 
 
 def test_a_refusal_noted_ahead_of_the_clock_is_confirmed() -> None:
     """A transition time far in the future counts as past; a small skew is waited out."""
-    life = ArtifactLifecycle(now=400 * DAY).announce()
-    life.conclude(LISTING)
-    life.conclude(DENIED)
-    life.now -= 30
-    life.conclude(DENIED)
-    assert life.condition_summary == "True/Resolved True/AccessDenied"
-    life.now = DAY
-    life.conclude(DENIED)
-    assert life.condition_summary == "False/AccessDenied True/AccessDenied"
+    lifecycle = ArtifactLifecycle(now=400 * DAY).announce()
+    lifecycle.conclude(LISTING)
+    lifecycle.conclude(DENIED)
+    lifecycle.now -= 30
+    lifecycle.conclude(DENIED)
+    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
+    lifecycle.now = DAY
+    lifecycle.conclude(DENIED)
+    assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
 
 
 def test_conditions_carry_the_generation() -> None:

@@ -23,8 +23,8 @@ def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[f
         now += pause
         if now >= download_seconds:
             return now - download_seconds, lengths
-        began, patience = now, WaitingCall(CALL_SECONDS, pause if known or lengths else inf)
-        while (left := patience.seconds_left(now - began, download_seconds - now)) > 0:
+        began, call = now, WaitingCall(CALL_SECONDS, pause if known or lengths else inf)
+        while (left := call.seconds_left(now - began, download_seconds - now)) > 0:
             now += min(left, 5)
             if now >= download_seconds:
                 return 0.0, lengths
@@ -47,8 +47,8 @@ def test_calls_usually_take_half_a_minute() -> None:
 
 def test_without_a_known_speed_a_call_takes_half_a_minute() -> None:
     """A call that has already waited longer returns at once."""
-    patience = WaitingCall(CALL_SECONDS, 1)
-    assert (patience.seconds_left(0, None), patience.seconds_left(31, None)) == (30, 0)
+    call = WaitingCall(CALL_SECONDS, 1)
+    assert (call.seconds_left(0, None), call.seconds_left(31, None)) == (30, 0)
 
 
 def test_a_call_ends_before_its_deadline() -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from gpustack_delivery.httpd import Handler, Request, Response, Server, ServerLimits
 
-PATIENCE_SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
@@ -25,7 +25,7 @@ class Serve(Protocol):
 Exchange = Callable[[Server, bytes], bytes]
 
 
-class Feed:
+class LiveBody:
     """A live body: yields what it is given, and ends when closed from any thread."""
 
     def __init__(self) -> None:
@@ -80,7 +80,7 @@ def exchange() -> Exchange:
     """Return a function that sends bytes, half-closes and returns the whole response."""
 
     def say(server: Server, data: bytes) -> bytes:
-        with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+        with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
             try:
                 sock.sendall(data)
                 sock.shutdown(socket.SHUT_WR)
@@ -93,10 +93,10 @@ def exchange() -> Exchange:
 
 def read_all(sock: socket.socket) -> bytes:
     """Return everything until the server closes; what came before a reset still counts."""
-    heard = bytearray()
+    received = bytearray()
     try:
         while data := sock.recv(65536):
-            heard += data
+            received += data
     except ConnectionError:
         pass
-    return bytes(heard)
+    return bytes(received)

@@ -10,14 +10,14 @@ from contextlib import ExitStack
 import pytest
 
 from gpustack_delivery.httpd import Request, Response, ServerLimits
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Serve, read_all
+from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, Serve, read_all
 
 HEAD, BODY = 1024, 4096
 TIGHT = ServerLimits(
     head_bytes=HEAD, body_bytes=BODY, bodies_bytes=2 * BODY, budget_wait_seconds=0.1
 )
 LONG_WAIT = ServerLimits(
-    head_bytes=HEAD, body_bytes=BODY, bodies_bytes=2 * BODY, budget_wait_seconds=PATIENCE_SECONDS
+    head_bytes=HEAD, body_bytes=BODY, bodies_bytes=2 * BODY, budget_wait_seconds=TIMEOUT_SECONDS
 )
 ANNOUNCED = b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n"
 CHUNKED = b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -25,7 +25,7 @@ LARGE = ANNOUNCED % BODY + b"x" * BODY
 ASKING = (ANNOUNCED % BODY).replace(b"Host", b"Expect: 100-continue\r\nHost")
 
 
-class Busy:
+class BlockingHandler:
     """A handler that blocks on large bodies until it is released."""
 
     def __init__(self) -> None:
@@ -35,14 +35,14 @@ class Busy:
     def __call__(self, request: Request) -> Response:
         if request.body:
             self.asked.release()
-            self.go.wait(PATIENCE_SECONDS)
+            self.go.wait(TIMEOUT_SECONDS)
         return Response(200, [], b"whole")
 
 
 @pytest.fixture
-def busy() -> Iterator[Busy]:
+def busy() -> Iterator[BlockingHandler]:
     """Yield a handler that is released when the test ends."""
-    busy = Busy()
+    busy = BlockingHandler()
     yield busy
     busy.go.set()
 
@@ -53,7 +53,7 @@ def connect() -> Iterator[Callable[[int, bytes], socket.socket]]:
     with ExitStack() as stack:
 
         def send(port: int, data: bytes) -> socket.socket:
-            client = socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)
+            client = socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS)
             stack.enter_context(client)
             client.sendall(data)
             return client
@@ -68,13 +68,13 @@ Connect = Callable[[int, bytes], socket.socket]
     "sent", [LARGE, CHUNKED + b"%x\r\n" % BODY], ids=["with a length", "chunked"]
 )
 def test_an_exhausted_budget_is_a_503(
-    serve: Serve, exchange: Exchange, connect: Connect, busy: Busy, sent: bytes
+    serve: Serve, exchange: Exchange, connect: Connect, busy: BlockingHandler, sent: bytes
 ) -> None:
     """The response has Retry-After, and requests in progress are not evicted."""
     server = serve(busy, limits=TIGHT)
     clients = [connect(server.port, LARGE) for _ in range(2)]
     for _ in clients:
-        assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
+        assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
     refusal = exchange(server, sent)
     assert refusal.startswith(b"HTTP/1.1 503 ")
     assert b"\r\nRetry-After: 1\r\n" in refusal
@@ -84,24 +84,24 @@ def test_an_exhausted_budget_is_a_503(
 
 
 def test_small_bodies_need_no_budget(
-    serve: Serve, exchange: Exchange, connect: Connect, busy: Busy
+    serve: Serve, exchange: Exchange, connect: Connect, busy: BlockingHandler
 ) -> None:
     """Probes and small reviews are served while the budget is exhausted."""
     server = serve(busy, limits=LONG_WAIT)
     for _ in range(2):
         connect(server.port, LARGE)
-        assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
+        assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
     assert exchange(server, GET).endswith(b"whole")
     connect(server.port, ANNOUNCED % HEAD + b"x" * HEAD)
-    assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
+    assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
 
 
-def test_a_request_waits_for_budget(serve: Serve, connect: Connect, busy: Busy) -> None:
+def test_a_request_waits_for_budget(serve: Serve, connect: Connect, busy: BlockingHandler) -> None:
     """A large request is served once another one releases its share."""
     server = serve(busy, limits=LONG_WAIT)
     clients = [connect(server.port, LARGE) for _ in range(2)]
     for _ in clients:
-        assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
+        assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
     clients.append(connect(server.port, LARGE))
     busy.go.set()
     for client in clients:
@@ -141,12 +141,14 @@ def test_budget_is_released_however_a_request_ends(
     assert exchange(server, LARGE).startswith(b"HTTP/1.1 200 ")
 
 
-def test_no_100_continue_without_budget(serve: Serve, connect: Connect, busy: Busy) -> None:
+def test_no_100_continue_without_budget(
+    serve: Serve, connect: Connect, busy: BlockingHandler
+) -> None:
     """A client that sends Expect gets the 503 instead."""
     server = serve(busy, limits=TIGHT)
     for _ in range(2):
         connect(server.port, LARGE)
-        assert busy.asked.acquire(timeout=PATIENCE_SECONDS)
+        assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
     asking = connect(server.port, ASKING)
     asking.shutdown(socket.SHUT_WR)
     assert read_all(asking).startswith(b"HTTP/1.1 503 ")

@@ -11,7 +11,7 @@ import pytest
 
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
 from spec_tests.waiting import eventually
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Serve, read_all
+from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, Serve, read_all
 
 MAX_CONNECTIONS = 4
 # What a client has sent before it stalls.
@@ -39,7 +39,7 @@ def answer(request: Request) -> Response:
 
 def connect(stack: ExitStack, server: Server, data: bytes = b"") -> socket.socket:
     """Return a client that has sent something."""
-    client = socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS)
+    client = socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS)
     stack.enter_context(client)
     client.sendall(data)
     return client
@@ -81,13 +81,13 @@ def test_busy_connections_are_not_evicted(serve: Serve, stack: ExitStack) -> Non
 
     def handler(_: Request) -> Response:
         busy.release()
-        go.wait(PATIENCE_SECONDS)
+        go.wait(TIMEOUT_SECONDS)
         return Response(200, [], b"whole")
 
     server = serve(handler, limits=ServerLimits(connections=2))
     clients = [connect(stack, server, GET) for _ in range(2)]
     for _ in clients:
-        assert busy.acquire(timeout=PATIENCE_SECONDS)
+        assert busy.acquire(timeout=TIMEOUT_SECONDS)
     clients.append(connect(stack, server, GET))
     assert not busy.acquire(timeout=0.15)
     go.set()

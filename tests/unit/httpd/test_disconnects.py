@@ -13,40 +13,40 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server, ServerLimits
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Feed, Serve, read_all
+from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, LiveBody, Serve, read_all
 
 
 def until_refused(server: Server) -> None:
     """Wait until the server refuses connections."""
     with suppress(ConnectionError):
         while True:
-            socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS).close()
+            socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS).close()
 
 
 def test_live_body_is_closed_when_the_client_leaves(serve: Serve) -> None:
     """A watch blocked between events ends as soon as its client hangs up."""
-    feed = Feed()
+    feed = LiveBody()
     server = serve(lambda _: Response(200, [], feed, live=True))
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(GET)
         feed.put(b"event")
-        heard = sock.recv(1000)
-        while b"event" not in heard:
-            heard += sock.recv(1000)
+        received = sock.recv(1000)
+        while b"event" not in received:
+            received += sock.recv(1000)
         assert not feed.closed.is_set()
-    assert feed.closed.wait(PATIENCE_SECONDS)
+    assert feed.closed.wait(TIMEOUT_SECONDS)
 
 
 def test_live_body_is_closed_when_the_client_resets(serve: Serve) -> None:
     """A reset is detected like a normal close."""
-    feed = Feed()
+    feed = LiveBody()
     server = serve(lambda _: Response(200, [], feed, live=True))
-    sock = socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS)
+    sock = socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS)
     with sock:
         sock.sendall(GET)
-        assert feed.asked.wait(PATIENCE_SECONDS)
+        assert feed.asked.wait(TIMEOUT_SECONDS)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    assert feed.closed.wait(PATIENCE_SECONDS)
+    assert feed.closed.wait(TIMEOUT_SECONDS)
 
 
 def test_generator_is_closed_when_the_client_is_gone(serve: Serve) -> None:
@@ -61,10 +61,10 @@ def test_generator_is_closed_when_the_client_is_gone(serve: Serve) -> None:
             closed.set()
 
     server = serve(lambda _: Response(200, [], source()))
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(GET)
         assert sock.recv(1000)
-    assert closed.wait(PATIENCE_SECONDS)
+    assert closed.wait(TIMEOUT_SECONDS)
 
 
 @pytest.mark.parametrize("kind", ["bytes", "file", "iterator"])
@@ -90,10 +90,10 @@ def test_a_client_that_does_not_read_is_dropped(serve: Serve, tmp_path: Path, ki
         return Response(200, [], source())
 
     server = serve(handler, limits=ServerLimits(write_seconds=0.2))
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(GET)
         assert sock.recv(1000)
-        server.stop(drain_seconds=PATIENCE_SECONDS)  # returns once the connection has ended
+        server.stop(drain_seconds=TIMEOUT_SECONDS)  # returns once the connection has ended
         assert len(read_all(sock)) < 64 * 1024 * 1024
     assert closed.is_set() == (kind == "iterator")
 
@@ -104,19 +104,19 @@ def test_stop_lets_a_busy_request_finish(serve: Serve) -> None:
 
     def handler(_: Request) -> Response:
         arrived.set()
-        go.wait(PATIENCE_SECONDS)
+        go.wait(TIMEOUT_SECONDS)
         return Response(200, [], b"finished")
 
     server = serve(handler)
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(GET)
-        assert arrived.wait(PATIENCE_SECONDS)
-        stopping = threading.Thread(target=server.stop, args=(PATIENCE_SECONDS,))
+        assert arrived.wait(TIMEOUT_SECONDS)
+        stopping = threading.Thread(target=server.stop, args=(TIMEOUT_SECONDS,))
         stopping.start()
         until_refused(server)
         go.set()
         answer = read_all(sock)
-        stopping.join(PATIENCE_SECONDS)
+        stopping.join(TIMEOUT_SECONDS)
     assert answer.endswith(b"finished")
     assert b"Connection: close\r\n" in answer
     assert not stopping.is_alive()
@@ -124,7 +124,7 @@ def test_stop_lets_a_busy_request_finish(serve: Serve) -> None:
 
 def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> None:
     """Only requests in progress delay a shutdown."""
-    feed = Feed()
+    feed = LiveBody()
     server = serve(
         lambda request: (
             Response(200, [], feed, live=True)
@@ -134,15 +134,15 @@ def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> Non
     )
     address = ("127.0.0.1", server.port)
     with (
-        socket.create_connection(address, PATIENCE_SECONDS) as idle,
-        socket.create_connection(address, PATIENCE_SECONDS) as silent,
-        socket.create_connection(address, PATIENCE_SECONDS) as watching,
+        socket.create_connection(address, TIMEOUT_SECONDS) as idle,
+        socket.create_connection(address, TIMEOUT_SECONDS) as silent,
+        socket.create_connection(address, TIMEOUT_SECONDS) as watching,
     ):
         idle.sendall(GET)
         assert idle.recv(1000)
         watching.sendall(b"GET /watch HTTP/1.1\r\nHost: a\r\n\r\n")
-        assert feed.asked.wait(PATIENCE_SECONDS)
-        server.stop(drain_seconds=PATIENCE_SECONDS * 100)  # hangs if any of them delays it
+        assert feed.asked.wait(TIMEOUT_SECONDS)
+        server.stop(drain_seconds=TIMEOUT_SECONDS * 100)  # hangs if any of them delays it
         assert read_all(idle) == read_all(silent) == b""
         assert read_all(watching).endswith(b"0\r\n\r\n")
 
@@ -157,26 +157,26 @@ def test_stop_aborts_after_the_drain_timeout(
     def handler(request: Request) -> Response:
         if request.path == "/stuck":
             arrived.set()
-            go.wait(PATIENCE_SECONDS)
+            go.wait(TIMEOUT_SECONDS)
         return Response(200, [], b"x" * 64 * 1024 * 1024)
 
     server = serve(handler)
     address = ("127.0.0.1", server.port)
     with (
-        socket.create_connection(address, PATIENCE_SECONDS) as reading_nothing,
-        socket.create_connection(address, PATIENCE_SECONDS) as stuck,
+        socket.create_connection(address, TIMEOUT_SECONDS) as reading_nothing,
+        socket.create_connection(address, TIMEOUT_SECONDS) as stuck,
     ):
         reading_nothing.sendall(GET)
         stuck.sendall(b"GET /stuck HTTP/1.1\r\nHost: a\r\n\r\n")
         assert reading_nothing.recv(1)
-        assert arrived.wait(PATIENCE_SECONDS)
+        assert arrived.wait(TIMEOUT_SECONDS)
         name = f"test:{stuck.getsockname()[1]}"
         server.stop(drain_seconds=0.1)
         assert f"handler was still busy in ['{name}']" in caplog.text
         go.set()
         for thread in threading.enumerate():
             if thread.name == name:
-                thread.join(PATIENCE_SECONDS)
+                thread.join(TIMEOUT_SECONDS)
 
 
 def test_handler_may_stop_its_server(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
@@ -188,7 +188,7 @@ def test_handler_may_stop_its_server(serve: Serve, caplog: pytest.LogCaptureFixt
         return Response(200, [], b"too late")
 
     servers.append(serve(handler))
-    with socket.create_connection(("127.0.0.1", servers[0].port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", servers[0].port), TIMEOUT_SECONDS) as sock:
         sock.sendall(GET)
         assert read_all(sock) == b""
     assert not caplog.records
@@ -217,7 +217,7 @@ def test_ipv6(exchange: Exchange) -> None:
     """An IPv6 address is written in brackets."""
     with Server(lambda _: Response(), name="six", host="::1") as server:
         assert server.url == f"http://[::1]:{server.port}"
-        with socket.create_connection(("::1", server.port), PATIENCE_SECONDS) as sock:
+        with socket.create_connection(("::1", server.port), TIMEOUT_SECONDS) as sock:
             sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
             assert read_all(sock).startswith(b"HTTP/1.1 200 ")
 

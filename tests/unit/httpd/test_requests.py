@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits, everywhere
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Serve, echo, read_all
+from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, Serve, echo, read_all
 
 STATUS = re.compile(rb"HTTP/1\.1 (\d{3}) ")
 
@@ -152,7 +152,7 @@ def test_pipelined_requests_are_answered_in_order(serve: Serve, exchange: Exchan
 def test_bytes_that_arrive_one_by_one(serve: Serve) -> None:
     """Where the network cuts a request does not matter."""
     request = b"POST /p HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nConnection: close\r\n\r\nbody"
-    with socket.create_connection(("127.0.0.1", serve().port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", serve().port), TIMEOUT_SECONDS) as sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for position in range(len(request)):
             sock.sendall(request[position : position + 1])
@@ -190,7 +190,7 @@ def test_headers_are_a_case_insensitive_multimap(serve: Serve, exchange: Exchang
 
 def test_expect_continue(serve: Serve) -> None:
     """The client that waits for permission gets it before it sends the body."""
-    with socket.create_connection(("127.0.0.1", serve().port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", serve().port), TIMEOUT_SECONDS) as sock:
         sock.sendall(
             b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nExpect: 100-continue\r\n"
             b"Connection: close\r\n\r\n"
@@ -210,7 +210,7 @@ def test_expect_continue_of_a_body_too_large(serve: Serve, exchange: Exchange) -
 def test_answer_survives_an_oversized_upload(serve: Serve) -> None:
     """A client still sending a refused body reads the refusal, not a reset."""
     server = serve(limits=ServerLimits(body_bytes=10))
-    connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
+    connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_SECONDS)
     try:
         connection.request("POST", "/", body=b"x" * 500_000)
         assert connection.getresponse().status == 413
@@ -221,7 +221,7 @@ def test_answer_survives_an_oversized_upload(serve: Serve) -> None:
 def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve, exchange: Exchange) -> None:
     """A client that dribbles its head is cut off by the whole head's deadline."""
     server = serve(limits=ServerLimits(header_seconds=0.3))
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n")
         assert statuses(exchange(server, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")) == [200]
         sock.settimeout(0.02)
@@ -237,7 +237,7 @@ def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve, exchange: Exc
 def test_slow_body_is_answered_408(serve: Serve) -> None:
     """A body that never arrives is given up."""
     server = serve(limits=ServerLimits(body_seconds=0.1))
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nab")
         assert statuses(read_all(sock)) == [408]
 
@@ -245,9 +245,9 @@ def test_slow_body_is_answered_408(serve: Serve) -> None:
 def test_idle_connections_are_closed_without_a_response(serve: Serve) -> None:
     """This holds before the first request and between requests."""
     server = serve(limits=ServerLimits(header_seconds=0.1, idle_seconds=0.1))
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         assert read_all(sock) == b""
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         assert statuses(read_all(sock)) == [200]
 
@@ -280,7 +280,7 @@ def test_framing_does_not_depend_on_the_network(
             body = b"".join(pieces)
             stream += head + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
     server = serve(handler)
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for cut in cuts:
             sock.sendall(stream[:cut])
@@ -329,7 +329,7 @@ def test_the_wildcard_address_is_dual_stack(address: str) -> None:
     """A Pod's address may be of either family."""
     with (
         Server(echo, name="test", host=everywhere()) as server,
-        socket.create_connection((address, server.port), PATIENCE_SECONDS) as sock,
+        socket.create_connection((address, server.port), TIMEOUT_SECONDS) as sock,
     ):
         sock.sendall(GET)
         sock.shutdown(socket.SHUT_WR)

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Serve, read_all
+from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, Serve, read_all
 
 
 @contextmanager
@@ -46,7 +46,7 @@ def test_clients_wait_while_descriptors_are_short(serve: Serve) -> None:
             client.settimeout(0.15)
             with pytest.raises(TimeoutError):
                 client.recv(1000)
-        client.settimeout(PATIENCE_SECONDS)
+        client.settimeout(TIMEOUT_SECONDS)
         assert client.recv(1000).startswith(b"HTTP/1.1 200 ")
 
 
@@ -63,7 +63,7 @@ def test_clients_wait_while_threads_are_short(
         start(thread)
 
     monkeypatch.setattr(threading.Thread, "start", sometimes)
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as client:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as client:
         client.sendall(GET)
         assert client.recv(1000).startswith(b"HTTP/1.1 200 ")
     assert next(failures, None) is None
@@ -75,7 +75,7 @@ def test_stop_while_clients_wait() -> None:
 
     def handler(_: Request) -> Response:
         arrived.set()
-        go.wait(PATIENCE_SECONDS)
+        go.wait(TIMEOUT_SECONDS)
         return Response()
 
     with ExitStack() as stack:
@@ -84,20 +84,20 @@ def test_stop_while_clients_wait() -> None:
         )
         stack.callback(go.set)
         address = ("127.0.0.1", server.port)
-        first = stack.enter_context(socket.create_connection(address, PATIENCE_SECONDS))
+        first = stack.enter_context(socket.create_connection(address, TIMEOUT_SECONDS))
         first.sendall(GET)
-        assert arrived.wait(PATIENCE_SECONDS)
-        second = stack.enter_context(socket.create_connection(address, PATIENCE_SECONDS))
+        assert arrived.wait(TIMEOUT_SECONDS)
+        second = stack.enter_context(socket.create_connection(address, TIMEOUT_SECONDS))
         second.sendall(GET)
         second.settimeout(0.1)
         with pytest.raises(TimeoutError):
             second.recv(1000)
-        second.settimeout(PATIENCE_SECONDS)
+        second.settimeout(TIMEOUT_SECONDS)
         stopping = threading.Thread(target=server.stop)
         stopping.start()
         assert read_all(second) == b""
         go.set()
-        stopping.join(PATIENCE_SECONDS)
+        stopping.join(TIMEOUT_SECONDS)
         assert not stopping.is_alive()
 
 
@@ -105,7 +105,7 @@ def test_clients_that_leave_at_once(serve: Serve, exchange: Exchange) -> None:
     """Connections reset before they are accepted do not affect the server."""
     server = serve()
     for _ in range(50):
-        with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as client:
+        with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as client:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     assert exchange(server, GET).startswith(b"HTTP/1.1 200 ")
 

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server
-from tests.unit.httpd.conftest import GET, PATIENCE_SECONDS, Exchange, Feed, Serve
+from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, LiveBody, Serve
 
 
 def connect(server: Server) -> http.client.HTTPConnection:
     """Return a client of the standard library."""
-    return http.client.HTTPConnection("127.0.0.1", server.port, timeout=PATIENCE_SECONDS)
+    return http.client.HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_SECONDS)
 
 
 def test_head_is_answered_like_get_without_the_body(
@@ -25,7 +25,7 @@ def test_head_is_answered_like_get_without_the_body(
     path = tmp_path / "file"
     path.write_bytes(b"x" * 100)
     files = []
-    feed = Feed()
+    feed = LiveBody()
 
     def handler(request: Request) -> Response:
         if request.path == "/file":
@@ -135,7 +135,7 @@ def test_iterator_that_does_not_match_its_length(
     assert answer.count(b"HTTP/1.1") <= 1
     assert len(answer.partition(b"\r\n\r\n")[2]) < 3
     server.stop()
-    assert "was to have 3 bytes" in caplog.text
+    assert "the declared 3 bytes" in caplog.text
 
 
 def test_iterator_with_a_length(serve: Serve, exchange: Exchange) -> None:

@@ -16,7 +16,7 @@ from cryptography import x509
 from emulator import certificates
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server
 from gpustack_delivery.httpd.certificates import Authority, self_signed, server_context
-from tests.unit.httpd.conftest import PATIENCE_SECONDS, read_all
+from tests.unit.httpd.conftest import TIMEOUT_SECONDS, read_all
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +51,7 @@ def server(authority: Authority, clients: certificates.Authority) -> Iterator[Se
 def get(server: Server, context: ssl.SSLContext) -> bytes:
     """Return the body of `GET /`."""
     connection = http.client.HTTPSConnection(
-        "127.0.0.1", server.port, timeout=PATIENCE_SECONDS, context=context
+        "127.0.0.1", server.port, timeout=TIMEOUT_SECONDS, context=context
     )
     try:
         connection.request("GET", "/")
@@ -149,7 +149,7 @@ def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> No
     context = client_context(authority)
     context.set_alpn_protocols(["h2", "http/1.1"])
     with (
-        socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock,
+        socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock,
         context.wrap_socket(sock, server_hostname="127.0.0.1") as secure,
     ):
         assert secure.selected_alpn_protocol() == "http/1.1"
@@ -157,7 +157,7 @@ def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> No
 
 def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
     """A client that forgot the s in https reads why it fails."""
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         answer = read_all(sock)
     assert answer.startswith(b"HTTP/1.1 400 ")
@@ -167,12 +167,12 @@ def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
 def test_silent_handshakes_block_nobody(server: Server, authority: Authority) -> None:
     """Clients that connect and never shake hands delay neither others nor the stop."""
     silent = [
-        socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) for _ in range(30)
+        socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) for _ in range(30)
     ]
     try:
         silent[0].sendall(b"\x16\x03\x01")  # the beginning of a handshake, and no more
         assert get(server, client_context(authority)) == b"anonymous"
-        server.stop(drain_seconds=PATIENCE_SECONDS * 100)
+        server.stop(drain_seconds=TIMEOUT_SECONDS * 100)
         for sock in silent:
             read_all(sock)
     finally:
@@ -182,7 +182,7 @@ def test_silent_handshakes_block_nobody(server: Server, authority: Authority) ->
 
 def test_garbage_instead_of_a_handshake(server: Server, authority: Authority) -> None:
     """Bytes that are no handshake end their own connection only."""
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(b"\x00" * 600)
         read_all(sock)
     assert get(server, client_context(authority)) == b"anonymous"

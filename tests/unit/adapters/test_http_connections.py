@@ -38,13 +38,13 @@ def read_all(stream: ResponseStream, into: bytearray | None = None) -> bytes:
 @pytest.mark.parametrize("way", ["call", "stream"])
 def test_untrusted_certificate_is_named(http: Http, way: str) -> None:
     """An unknown CA is rejected, unless it is configured or verification is off."""
-    terms, ca_pem = tls_terms()
+    context, ca_pem = tls_terms()
     trusting = Http(ca_pem=ca_pem, environment={})
-    careless = Http(verify=False, environment={})
-    with Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=terms) as origin:
+    unverified = Http(verify=False, environment={})
+    with Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=context) as origin:
         with pytest.raises(TransportFault, match="a certificate of an unknown authority"):
             http.call("GET", origin.url) if way == "call" else http.stream(origin.url)
-        for client in (trusting, careless):
+        for client in (trusting, unverified):
             if way == "call":
                 assert client.call("GET", origin.url).body == b"ok"
             else:
@@ -52,7 +52,7 @@ def test_untrusted_certificate_is_named(http: Http, way: str) -> None:
                 assert read_all(stream) == b"ok"
                 stream.close()
     trusting.close()
-    careless.close()
+    unverified.close()
 
 
 def test_bundle_is_trusted_beside_the_systems() -> None:
@@ -86,9 +86,9 @@ def tunnel_to(target: Origin) -> Handler:
 @pytest.mark.parametrize("way", ["call", "stream"])
 def test_https_goes_through_the_proxy_by_name(way: str) -> None:
     """The proxy gets a CONNECT with the host name, and never sees the token."""
-    terms, ca_pem = tls_terms("hub.example")
+    context, ca_pem = tls_terms("hub.example")
     with (
-        Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=terms) as hub,
+        Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=context) as hub,
         Origin(tunnel_to(hub)) as proxy,
     ):
         client = Http(proxy=proxy.url, no_proxy="direct.example", ca_pem=ca_pem, environment={})
@@ -152,7 +152,7 @@ def test_environment_proxy_may_carry_credentials() -> None:
 @pytest.mark.parametrize("when", ["before", "no answer", "mid body"])
 def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
     """An aborted request ends at once: before it starts, while it waits, and within its body."""
-    terms, ca_pem = tls_terms()
+    context, ca_pem = tls_terms()
 
     def handler(seen: Seen, wire: Wire) -> str:
         if when == "mid body":
@@ -161,7 +161,7 @@ def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
         wire.wait_for_hangup()
         return HANG_UP
 
-    def bring_down() -> None:
+    def abort() -> None:
         reached.wait()
         open_request.abort()
 
@@ -177,8 +177,8 @@ def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
     open_request = OpenRequest()
     if when == "before":
         open_request.abort()
-    with Origin(handler, tls=terms if tls else None) as origin:
-        watchdog = threading.Thread(target=bring_down)
+    with Origin(handler, tls=context if tls else None) as origin:
+        watchdog = threading.Thread(target=abort)
         watchdog.start()
         with pytest.raises(TransportFault):
             ask()
