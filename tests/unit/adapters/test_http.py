@@ -5,33 +5,21 @@ from __future__ import annotations
 import gzip
 import logging
 import socket
-from collections.abc import Iterator
 
 import pytest
 
-from gpustack_delivery.adapters.http import CredentialFault, Http, ResponseStream, TransportFault
+from gpustack_delivery.adapters.http import CredentialFault, Http, TransportFault
 from gpustack_delivery.redaction import Token
+from tests.unit.adapters.helpers import (
+    call_and_stream,
+    get,
+    read_all,
+)
+from tests.unit.fakes import refusing_address
 from tests.unit.origin import HANG_UP, Origin, Seen, Wire
 
 TOKEN = Token("hf_canary")
 CONTENT = bytes(range(256)) * 1000
-
-
-@pytest.fixture
-def http() -> Iterator[Http]:
-    """Give requests without any proxy of the machine's."""
-    http = Http(environment={})
-    yield http
-    http.close()
-
-
-def read_all(stream: ResponseStream, into: bytearray | None = None) -> bytes:
-    """Read a body to its end through a small buffer."""
-    body = bytearray() if into is None else into
-    with memoryview(bytearray(70_000)) as view:
-        while count := stream.read_into(view):
-            body += view[:count]
-    return bytes(body)
 
 
 def test_call_returns_status_headers_and_body(http: Http) -> None:
@@ -86,8 +74,8 @@ def test_call_follows_redirects_unless_told_not_to(http: Http) -> None:
         assert (answer.status, answer.url) == (302, f"{origin.url}/here")
 
 
-@pytest.mark.parametrize("way", ["call", "stream"])
-def test_credential_stays_with_its_host(http: Http, way: str) -> None:
+@call_and_stream
+def test_credential_stays_with_its_host(http: Http, via: str) -> None:
     """A redirect to another port is followed without the credential, and back without it too."""
     hub: Origin
 
@@ -101,12 +89,7 @@ def test_credential_stays_with_its_host(http: Http, way: str) -> None:
             wire.respond(302, b"moved", Location=f"{other.url}/signed?secret=1")
 
     with Origin(at_hub) as hub, Origin(elsewhere) as other:
-        if way == "call":
-            http.call("GET", f"{hub.url}/start", token=TOKEN)
-        else:
-            stream = http.stream(f"{hub.url}/start", token=TOKEN)
-            assert read_all(stream) == b"end"
-            stream.close()
+        assert get(http, via, f"{hub.url}/start", TOKEN) == b"end"
         carried = [seen.headers.get("authorization") for seen in hub.seen]
         assert carried == ["Bearer hf_canary", None]
         assert [seen.headers.get("authorization") for seen in other.seen] == [None]
@@ -213,35 +196,29 @@ def test_body_that_ends_early_is_a_fault(http: Http, broken: bytes) -> None:
     assert got.startswith(b"12345")
 
 
-def refusing() -> str:
-    """Return the URL of a port that nobody listens on."""
-    with Origin(lambda seen, wire: None) as origin:
-        return origin.url
-
-
-@pytest.mark.parametrize("way", ["call", "stream"])
+@call_and_stream
 @pytest.mark.parametrize("answer", [b"", b"no HTTP at all\r\n\r\n"])
-def test_connection_errors_name_no_host_or_url(http: Http, way: str, answer: bytes) -> None:
+def test_connection_errors_name_no_host_or_url(http: Http, via: str, answer: bytes) -> None:
     """This holds for a disconnect, a malformed response and a closed port."""
 
     def handler(seen: Seen, wire: Wire) -> str:
         wire.send(answer)
         return HANG_UP
 
-    with Origin(handler) as origin:
+    with Origin(handler) as origin, refusing_address() as address:
         for url, words in (
             (f"{origin.url}/secret?signature=canary", "a connection failure"),
-            (refusing(), "a connection that was refused"),
+            (f"http://{address}", "a connection that was refused"),
         ):
             with pytest.raises(TransportFault) as caught:
-                http.call("GET", url) if way == "call" else http.stream(url)
+                get(http, via, url)
             assert str(caught.value) == words
             assert "canary" not in caught.value.detail
             assert "127.0.0.1" not in str(caught.value)
 
 
-@pytest.mark.parametrize("way", ["call", "stream"])
-def test_a_dns_failure_is_named(http: Http, way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@call_and_stream
+def test_a_dns_failure_is_named(http: Http, via: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The message points to DNS rather than to the server."""
 
     def unknown(*_: object, **__: object) -> None:
@@ -249,18 +226,16 @@ def test_a_dns_failure_is_named(http: Http, way: str, monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
     with pytest.raises(TransportFault, match=r"^a host name that cannot be resolved$"):
-        http.call("GET", "http://hub.example/x") if way == "call" else http.stream(
-            "http://hub.example/x"
-        )
+        get(http, via, "http://hub.example/x")
 
 
 @pytest.mark.parametrize("value", ["with\nnewline", "with space", "snow\u2603", "tab\t"])
 def test_an_invalid_token_is_never_sent(http: Http, value: str) -> None:
     """A token that is not a valid header value is rejected without being quoted."""
     with Origin(lambda seen, wire: wire.respond(200)) as origin:
-        for ask in (http.call, lambda _, url, token: http.stream(url, token=token)):
+        for via in ("call", "stream"):
             with pytest.raises(CredentialFault) as caught:
-                ask("GET", origin.url, token=Token(value))
+                get(http, via, origin.url, Token(value))
             assert value not in f"{caught.value!s}{caught.value.detail}"
     assert origin.seen == []
 
@@ -271,8 +246,6 @@ def test_debug_logging_shows_no_signed_url(http: Http, caplog: pytest.LogCapture
         caplog.at_level(logging.DEBUG),
         Origin(lambda seen, wire: wire.respond(200, b"ok")) as origin,
     ):
-        stream = http.stream(f"{origin.url}/x?signature=canary")
-        read_all(stream)
-        stream.close()
-        http.call("GET", f"{origin.url}/x?signature=canary")
+        for via in ("call", "stream"):
+            get(http, via, f"{origin.url}/x?signature=canary")
     assert "canary" not in caplog.text

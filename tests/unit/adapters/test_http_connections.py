@@ -2,55 +2,38 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 import threading
-from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.adapters.http import Http, OpenRequest, ResponseStream, TransportFault
+from gpustack_delivery.adapters.http import Http, OpenRequest, TransportFault
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.redaction import Token
+from tests.unit.adapters.helpers import (
+    call_and_stream,
+    get,
+    read_all,
+)
 from tests.unit.fakes import refusing_address
 from tests.unit.origin import HANG_UP, Handler, Origin, Seen, Wire, tls_terms
 
 TOKEN = Token("hf_canary")
-CONTENT = bytes(range(256)) * 1000
 
 
-@pytest.fixture
-def http() -> Iterator[Http]:
-    """Give requests without any proxy of the machine's."""
-    http = Http(environment={})
-    yield http
-    http.close()
-
-
-def read_all(stream: ResponseStream, into: bytearray | None = None) -> bytes:
-    """Read a body to its end through a small buffer."""
-    body = bytearray() if into is None else into
-    with memoryview(bytearray(70_000)) as view:
-        while count := stream.read_into(view):
-            body += view[:count]
-    return bytes(body)
-
-
-@pytest.mark.parametrize("way", ["call", "stream"])
-def test_untrusted_certificate_is_named(http: Http, way: str) -> None:
+@call_and_stream
+def test_untrusted_certificate_is_named(http: Http, via: str) -> None:
     """An unknown CA is rejected, unless it is configured or verification is off."""
     context, ca_pem = tls_terms()
     trusting = Http(ca_pem=ca_pem, environment={})
     unverified = Http(verify=False, environment={})
     with Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=context) as origin:
         with pytest.raises(TransportFault, match="a certificate of an unknown authority"):
-            http.call("GET", origin.url) if way == "call" else http.stream(origin.url)
+            get(http, via, origin.url)
         for client in (trusting, unverified):
-            if way == "call":
-                assert client.call("GET", origin.url).body == b"ok"
-            else:
-                stream = client.stream(origin.url)
-                assert read_all(stream) == b"ok"
-                stream.close()
+            assert get(client, via, origin.url) == b"ok"
     trusting.close()
     unverified.close()
 
@@ -83,22 +66,18 @@ def tunnel_to(target: Origin) -> Handler:
     return handler
 
 
-@pytest.mark.parametrize("way", ["call", "stream"])
-def test_https_goes_through_the_proxy_by_name(way: str) -> None:
-    """The proxy gets a CONNECT with the host name, and never sees the token."""
+@call_and_stream
+def test_https_goes_through_the_proxy_by_name(via: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The proxy gets a CONNECT by name and no token; noProxy hosts bypass it."""
     context, ca_pem = tls_terms("hub.example")
     with (
         Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=context) as hub,
         Origin(tunnel_to(hub)) as proxy,
     ):
         client = Http(proxy=proxy.url, no_proxy="direct.example", ca_pem=ca_pem, environment={})
-        if way == "call":
-            assert client.call("GET", "https://hub.example/x", token=TOKEN).body == b"ok"
-        else:
-            stream = client.stream("https://hub.example/x", token=TOKEN)
-            assert read_all(stream) == b"ok"
-            stream.close()
-        with pytest.raises(TransportFault, match=r"a host name|a connection"):
+        assert get(client, via, "https://hub.example/x", TOKEN) == b"ok"
+        monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror))
+        with pytest.raises(TransportFault, match=r"^a host name"):  # not "the proxy: …"
             client.call("GET", "https://direct.example:1/x")
         client.close()
         assert [seen.target for seen in proxy.seen] == ["hub.example:443"]
@@ -106,7 +85,7 @@ def test_https_goes_through_the_proxy_by_name(way: str) -> None:
         assert hub.seen[0].headers["authorization"] == "Bearer hf_canary"
 
 
-@pytest.mark.parametrize("way", ["call", "stream"])
+@call_and_stream
 @pytest.mark.parametrize(
     ("answer", "words"),
     [
@@ -116,7 +95,7 @@ def test_https_goes_through_the_proxy_by_name(way: str) -> None:
     ],
 )
 def test_proxy_errors_are_attributed_to_the_proxy(
-    way: str, answer: bytes | None, words: str
+    via: str, answer: bytes | None, words: str
 ) -> None:
     """The message has the proxy's status code but none of its text."""
 
@@ -129,7 +108,7 @@ def test_proxy_errors_are_attributed_to_the_proxy(
         client = Http(proxy=url, environment={})
         target = "https://hub.example/x"
         with pytest.raises(TransportFault) as raised:
-            client.call("GET", target) if way == "call" else client.stream(target)
+            get(client, via, target)
         client.close()
     assert (str(raised.value), "canary" in raised.value.detail) == (words, False)
 
@@ -139,9 +118,7 @@ def test_environment_proxy_may_carry_credentials() -> None:
     with Origin(lambda seen, wire: wire.respond(200, b"ok")) as proxy:
         where = proxy.url.replace("http://", "http://me:p%40ss@")
         client = Http(environment={"HTTP_PROXY": where})
-        stream = client.stream("http://hub.example/x")
-        assert read_all(stream) == b"ok"
-        stream.close()
+        assert get(client, "stream", "http://hub.example/x") == b"ok"
         client.close()
         (seen,) = proxy.seen
         assert seen.target == "http://hub.example/x"

@@ -9,6 +9,10 @@ from typing import Final
 import pytest
 
 from gpustack_delivery.adapters.http import Http, TransportFault
+from tests.unit.adapters.helpers import (
+    call_and_stream,
+    get,
+)
 from tests.unit.node.downloading.site import SEGMENT, Site, pattern
 from tests.unit.origin import HANG_UP, Origin, Seen, Wire
 
@@ -22,17 +26,9 @@ HEADS: Final = {
 CONTENT: Final = pattern(SEGMENT * 2 + 5)
 
 
-@pytest.fixture
-def http() -> Iterator[Http]:
-    """Give requests without any proxy of the machine's."""
-    http = Http(environment={})
-    yield http
-    http.close()
-
-
-@pytest.mark.parametrize("way", ["call", "stream"])
+@call_and_stream
 @pytest.mark.parametrize("what", HEADS)
-def test_truncated_headers_are_a_transport_fault(http: Http, what: str, way: str) -> None:
+def test_truncated_headers_are_a_transport_fault(http: Http, what: str, via: str) -> None:
     """A response truncated at any byte of its head is rejected."""
     head = HEADS[what]
     cuts = [head[:length] for length in range(len(head))]
@@ -45,12 +41,12 @@ def test_truncated_headers_are_a_transport_fault(http: Http, what: str, way: str
     with Origin(answer) as origin:
         for _ in cuts:
             with pytest.raises(TransportFault):
-                http.call("GET", origin.url) if way == "call" else http.stream(origin.url)
+                get(http, via, origin.url)
         assert all(seen.target == "/" for seen in origin.seen)
 
 
-@pytest.mark.parametrize("way", ["call", "stream"])
-def test_informational_responses_are_skipped(http: Http, way: str) -> None:
+@call_and_stream
+def test_informational_responses_are_skipped(http: Http, via: str) -> None:
     """A hub or proxy may send any number of 1xx responses, such as Early Hints."""
     interim = b"".join(b"HTTP/1.1 %d Wait\r\nLink: </x>\r\n\r\n" % code for code in (103, 100, 199))
 
@@ -59,7 +55,7 @@ def test_informational_responses_are_skipped(http: Http, way: str) -> None:
 
     with Origin(answer) as origin:
         for _ in range(2):  # the second request reuses the connection
-            if way == "call":
+            if via == "call":
                 whole = http.call("GET", origin.url)
                 assert (whole.status, whole.body, whole.headers.get("Link")) == (206, b"ok", None)
             else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -15,6 +15,11 @@ from gpustack_delivery.adapters.huggingface import HuggingFace
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
+from tests.unit.adapters.helpers import (
+    DENIED,
+    UNAVAILABLE,
+    reason_of,
+)
 
 HUB = "https://hub.example"
 COMMIT = "0123456789abcdef0123456789abcdef01234567"
@@ -26,18 +31,9 @@ SHA256 = "b" * 64
 
 
 @pytest.fixture
-def hub() -> Iterator[Hub]:
-    """Give the adapter over an endpoint that exists only in these tests."""
-    http = Http(environment={})
-    yield HuggingFace(HUB + "/", http)
-    http.close()
-
-
-@pytest.fixture
-def web() -> Iterator[responses.RequestsMock]:
-    """Give the web that the adapter sees; every answer in it must be used."""
-    with responses.RequestsMock() as web:
-        yield web
+def hub(http: Http) -> Hub:
+    """Return a client of the mocked endpoint."""
+    return HuggingFace(HUB + "/", http)
 
 
 def file(path: str, **more: Any) -> dict[str, Any]:
@@ -56,16 +52,6 @@ CALLS: dict[str, Callable[[Hub], object]] = {
     "probe": lambda hub: hub.probe("org/model", COMMIT, TOKEN),
 }
 FIRST = {"resolve": f"{MODELS}/revision/main", "list_tree": TREE, "probe": TREE}
-
-
-def verdict(call: Callable[[Hub], object], hub: Hub) -> ResolutionReason:
-    """Return the verdict a call ends with; its texts must not hold the token or a body."""
-    with pytest.raises(HubFault) as caught:
-        call(hub)
-    said = f"{caught.value} {caught.value.detail}"
-    assert "canary" not in said
-    assert "innards" not in said
-    return caught.value.reason
 
 
 def test_revision_becomes_a_commit(hub: Hub, web: responses.RequestsMock) -> None:
@@ -87,7 +73,7 @@ def test_response_without_a_commit_is_unavailable(
 ) -> None:
     """Only a JSON object with a full commit resolves a revision."""
     web.get(f"{MODELS}/revision/main", body=body)
-    assert verdict(CALLS["resolve"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
+    assert reason_of(CALLS["resolve"], hub) is UNAVAILABLE
 
 
 @pytest.mark.parametrize("name", CALLS)
@@ -95,19 +81,19 @@ def test_response_without_a_commit_is_unavailable(
     ("status", "code", "expected"),
     [
         (404, "RevisionNotFound", ResolutionReason.REVISION_NOT_FOUND),
-        (404, "RepoNotFound", ResolutionReason.ACCESS_DENIED),
-        (404, "", ResolutionReason.ACCESS_DENIED),
-        (401, "", ResolutionReason.ACCESS_DENIED),
-        (401, "RevisionNotFound", ResolutionReason.ACCESS_DENIED),
-        (403, "", ResolutionReason.ACCESS_DENIED),
-        (403, "GatedRepo", ResolutionReason.ACCESS_DENIED),
-        (500, "GatedRepo", ResolutionReason.ACCESS_DENIED),
-        (201, "", ResolutionReason.SOURCE_UNAVAILABLE),
-        (304, "", ResolutionReason.SOURCE_UNAVAILABLE),
-        (400, "", ResolutionReason.SOURCE_UNAVAILABLE),
-        (429, "", ResolutionReason.SOURCE_UNAVAILABLE),
-        (500, "", ResolutionReason.SOURCE_UNAVAILABLE),
-        (503, "RevisionNotFound", ResolutionReason.SOURCE_UNAVAILABLE),
+        (404, "RepoNotFound", DENIED),
+        (404, "", DENIED),
+        (401, "", DENIED),
+        (401, "RevisionNotFound", DENIED),
+        (403, "", DENIED),
+        (403, "GatedRepo", DENIED),
+        (500, "GatedRepo", DENIED),
+        (201, "", UNAVAILABLE),
+        (304, "", UNAVAILABLE),
+        (400, "", UNAVAILABLE),
+        (429, "", UNAVAILABLE),
+        (500, "", UNAVAILABLE),
+        (503, "RevisionNotFound", UNAVAILABLE),
     ],
 )
 def test_error_responses(
@@ -123,7 +109,7 @@ def test_error_responses(
     web.get(FIRST[name], status=status, headers=headers, body="innards hf_canary")
     if status in {400, 404} and not code:  # it may be the call that is missing
         web.get(MODELS if name == "resolve" else f"{MODELS}/revision/{COMMIT}", status=status)
-    assert verdict(CALLS[name], hub) is expected
+    assert reason_of(CALLS[name], hub) is expected
 
 
 @pytest.mark.parametrize("name", CALLS)
@@ -132,7 +118,7 @@ def test_broken_transport_is_unavailable(hub: Hub, web: responses.RequestsMock, 
     web.get(FIRST[name], body=requests.ConnectionError("innards of hub.example"))
     with pytest.raises(HubFault, match=r"^a connection failure$") as caught:
         CALLS[name](hub)
-    assert caught.value.reason is ResolutionReason.SOURCE_UNAVAILABLE
+    assert caught.value.reason is UNAVAILABLE
 
 
 @pytest.mark.parametrize(
@@ -144,7 +130,7 @@ def test_broken_transport_is_unavailable(hub: Hub, web: responses.RequestsMock, 
 def test_next_page_elsewhere_is_refused(hub: Hub, web: responses.RequestsMock, link: str) -> None:
     """A link to another host, port or scheme, or a malformed one, is not followed."""
     web.get(TREE, json=[file("1")], headers={"Link": link})
-    assert verdict(CALLS["list_tree"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
+    assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
     assert len(web.calls) == 1
 
 
@@ -152,7 +138,7 @@ def test_a_redirected_page_cannot_obtain_the_token(hub: Hub, web: responses.Requ
     """A relative next link on another host is not followed."""
     web.get(TREE, status=302, headers={"Location": "https://mirror.example/tree"})
     web.get("https://mirror.example/tree", json=[file("1")], headers={"Link": "<?c=2>; rel=next"})
-    assert verdict(CALLS["list_tree"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
+    assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
     assert "Authorization" not in web.calls[1].request.headers
     assert len(web.calls) == 2
 
@@ -161,7 +147,7 @@ def test_failing_page_fails_the_listing(hub: Hub, web: responses.RequestsMock) -
     """A partial listing is never returned."""
     web.get(TREE, json=[file("1")], headers={"Link": "<?cursor=2>; rel=next"})
     web.get(TREE, status=502)
-    assert verdict(CALLS["list_tree"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
+    assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
 
 
 def test_listing_that_never_ends_is_too_large(hub: Hub, web: responses.RequestsMock) -> None:
@@ -169,13 +155,13 @@ def test_listing_that_never_ends_is_too_large(hub: Hub, web: responses.RequestsM
     for number in range(4):
         page = [{"type": "directory", "path": f"d{number}", "oid": BLOB, "size": 0}] * 30_000
         web.get(TREE, json=page, headers={"Link": f"<?cursor={number}>; rel=next"})
-    assert verdict(CALLS["list_tree"], hub) is ResolutionReason.MANIFEST_TOO_LARGE
+    assert reason_of(CALLS["list_tree"], hub) is ResolutionReason.MANIFEST_TOO_LARGE
 
 
 def test_huge_page_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
     """A body over 16 MiB is not read to its end."""
     web.get(TREE, body=b" " * ((16 << 20) + 1))
-    assert verdict(CALLS["list_tree"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
+    assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
 
 
 @pytest.mark.parametrize(
@@ -186,14 +172,14 @@ def test_huge_page_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None
             ResolutionReason.INVALID_MANIFEST,
         ),
         (large("x", size=4), ResolutionReason.INVALID_MANIFEST),
-        (large("x", oid="*" * 64), ResolutionReason.ACCESS_DENIED),
-        ({"type": "file", "path": "x", "size": 3}, ResolutionReason.SOURCE_UNAVAILABLE),
-        (file("x", size="3"), ResolutionReason.SOURCE_UNAVAILABLE),
-        (file("x", size=True), ResolutionReason.SOURCE_UNAVAILABLE),
-        (file("x", lfs=[]), ResolutionReason.SOURCE_UNAVAILABLE),
-        ({**file("x"), "path": None}, ResolutionReason.SOURCE_UNAVAILABLE),
-        ("text", ResolutionReason.SOURCE_UNAVAILABLE),
-        (None, ResolutionReason.SOURCE_UNAVAILABLE),
+        (large("x", oid="*" * 64), DENIED),
+        ({"type": "file", "path": "x", "size": 3}, UNAVAILABLE),
+        (file("x", size="3"), UNAVAILABLE),
+        (file("x", size=True), UNAVAILABLE),
+        (file("x", lfs=[]), UNAVAILABLE),
+        ({**file("x"), "path": None}, UNAVAILABLE),
+        ("text", UNAVAILABLE),
+        (None, UNAVAILABLE),
     ],
 )
 def test_malformed_entries(
@@ -201,7 +187,7 @@ def test_malformed_entries(
 ) -> None:
     """An unsupported, inconsistent or masked entry fails the listing."""
     web.get(TREE, json=[file("a"), item])
-    assert verdict(CALLS["list_tree"], hub) is expected
+    assert reason_of(CALLS["list_tree"], hub) is expected
 
 
 def test_probe_without_root_files_takes_any(hub: Hub, web: responses.RequestsMock) -> None:
@@ -211,14 +197,14 @@ def test_probe_without_root_files_takes_any(hub: Hub, web: responses.RequestsMoc
     web.get(f"{TREE}?recursive=true", json=[folder, file("a/b")])
     gated = {"X-Error-Code": "GatedRepo"}
     web.head(f"{HUB}/org/model/resolve/{COMMIT}/a/b", status=403, headers=gated)
-    assert verdict(CALLS["probe"], hub) is ResolutionReason.ACCESS_DENIED
+    assert reason_of(CALLS["probe"], hub) is DENIED
 
 
 def test_probe_of_an_empty_commit(hub: Hub, web: responses.RequestsMock) -> None:
     """A commit without files has nothing to probe."""
     web.get(TREE, json=[])
     web.get(TREE, json=[])
-    assert verdict(CALLS["probe"], hub) is ResolutionReason.EMPTY_MANIFEST
+    assert reason_of(CALLS["probe"], hub) is ResolutionReason.EMPTY_MANIFEST
 
 
 def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
@@ -229,15 +215,15 @@ def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
     web.replace("GET", whoami, status=401)
     assert not hub.accepts(TOKEN)
     web.replace("GET", whoami, status=503)
-    assert verdict(lambda hub: hub.accepts(TOKEN), hub) is ResolutionReason.SOURCE_UNAVAILABLE
+    assert reason_of(lambda hub: hub.accepts(TOKEN), hub) is UNAVAILABLE
 
 
 def test_token_that_cannot_be_sent_is_not_accepted(hub: Hub) -> None:
     """A token with a newline is rejected without a request."""
     broken = Token("hf_canary\n")
     assert not hub.accepts(broken)
-    denied = verdict(lambda hub: hub.resolve("org/model", "main", broken), hub)
-    assert denied is ResolutionReason.ACCESS_DENIED
+    denied = reason_of(lambda hub: hub.resolve("org/model", "main", broken), hub)
+    assert denied is DENIED
 
 
 @pytest.mark.parametrize(

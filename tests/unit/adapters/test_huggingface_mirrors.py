@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -13,6 +12,11 @@ from gpustack_delivery.adapters.huggingface import HuggingFace
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from tests.unit.adapters.helpers import (
+    DENIED,
+    UNAVAILABLE,
+    reason_of,
+)
 from tests.unit.adapters.test_huggingface import (
     BLOB,
     CALLS,
@@ -23,23 +27,13 @@ from tests.unit.adapters.test_huggingface import (
     TOKEN,
     TREE,
     file,
-    verdict,
 )
 
 
 @pytest.fixture
-def hub() -> Iterator[Hub]:
-    """Give the adapter over an endpoint that exists only in these tests."""
-    http = Http(environment={})
-    yield HuggingFace(HUB, http)
-    http.close()
-
-
-@pytest.fixture
-def web() -> Iterator[responses.RequestsMock]:
-    """Give the web that the adapter sees; every answer in it must be used."""
-    with responses.RequestsMock() as web:
-        yield web
+def hub(http: Http) -> Hub:
+    """Return a client of the mocked endpoint."""
+    return HuggingFace(HUB, http)
 
 
 @pytest.mark.parametrize("endpoint", ["https://mirror.example", "http://mirror.example:8080/hf"])
@@ -47,17 +41,15 @@ def web() -> Iterator[responses.RequestsMock]:
     "public", ["https://huggingface.co", "https://hf.co", "http://www.huggingface.co"]
 )
 def test_a_link_to_the_public_hub_is_rewritten_to_the_mirror(
-    web: responses.RequestsMock, endpoint: str, public: str
+    http: Http, web: responses.RequestsMock, endpoint: str, public: str
 ) -> None:
     """Some mirrors pass the Link header on unchanged."""
     tree = f"/api/models/org/model/tree/{COMMIT}"
     link = f'<{public}{tree}?recursive=true&cursor=2>; rel="next"'
     web.get(f"{endpoint}{tree}?recursive=true", json=[file("1")], headers={"Link": link})
     web.get(f"{endpoint}{tree}?recursive=true&cursor=2", json=[file("2")])
-    http = Http(environment={})
     entries = HuggingFace(endpoint, http).list_tree("org/model", COMMIT, TOKEN)
     assert [entry.path for entry in entries] == ["1", "2"]
-    http.close()
 
 
 def test_a_mirrors_token_does_not_follow_a_link_to_the_public_hub(
@@ -94,7 +86,7 @@ def test_a_folder_that_cannot_be_opened_ends_the_listing(
     """The failure is not a denial, since the root could be listed."""
     web.get(TREE, json=[folder("a"), file("b")])
     web.get(f"{TREE}/a", json=listed, status=status)
-    assert verdict(CALLS["list_tree"], hub) is ResolutionReason.SOURCE_UNAVAILABLE
+    assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
 
 
 def test_a_repeated_page_is_reported(hub: Hub, web: responses.RequestsMock) -> None:
@@ -213,7 +205,7 @@ def test_a_missing_tree_endpoint_is_reported(
         web.head(f"{HUB}/org/model/resolve/{COMMIT}/a")
     with pytest.raises(HubFault, match=r"call that lists files \(tree\).*: HTTP") as caught:
         hub.list_tree("org/model", COMMIT, TOKEN)
-    assert caught.value.reason is ResolutionReason.SOURCE_UNAVAILABLE
+    assert caught.value.reason is UNAVAILABLE
 
 
 @pytest.mark.parametrize(
@@ -256,7 +248,7 @@ def test_resolving_without_the_revision_endpoint(
     else:
         with pytest.raises(HubFault, match="call: revision") as caught:
             hub.resolve("org/model", revision, TOKEN)
-        assert caught.value.reason is ResolutionReason.SOURCE_UNAVAILABLE
+        assert caught.value.reason is UNAVAILABLE
 
 
 def test_json_is_read_whatever_its_content_type(hub: Hub, web: responses.RequestsMock) -> None:
@@ -316,4 +308,4 @@ def test_probe_falls_back_from_head_to_get(
     if passes:
         hub.probe("org/model", COMMIT, TOKEN)
     else:
-        assert verdict(CALLS["probe"], hub) is ResolutionReason.ACCESS_DENIED
+        assert reason_of(CALLS["probe"], hub) is DENIED

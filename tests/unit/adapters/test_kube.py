@@ -333,7 +333,7 @@ def test_close_ends_a_watch_that_is_waiting(api: Api, kube: KubeClient) -> None:
     reader = threading.Thread(target=lambda: seen.extend(change.type for change in watch))
     reader.start()
     # The reader has no outward sign of blocking; its first change is the closest there is.
-    eventually(lambda: api.asked, "the watch")
+    eventually(lambda: seen, "the first event")
     watch.close()
     reader.join(10)
     assert not reader.is_alive()

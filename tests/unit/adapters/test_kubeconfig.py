@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import copy
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -18,6 +17,7 @@ from gpustack_delivery.errors import ConfigurationFault, Unreachable
 from gpustack_delivery.httpd.certificates import Authority
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
 from tests.unit.fakes import refusing_address
+from tests.unit.vocabulary.wrong_values import variants
 
 TOKEN = "canary-4711"
 WRONG: tuple[object, ...] = (None, 5, "", "no such \N{SNOWMAN}\n", [], [5], {}, {"name": 5}, True)
@@ -54,16 +54,6 @@ def refusal(path: str) -> str:
     return said
 
 
-def _no_context(path: Path) -> None:
-    path.write_text("clusters: []\n")
-
-
-def _locked(path: Path) -> None:
-    path.write_bytes(b"")
-    path.unlink()
-    path.symlink_to(path)
-
-
 @pytest.mark.parametrize(
     ("make", "said"),
     [
@@ -74,8 +64,8 @@ def _locked(path: Path) -> None:
         (lambda path: path.write_text("[" * 500 + "]" * 500), "is not YAML"),
         (lambda path: path.write_bytes(b"\xff\xfe\x00"), "is not YAML"),
         (lambda path: path.write_text("just words"), "is no kubeconfig"),
-        (_no_context, "has no `current-context`"),
-        (_locked, "cannot be read: Too many levels"),
+        (lambda path: path.write_text("clusters: []"), "has no `current-context`"),
+        (lambda path: path.symlink_to(path), "cannot be read: Too many levels"),
     ],
 )
 def test_an_unreadable_file_is_named(
@@ -117,32 +107,16 @@ def test_a_wrong_entry_is_named(
     assert said in refusal(str(path))
 
 
-def places(value: object, path: tuple[str | int, ...] = ()) -> Iterator[tuple[str | int, ...]]:
-    """Yield the place of every value in a document."""
-    if path:
-        yield path
-    items = value.items() if isinstance(value, dict) else ()
-    for key, inner in (*items, *(enumerate(value) if isinstance(value, list) else ())):
-        yield from places(inner, (*path, key))
-
-
 def test_any_wrong_value_anywhere_is_used_or_refused(good: dict[str, Any], tmp_path: Path) -> None:
     """A wrong value raises only ConfigurationFault, which never quotes the token."""
     path = tmp_path / "config"
     refused: list[tuple[object, ConfigurationFault]] = []
-    for place in places(good):
-        for wrong in WRONG:
-            body = copy.deepcopy(good)
-            *parents, last = place
-            spot: Any = body
-            for step in parents:
-                spot = spot[step]
-            spot[last] = wrong
-            path.write_text(yaml.safe_dump(body))
-            try:
-                connect(str(path)).close()
-            except ConfigurationFault as fault:
-                refused.append((place, fault))
+    for place, body in variants(good, WRONG):
+        path.write_text(yaml.safe_dump(body))
+        try:
+            connect(str(path)).close()
+        except ConfigurationFault as fault:
+            refused.append((place, fault))
     assert len(refused) > 60
     for where, refusal_there in refused:
         assert str(path) in str(refusal_there), where

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import copy
 import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 import responses
@@ -18,8 +17,8 @@ from gpustack_delivery.adapters.modelscope import ModelScope
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.vocabulary.manifest import Manifest
+from tests.unit.vocabulary.wrong_values import variants
 
-Place: TypeAlias = tuple[str | int, ...]
 COMMIT = "0" * 40
 ANYWHERE = re.compile(".*")
 ODD: tuple[object, ...] = (
@@ -48,7 +47,7 @@ BLOBS: list[Any] = [
     {"Type": "blob", "Path": "a", "Size": 3, "Sha256": "b" * 64},
     {"Type": "tree", "Path": "d"},
 ]
-ASKED: dict[str, Callable[[Hub], object]] = {
+OPERATIONS: dict[str, Callable[[Hub], object]] = {
     "resolve": lambda hub: hub.resolve("org/model", "branch", None),
     "list": lambda hub: Manifest.of(hub.list_tree("org/model", COMMIT, None)).digest,
     "probe": lambda hub: hub.probe("org/model", COMMIT, None),
@@ -70,38 +69,15 @@ CASES: list[tuple[type[HuggingFace | ModelScope], str, Any]] = [
 ]
 
 
-def places(value: object, here: Place = ()) -> Iterator[Place]:
-    """Yield the way to each value in an answer, the answer itself first."""
-    yield here
-    members = value.items() if isinstance(value, dict) else ()
-    for step, member in enumerate(value) if isinstance(value, list) else members:
-        yield from places(member, (*here, step))
-
-
-def replaced(value: Any, place: Place, odd: object) -> Any:
-    """Return an answer with another value in one place."""
-    if not place:
-        return odd
-    changed = copy.deepcopy(value)
-    inner = changed
-    for step in place[:-1]:
-        inner = inner[step]
-    inner[place[-1]] = odd
-    return changed
-
-
-@pytest.mark.parametrize(("kind", "asked", "good"), CASES)
+@pytest.mark.parametrize(("kind", "operation", "good"), CASES)
 def test_a_wrong_value_anywhere_is_accepted_or_a_hub_fault(
-    kind: type[HuggingFace | ModelScope], asked: str, good: Any
+    http: Http, kind: type[HuggingFace | ModelScope], operation: str, good: Any
 ) -> None:
     """No other exception escapes."""
-    http = Http(environment={})
     hub = kind("https://hub.example", http)
-    for place in places(good):
-        for odd in ODD:
-            with responses.RequestsMock(assert_all_requests_are_fired=False) as web:
-                web.get(ANYWHERE, body=json.dumps(replaced(good, place, odd)))
-                web.head(ANYWHERE)
-                with suppress(HubFault):
-                    ASKED[asked](hub)
-    http.close()
+    for body in [*ODD, *(changed for _, changed in variants(good, ODD))]:
+        with responses.RequestsMock(assert_all_requests_are_fired=False) as web:
+            web.get(ANYWHERE, body=json.dumps(body))
+            web.head(ANYWHERE)
+            with suppress(HubFault):
+                OPERATIONS[operation](hub)

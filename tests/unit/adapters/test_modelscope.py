@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -15,6 +14,11 @@ from gpustack_delivery.adapters.modelscope import ModelScope
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
+from tests.unit.adapters.helpers import (
+    DENIED,
+    UNAVAILABLE,
+    reason_of,
+)
 
 HUB = "https://scope.example"
 COMMIT = "0123456789abcdef0123456789abcdef01234567"
@@ -27,18 +31,9 @@ SHA256 = "b" * 64
 
 
 @pytest.fixture
-def hub() -> Iterator[Hub]:
-    """Give the adapter over an endpoint that exists only in these tests."""
-    http = Http(environment={})
-    yield ModelScope(HUB, http)
-    http.close()
-
-
-@pytest.fixture
-def web() -> Iterator[responses.RequestsMock]:
-    """Give the web that the adapter sees; every answer in it must be used."""
-    with responses.RequestsMock() as web:
-        yield web
+def hub(http: Http) -> Hub:
+    """Return a client of the mocked endpoint."""
+    return ModelScope(HUB, http)
 
 
 def envelope(data: object, code: int = 200) -> dict[str, object]:
@@ -61,24 +56,13 @@ def tree(path: str) -> dict[str, Any]:
     return {"Type": "tree", "Path": path, "Size": 0, "Sha256": ""}
 
 
-def advertise(*lines: str, flush: bool = True) -> bytes:
+def advertise(*lines: str) -> bytes:
     """Return git's answer with some refs, each given as `<commit> <name>`."""
-    packets = ["# service=git-upload-pack\n"]
-    body = b"".join(f"{len(line) + 4:04x}{line}".encode() for line in packets) + b"0000"
+    body = b"001e# service=git-upload-pack\n0000"
     for number, line in enumerate(lines):
         text = line + ("\0multi_ack thin-pack" if number == 0 else "") + "\n"
         body += f"{len(text) + 4:04x}{text}".encode()
-    return body + (b"0000" if flush else b"")
-
-
-def verdict(call: Callable[[], object]) -> ResolutionReason:
-    """Return the verdict a call ends with; its texts hold neither the token nor a body."""
-    with pytest.raises(HubFault) as caught:
-        call()
-    said = f"{caught.value} {caught.value.detail}"
-    assert "canary" not in said
-    assert "innards" not in said
-    return caught.value.reason
+    return body + b"0000"
 
 
 def test_a_commit_resolves_to_itself(hub: Hub) -> None:
@@ -110,25 +94,29 @@ def test_hub_and_git_agree(hub: Hub, web: responses.RequestsMock, refs: list[str
 
 
 @pytest.mark.parametrize(
-    "refs",
+    "git",
     [
-        [f"{OTHER} refs/heads/dev"],
-        [f"{COMMIT} HEAD", f"{COMMIT} refs/heads/master"],
-        [f"{COMMIT} refs/tags/dev", f"{OTHER} refs/tags/dev^{{}}"],
-        [f"{COMMIT} refs/heads/device"],
+        {"body": advertise(f"{OTHER} refs/heads/dev")},
+        {"body": advertise(f"{COMMIT} HEAD", f"{COMMIT} refs/heads/master")},
+        {"body": advertise(f"{COMMIT} refs/tags/dev", f"{OTHER} refs/tags/dev^{{}}")},
+        {"body": advertise(f"{COMMIT} refs/heads/device")},
+        {"body": advertise(f"{COMMIT.upper()} refs/heads/dev")},
+        {"body": advertise(f"{COMMIT} refs/heads/dev"), "content_type": "text/html"},
+        {"body": advertise("nonsense")},
+        {"body": advertise(COMMIT)},
+        {"body": advertise()},
+        {"body": b"<html>innards</html>"},
+        *({"body": body} for body in (b"", b"0000", b"00", b"zzzz", b"0003", b"0002", b"00ff123")),
+        *({"status": status} for status in (401, 403, 404, 500)),
     ],
-    ids=["another commit", "unknown ref", "tag object", "prefix"],
 )
-def test_disagreement_is_unavailable(
-    hub: Hub, web: responses.RequestsMock, refs: list[str]
+def test_a_commit_that_git_does_not_confirm_is_unavailable(
+    hub: Hub, web: responses.RequestsMock, git: dict[str, Any]
 ) -> None:
-    """A hub that answers for another commit than git does, or for a ref git lacks, is not used."""
+    """Another commit, a missing ref, a malformed response or an error is never a denial."""
     web.get(f"{MODELS}/commits", json=commits(COMMIT))
-    web.get(REFS, body=advertise(*refs), content_type=MEDIA)
-    assert (
-        verdict(lambda: hub.resolve("org/model", "dev", None))
-        is ResolutionReason.SOURCE_UNAVAILABLE
-    )
+    web.get(REFS, **{"content_type": MEDIA} | git)
+    assert reason_of(lambda: hub.resolve("org/model", "dev", None)) is UNAVAILABLE
 
 
 def test_disagreement_names_both_commits(hub: Hub, web: responses.RequestsMock) -> None:
@@ -140,55 +128,15 @@ def test_disagreement_names_both_commits(hub: Hub, web: responses.RequestsMock) 
 
 
 @pytest.mark.parametrize(
-    "body",
-    [b"", b"0000", advertise(), b"00", b"zzzz", b"0003", b"0002", b"00ff123",
-     advertise("nonsense"), advertise(f"{COMMIT}"), advertise(f"{COMMIT.upper()} refs/heads/dev"),
-     b"<html>innards</html>"],
-    ids=range(12),
-)  # fmt: skip
-def test_unreadable_advertisement_is_unavailable(
-    hub: Hub, web: responses.RequestsMock, body: bytes
-) -> None:
-    """Truncated packets, odd lines and no refs at all are no word of git's."""
-    web.get(f"{MODELS}/commits", json=commits(COMMIT))
-    web.get(REFS, body=body, content_type=MEDIA)
-    assert (
-        verdict(lambda: hub.resolve("org/model", "dev", None))
-        is ResolutionReason.SOURCE_UNAVAILABLE
-    )
-
-
-def test_page_in_place_of_git_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
-    """An answer of another type is not parsed, however it looks."""
-    web.get(f"{MODELS}/commits", json=commits(COMMIT))
-    web.get(REFS, body=advertise(f"{COMMIT} refs/heads/dev"), content_type="text/html")
-    assert (
-        verdict(lambda: hub.resolve("org/model", "dev", None))
-        is ResolutionReason.SOURCE_UNAVAILABLE
-    )
-
-
-@pytest.mark.parametrize("status", [401, 403, 404, 500])
-def test_git_failure_is_unavailable(hub: Hub, web: responses.RequestsMock, status: int) -> None:
-    """A git side that refuses is a hub in trouble, not an artifact that lost its access."""
-    web.get(f"{MODELS}/commits", json=commits(COMMIT))
-    web.get(REFS, status=status)
-    assert (
-        verdict(lambda: hub.resolve("org/model", "dev", None))
-        is ResolutionReason.SOURCE_UNAVAILABLE
-    )
-
-
-@pytest.mark.parametrize(
     ("answer", "expected"),
     [
         (commits(), ResolutionReason.REVISION_NOT_FOUND),
         (envelope({"Commit": None}), ResolutionReason.REVISION_NOT_FOUND),
-        (commits("0123"), ResolutionReason.SOURCE_UNAVAILABLE),
-        (commits(None), ResolutionReason.SOURCE_UNAVAILABLE),
-        (envelope({"Commit": ["x"]}), ResolutionReason.SOURCE_UNAVAILABLE),
-        (envelope([]), ResolutionReason.SOURCE_UNAVAILABLE),
-        (envelope(None), ResolutionReason.SOURCE_UNAVAILABLE),
+        (commits("0123"), UNAVAILABLE),
+        (commits(None), UNAVAILABLE),
+        (envelope({"Commit": ["x"]}), UNAVAILABLE),
+        (envelope([]), UNAVAILABLE),
+        (envelope(None), UNAVAILABLE),
     ],
 )
 def test_malformed_commits(
@@ -196,7 +144,7 @@ def test_malformed_commits(
 ) -> None:
     """An empty list is RevisionNotFound; a malformed one is SourceUnavailable."""
     web.get(f"{MODELS}/commits", json=answer)
-    assert verdict(lambda: hub.resolve("org/model", "dev", None)) is expected
+    assert reason_of(lambda: hub.resolve("org/model", "dev", None)) is expected
 
 
 @pytest.mark.parametrize(
@@ -204,16 +152,16 @@ def test_malformed_commits(
     [
         (200, 10990101004, ResolutionReason.REVISION_NOT_FOUND),
         (404, 10990101004, ResolutionReason.REVISION_NOT_FOUND),
-        (200, 10010205001, ResolutionReason.ACCESS_DENIED),
-        (500, 10010200001, ResolutionReason.ACCESS_DENIED),
-        (401, 0, ResolutionReason.ACCESS_DENIED),
-        (403, 0, ResolutionReason.ACCESS_DENIED),
-        (404, 0, ResolutionReason.ACCESS_DENIED),
-        (404, 200, ResolutionReason.ACCESS_DENIED),
-        (200, 10099999999, ResolutionReason.SOURCE_UNAVAILABLE),
-        (429, 0, ResolutionReason.SOURCE_UNAVAILABLE),
-        (500, 0, ResolutionReason.SOURCE_UNAVAILABLE),
-        (500, 200, ResolutionReason.SOURCE_UNAVAILABLE),
+        (200, 10010205001, DENIED),
+        (500, 10010200001, DENIED),
+        (401, 0, DENIED),
+        (403, 0, DENIED),
+        (404, 0, DENIED),
+        (404, 200, DENIED),
+        (200, 10099999999, UNAVAILABLE),
+        (429, 0, UNAVAILABLE),
+        (500, 0, UNAVAILABLE),
+        (500, 200, UNAVAILABLE),
     ],
 )
 @pytest.mark.parametrize("name", ["resolve", "list_tree", "probe"])
@@ -229,7 +177,7 @@ def test_error_responses(
     revision = "dev" if name == "resolve" else COMMIT
     url = f"{MODELS}/commits" if name == "resolve" else f"{MODELS}/repo/files"
     web.get(url, json=envelope({}, code) if code else "innards", status=status)
-    assert verdict(lambda: getattr(hub, name)("org/model", revision, TOKEN)) is expected
+    assert reason_of(lambda: getattr(hub, name)("org/model", revision, TOKEN)) is expected
 
 
 def test_a_directory_cycle_fails_the_listing(hub: Hub, web: responses.RequestsMock) -> None:
@@ -239,10 +187,7 @@ def test_a_directory_cycle_fails_the_listing(hub: Hub, web: responses.RequestsMo
     deep = query_param_matcher(query, strict_match=False)
     web.get(files, json=envelope({"Files": cut}), match=[deep])
     web.get(files, json=envelope({"Files": circle}))
-    assert (
-        verdict(lambda: hub.list_tree("org/model", COMMIT, None))
-        is ResolutionReason.SOURCE_UNAVAILABLE
-    )
+    assert reason_of(lambda: hub.list_tree("org/model", COMMIT, None)) is UNAVAILABLE
 
 
 @pytest.mark.parametrize(
@@ -253,8 +198,8 @@ def test_a_directory_cycle_fails_the_listing(hub: Hub, web: responses.RequestsMo
         (blob("x", Sha256="B" * 64), ResolutionReason.INVALID_MANIFEST),
         (blob("x", Sha256=None), ResolutionReason.INVALID_MANIFEST),
         (None, ResolutionReason.INVALID_MANIFEST),
-        (blob("x", Size="3"), ResolutionReason.SOURCE_UNAVAILABLE),
-        (blob("x", Path=None), ResolutionReason.SOURCE_UNAVAILABLE),
+        (blob("x", Size="3"), UNAVAILABLE),
+        (blob("x", Path=None), UNAVAILABLE),
     ],
 )
 def test_malformed_entries(
@@ -262,14 +207,16 @@ def test_malformed_entries(
 ) -> None:
     """An entry without a digest, or of another kind, ends the listing."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [item]}))
-    assert verdict(lambda: hub.list_tree("org/model", COMMIT, None)) is expected
+    assert reason_of(lambda: hub.list_tree("org/model", COMMIT, None)) is expected
 
 
 def test_empty_listing(hub: Hub, web: responses.RequestsMock) -> None:
     """A commit without files lists none, and there is nothing to probe."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": None}))
     assert hub.list_tree("org/model", COMMIT, None) == ()
-    assert verdict(lambda: hub.probe("org/model", COMMIT, None)) is ResolutionReason.EMPTY_MANIFEST
+    assert (
+        reason_of(lambda: hub.probe("org/model", COMMIT, None)) is ResolutionReason.EMPTY_MANIFEST
+    )
 
 
 @pytest.mark.parametrize(
@@ -284,7 +231,7 @@ def test_probe(hub: Hub, web: responses.RequestsMock, status: int, *, passes: bo
     if passes:
         hub.probe("org/model", COMMIT, TOKEN)
     else:
-        verdict(lambda: hub.probe("org/model", COMMIT, TOKEN))
+        reason_of(lambda: hub.probe("org/model", COMMIT, TOKEN))
 
 
 def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
@@ -297,7 +244,7 @@ def test_token_check(hub: Hub, web: responses.RequestsMock) -> None:
         assert not hub.accepts(TOKEN)
     for status in (302, 500):
         web.replace("GET", url, status=status)
-        assert verdict(lambda: hub.accepts(TOKEN)) is ResolutionReason.SOURCE_UNAVAILABLE
+        assert reason_of(lambda: hub.accepts(TOKEN)) is UNAVAILABLE
     assert not hub.accepts(Token("a\nb"))
 
 
@@ -306,3 +253,51 @@ def test_file_urls_escape_in_the_query(hub: Hub) -> None:
     url = hub.file_url("org/model", COMMIT, "a b/ü&#?%41.bin")
     path = "a+b%2F%C3%BC%26%23%3F%2541.bin"
     assert url == f"{MODELS}/repo?Revision={COMMIT}&FilePath={path}"
+
+
+def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.RequestsMock) -> None:
+    """Every file is found."""
+    levels = {"": [blob("top"), tree("a")], "a": [tree("a/b")], "a/b": [blob("a/b/1")]}
+    for root, entries in levels.items():
+        query = {"Revision": COMMIT, "Recursive": "true"} | ({"Root": root} if root else {})
+        answer = envelope({"Files": entries})
+        web.get(f"{MODELS}/repo/files", json=answer, match=[query_param_matcher(query)])
+    assert {entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)} == {"top", "a/b/1"}
+
+
+def test_a_denied_subfolder_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
+    """It is not a denial, since the root could be listed."""
+    web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a")]}))
+    web.get(f"{MODELS}/repo/files", status=403)
+    assert reason_of(lambda: hub.list_tree("org/model", COMMIT, TOKEN)) is UNAVAILABLE
+
+
+def test_older_endpoints_get_the_token_as_a_cookie(hub: Hub, web: responses.RequestsMock) -> None:
+    """Both header and cookie are sent, and both are dropped on a cross-host redirect."""
+    web.get(f"{MODELS}/repo/files", status=302, headers={"Location": "https://else.example/x"})
+    web.get("https://else.example/x", json=envelope({"Files": [blob("a")]}))
+    hub.list_tree("org/model", COMMIT, TOKEN)
+    first, second = (call.request.headers for call in web.calls)
+    assert (first["Authorization"], first["Cookie"]) == (
+        "Bearer ms_canary",
+        "m_session_id=ms_canary",
+    )
+    assert not {"Authorization", "Cookie"} & set(second)
+
+
+@pytest.mark.parametrize("status", [404, 405, 501])
+def test_probe_falls_back_from_head_to_get(
+    hub: Hub, web: responses.RequestsMock, status: int
+) -> None:
+    """An unsupported HEAD does not revoke access."""
+    web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob("a")]}))
+    web.head(f"{MODELS}/repo", status=status)
+    web.get(f"{MODELS}/repo", status=206, body=b"x")
+    hub.probe("org/model", COMMIT, TOKEN)
+    assert web.calls[-1].request.headers["Range"] == "bytes=0-0"
+
+
+def test_directory_of_3000_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
+    """A single directory at the hub's limit cannot be listed completely."""
+    web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob(f"{n}") for n in range(3000)]}))
+    assert reason_of(lambda: hub.list_tree("org/model", COMMIT, None)) is UNAVAILABLE

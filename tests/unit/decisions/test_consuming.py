@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator
 from typing import Any
 
 from gpustack_delivery.decisions.consuming import (
@@ -19,6 +18,7 @@ from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.node_store import NodeModelStore
+from tests.unit.vocabulary.wrong_values import variants
 
 DIGEST = "sha256:" + "12" * 32
 OWNER = PodOwner(MODEL_DEPLOYMENTS, Metadata("serve", "team-a", uid="u-9"))
@@ -114,15 +114,6 @@ def test_holders_are_ranked_and_bounded() -> None:
 WRONG: tuple[Any, ...] = (None, "x", 5, True, [], {}, [5], ["x"], {"a": 5}, [None], [[]])
 
 
-def places(value: Any, place: tuple[str | int, ...] = ()) -> Iterator[tuple[str | int, ...]]:
-    """Yield the place of every value below a value."""
-    if place:
-        yield place
-    items = value.items() if isinstance(value, dict) else ()
-    for key, inner in (*items, *(enumerate(value) if isinstance(value, list) else ())):
-        yield from places(inner, (*place, key))
-
-
 def test_a_template_has_a_fault_or_becomes_a_pod() -> None:
     """A wrong value in any field is either reported by path or rendered."""
     full = copy.deepcopy(TEMPLATE)
@@ -130,18 +121,12 @@ def test_a_template_has_a_fault_or_becomes_a_pod() -> None:
     preferred_terms = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1}]}
     full["spec"]["affinity"] = {"nodeAffinity": preferred_terms}
     faults = 0
-    for place in places(full):
-        for wrong in WRONG:
-            template = copy.deepcopy(full)
-            spot: Any = template
-            for step in place[:-1]:
-                spot = spot[step]
-            spot[place[-1]] = copy.deepcopy(wrong)
-            if fault := template_fault(template):
-                faults += 1
-                assert fault.startswith(f"template.{place[0]}")
-            else:
-                pod = render(OWNER, "p", template, [HUB, CLAIM], {DIGEST: ["host"]})
-                assert pod["spec"]["volumes"][-1]["name"] == "claimed"
+    for path, template in variants(full, WRONG):
+        if fault := template_fault(template):
+            faults += 1
+            assert fault.startswith(f"template.{path[0]}")
+        else:
+            pod = render(OWNER, "p", template, [HUB, CLAIM], {DIGEST: ["host"]})
+            assert pod["spec"]["volumes"][-1]["name"] == "claimed"
     assert faults > 40
     assert template_fault(full) == template_fault({}) == ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Protocol
 
 import pytest
@@ -22,7 +22,7 @@ class Serve(Protocol):
     def __call__(self, handler: Handler = ..., *, limits: ServerLimits = ...) -> Server: ...
 
 
-Exchange = Callable[[Server, bytes], bytes]
+Connect = Callable[[Server, bytes], socket.socket]
 
 
 class LiveBody:
@@ -76,19 +76,30 @@ def serve() -> Iterator[Serve]:
 
 
 @pytest.fixture
-def exchange() -> Exchange:
-    """Return a function that sends bytes, half-closes and returns the whole response."""
+def connect() -> Iterator[Connect]:
+    """Yield a function that connects and sends bytes; its sockets are closed at the end."""
+    with ExitStack() as stack:
 
-    def say(server: Server, data: bytes) -> bytes:
-        with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
-            try:
-                sock.sendall(data)
-                sock.shutdown(socket.SHUT_WR)
-            except OSError:
-                pass  # the server closed early; its response may still be readable
-            return read_all(sock)
+        def send(server: Server, data: bytes) -> socket.socket:
+            sock = stack.enter_context(open_socket(server))
+            sock.sendall(data)
+            return sock
 
-    return say
+        yield send
+
+
+def open_socket(server: Server) -> socket.socket:
+    """Connect to a server."""
+    return socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS)
+
+
+def exchange(server: Server, data: bytes) -> bytes:
+    """Send bytes, half-close, and return the whole response."""
+    with open_socket(server) as sock:
+        with suppress(OSError):  # the server closed early; its response may still be readable
+            sock.sendall(data)
+            sock.shutdown(socket.SHUT_WR)
+        return read_all(sock)
 
 
 def read_all(sock: socket.socket) -> bytes:

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import socket
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Iterator
 
 import pytest
 
 from gpustack_delivery.httpd import Request, Response, ServerLimits
-from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, Serve, read_all
+from tests.unit.httpd.conftest import (
+    GET,
+    TIMEOUT_SECONDS,
+    Connect,
+    Serve,
+    exchange,
+    read_all,
+)
 
 HEAD, BODY = 1024, 4096
 TIGHT = ServerLimits(
@@ -47,32 +53,15 @@ def busy() -> Iterator[BlockingHandler]:
     busy.go.set()
 
 
-@pytest.fixture
-def connect() -> Iterator[Callable[[int, bytes], socket.socket]]:
-    """Return a function that connects to a port and sends something; all is closed at the end."""
-    with ExitStack() as stack:
-
-        def send(port: int, data: bytes) -> socket.socket:
-            client = socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS)
-            stack.enter_context(client)
-            client.sendall(data)
-            return client
-
-        yield send
-
-
-Connect = Callable[[int, bytes], socket.socket]
-
-
 @pytest.mark.parametrize(
     "sent", [LARGE, CHUNKED + b"%x\r\n" % BODY], ids=["with a length", "chunked"]
 )
 def test_an_exhausted_budget_is_a_503(
-    serve: Serve, exchange: Exchange, connect: Connect, busy: BlockingHandler, sent: bytes
+    serve: Serve, connect: Connect, busy: BlockingHandler, sent: bytes
 ) -> None:
     """The response has Retry-After, and requests in progress are not evicted."""
     server = serve(busy, limits=TIGHT)
-    clients = [connect(server.port, LARGE) for _ in range(2)]
+    clients = [connect(server, LARGE) for _ in range(2)]
     for _ in clients:
         assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
     refusal = exchange(server, sent)
@@ -83,37 +72,35 @@ def test_an_exhausted_budget_is_a_503(
         assert client.recv(1000).endswith(b"whole")
 
 
-def test_small_bodies_need_no_budget(
-    serve: Serve, exchange: Exchange, connect: Connect, busy: BlockingHandler
-) -> None:
+def test_small_bodies_need_no_budget(serve: Serve, connect: Connect, busy: BlockingHandler) -> None:
     """Probes and small reviews are served while the budget is exhausted."""
     server = serve(busy, limits=LONG_WAIT)
     for _ in range(2):
-        connect(server.port, LARGE)
+        connect(server, LARGE)
         assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
     assert exchange(server, GET).endswith(b"whole")
-    connect(server.port, ANNOUNCED % HEAD + b"x" * HEAD)
+    connect(server, ANNOUNCED % HEAD + b"x" * HEAD)
     assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
 
 
 def test_a_request_waits_for_budget(serve: Serve, connect: Connect, busy: BlockingHandler) -> None:
     """A large request is served once another one releases its share."""
     server = serve(busy, limits=LONG_WAIT)
-    clients = [connect(server.port, LARGE) for _ in range(2)]
+    clients = [connect(server, LARGE) for _ in range(2)]
     for _ in clients:
         assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
-    clients.append(connect(server.port, LARGE))
+    clients.append(connect(server, LARGE))
     busy.go.set()
     for client in clients:
         assert client.recv(1000).endswith(b"whole")
 
 
-def test_a_slow_upload_is_evicted(serve: Serve, exchange: Exchange, connect: Connect) -> None:
+def test_a_slow_upload_is_evicted(serve: Serve, connect: Connect) -> None:
     """Only the oldest stalled upload is closed for a new request."""
     server = serve(limits=TIGHT)
     slow = []
     for _ in range(2):
-        slow.append(connect(server.port, ASKING))
+        slow.append(connect(server, ASKING))
         assert slow[-1].recv(1000).startswith(b"HTTP/1.1 100 ")
     assert exchange(server, LARGE).startswith(b"HTTP/1.1 200 ")
     assert read_all(slow[0]) == b""
@@ -131,9 +118,7 @@ ENDINGS = {
 
 
 @pytest.mark.parametrize("sent", ENDINGS.values(), ids=ENDINGS.keys())
-def test_budget_is_released_however_a_request_ends(
-    serve: Serve, exchange: Exchange, sent: bytes
-) -> None:
+def test_budget_is_released_however_a_request_ends(serve: Serve, sent: bytes) -> None:
     """After more such requests than there is room for, a large one is still served."""
     server = serve(limits=LONG_WAIT)
     for _ in range(3):
@@ -147,8 +132,8 @@ def test_no_100_continue_without_budget(
     """A client that sends Expect gets the 503 instead."""
     server = serve(busy, limits=TIGHT)
     for _ in range(2):
-        connect(server.port, LARGE)
+        connect(server, LARGE)
         assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
-    asking = connect(server.port, ASKING)
+    asking = connect(server, ASKING)
     asking.shutdown(socket.SHUT_WR)
     assert read_all(asking).startswith(b"HTTP/1.1 503 ")

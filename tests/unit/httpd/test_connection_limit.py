@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-import socket
 import threading
-from collections.abc import Iterator
-from contextlib import ExitStack
 
 import pytest
 
-from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
+from gpustack_delivery.httpd import Request, Response, ServerLimits
 from spec_tests.waiting import eventually
-from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, Serve, read_all
+from tests.unit.httpd.conftest import (
+    GET,
+    TIMEOUT_SECONDS,
+    Connect,
+    Serve,
+    exchange,
+    read_all,
+)
 
 MAX_CONNECTIONS = 4
 # What a client has sent before it stalls.
@@ -25,57 +29,40 @@ STALLED_REQUESTS = {
 }
 
 
-@pytest.fixture
-def stack() -> Iterator[ExitStack]:
-    """Close in the end whatever a test has opened."""
-    with ExitStack() as stack:
-        yield stack
-
-
-def answer(request: Request) -> Response:
+def respond(request: Request) -> Response:
     """Respond with two bytes, or with more than the socket buffers hold."""
     return Response(200, [], b"x" * (64 << 20) if request.path == "/large" else b"ok")
 
 
-def connect(stack: ExitStack, server: Server, data: bytes = b"") -> socket.socket:
-    """Return a client that has sent something."""
-    client = socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS)
-    stack.enter_context(client)
-    client.sendall(data)
-    return client
-
-
 @pytest.mark.parametrize("sent", STALLED_REQUESTS.values(), ids=STALLED_REQUESTS.keys())
-def test_stalled_clients_do_not_block_new_ones(
-    serve: Serve, exchange: Exchange, stack: ExitStack, sent: bytes
-) -> None:
+def test_stalled_clients_do_not_block_new_ones(serve: Serve, connect: Connect, sent: bytes) -> None:
     """A new client is served at once, however many others have stalled."""
-    server = serve(answer, limits=ServerLimits(connections=MAX_CONNECTIONS))
+    server = serve(respond, limits=ServerLimits(connections=MAX_CONNECTIONS))
     for _ in range(3 * MAX_CONNECTIONS):
-        connect(stack, server, sent)
+        connect(server, sent)
         assert exchange(server, GET).endswith(b"ok")
 
 
-def test_the_longest_idle_connection_is_evicted_first(serve: Serve, stack: ExitStack) -> None:
+def test_the_longest_idle_connection_is_evicted_first(serve: Serve, connect: Connect) -> None:
     """A client that was answered a moment ago outlives those that have been silent for longer."""
-    server = serve(answer, limits=ServerLimits(connections=3))
+    server = serve(respond, limits=ServerLimits(connections=3))
     clients = []
     for _ in range(3):  # one after another: each has been waited for longer than the next
-        clients.append(connect(stack, server, GET))
+        clients.append(connect(server, GET))
         assert clients[-1].recv(1000)
         eventually(lambda: all(each.waiting_since for each in server._connections))
     active, silent, later = clients
     active.sendall(GET)
     assert active.recv(1000)
     eventually(lambda: all(each.waiting_since for each in server._connections))
-    assert connect(stack, server, GET).recv(1000)
+    assert connect(server, GET).recv(1000)
     assert read_all(silent) == b""
     for client in (active, later):
         client.sendall(GET)
         assert client.recv(1000)
 
 
-def test_busy_connections_are_not_evicted(serve: Serve, stack: ExitStack) -> None:
+def test_busy_connections_are_not_evicted(serve: Serve, connect: Connect) -> None:
     """A new client waits while all connections are busy, and each gets its response."""
     go, busy = threading.Event(), threading.Semaphore(0)
 
@@ -85,24 +72,24 @@ def test_busy_connections_are_not_evicted(serve: Serve, stack: ExitStack) -> Non
         return Response(200, [], b"whole")
 
     server = serve(handler, limits=ServerLimits(connections=2))
-    clients = [connect(stack, server, GET) for _ in range(2)]
+    clients = [connect(server, GET) for _ in range(2)]
     for _ in clients:
         assert busy.acquire(timeout=TIMEOUT_SECONDS)
-    clients.append(connect(stack, server, GET))
+    clients.append(connect(server, GET))
     assert not busy.acquire(timeout=0.15)
     go.set()
     for client in clients:
         assert client.recv(1000).endswith(b"whole")
 
 
-def test_eviction_leaks_no_threads(serve: Serve, stack: ExitStack) -> None:
+def test_eviction_leaks_no_threads(serve: Serve, connect: Connect) -> None:
     """An evicted connection's thread ends."""
-    server = serve(answer, limits=ServerLimits(connections=MAX_CONNECTIONS))
+    server = serve(respond, limits=ServerLimits(connections=MAX_CONNECTIONS))
     for _ in range(10 * MAX_CONNECTIONS):
-        connect(stack, server)
+        connect(server, b"")
 
     def threads() -> int:
         return sum(thread.name.startswith("test:") for thread in threading.enumerate())
 
-    assert connect(stack, server, GET).recv(1000)
+    assert connect(server, GET).recv(1000)
     eventually(lambda: threads() <= MAX_CONNECTIONS, "the end of the threads")

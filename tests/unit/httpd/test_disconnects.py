@@ -13,21 +13,29 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server, ServerLimits
-from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, LiveBody, Serve, read_all
+from tests.unit.httpd.conftest import (
+    GET,
+    TIMEOUT_SECONDS,
+    LiveBody,
+    Serve,
+    exchange,
+    open_socket,
+    read_all,
+)
 
 
 def until_refused(server: Server) -> None:
     """Wait until the server refuses connections."""
     with suppress(ConnectionError):
         while True:
-            socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS).close()
+            open_socket(server).close()
 
 
 def test_live_body_is_closed_when_the_client_leaves(serve: Serve) -> None:
     """A watch blocked between events ends as soon as its client hangs up."""
     feed = LiveBody()
     server = serve(lambda _: Response(200, [], feed, live=True))
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(GET)
         feed.put(b"event")
         received = sock.recv(1000)
@@ -41,7 +49,7 @@ def test_live_body_is_closed_when_the_client_resets(serve: Serve) -> None:
     """A reset is detected like a normal close."""
     feed = LiveBody()
     server = serve(lambda _: Response(200, [], feed, live=True))
-    sock = socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS)
+    sock = open_socket(server)
     with sock:
         sock.sendall(GET)
         assert feed.asked.wait(TIMEOUT_SECONDS)
@@ -61,7 +69,7 @@ def test_generator_is_closed_when_the_client_is_gone(serve: Serve) -> None:
             closed.set()
 
     server = serve(lambda _: Response(200, [], source()))
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(GET)
         assert sock.recv(1000)
     assert closed.wait(TIMEOUT_SECONDS)
@@ -90,7 +98,7 @@ def test_a_client_that_does_not_read_is_dropped(serve: Serve, tmp_path: Path, ki
         return Response(200, [], source())
 
     server = serve(handler, limits=ServerLimits(write_seconds=0.2))
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(GET)
         assert sock.recv(1000)
         server.stop(drain_seconds=TIMEOUT_SECONDS)  # returns once the connection has ended
@@ -108,7 +116,7 @@ def test_stop_lets_a_busy_request_finish(serve: Serve) -> None:
         return Response(200, [], b"finished")
 
     server = serve(handler)
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(GET)
         assert arrived.wait(TIMEOUT_SECONDS)
         stopping = threading.Thread(target=server.stop, args=(TIMEOUT_SECONDS,))
@@ -132,11 +140,10 @@ def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> Non
             else Response(200, [], b"ok")
         )
     )
-    address = ("127.0.0.1", server.port)
     with (
-        socket.create_connection(address, TIMEOUT_SECONDS) as idle,
-        socket.create_connection(address, TIMEOUT_SECONDS) as silent,
-        socket.create_connection(address, TIMEOUT_SECONDS) as watching,
+        open_socket(server) as idle,
+        open_socket(server) as silent,
+        open_socket(server) as watching,
     ):
         idle.sendall(GET)
         assert idle.recv(1000)
@@ -161,10 +168,9 @@ def test_stop_aborts_after_the_drain_timeout(
         return Response(200, [], b"x" * 64 * 1024 * 1024)
 
     server = serve(handler)
-    address = ("127.0.0.1", server.port)
     with (
-        socket.create_connection(address, TIMEOUT_SECONDS) as reading_nothing,
-        socket.create_connection(address, TIMEOUT_SECONDS) as stuck,
+        open_socket(server) as reading_nothing,
+        open_socket(server) as stuck,
     ):
         reading_nothing.sendall(GET)
         stuck.sendall(b"GET /stuck HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -188,13 +194,13 @@ def test_handler_may_stop_its_server(serve: Serve, caplog: pytest.LogCaptureFixt
         return Response(200, [], b"too late")
 
     servers.append(serve(handler))
-    with socket.create_connection(("127.0.0.1", servers[0].port), TIMEOUT_SECONDS) as sock:
+    with open_socket(servers[0]) as sock:
         sock.sendall(GET)
         assert read_all(sock) == b""
     assert not caplog.records
 
 
-def test_server_starts_again_on_its_port(serve: Serve, exchange: Exchange) -> None:
+def test_server_starts_again_on_its_port(serve: Serve) -> None:
     """A restarted server keeps its URL."""
     server = serve()
     url = server.url
@@ -213,7 +219,7 @@ def test_two_servers_cannot_share_a_port(serve: Serve) -> None:
     taken.stop()
 
 
-def test_ipv6(exchange: Exchange) -> None:
+def test_ipv6() -> None:
     """An IPv6 address is written in brackets."""
     with Server(lambda _: Response(), name="six", host="::1") as server:
         assert server.url == f"http://[::1]:{server.port}"

@@ -6,13 +6,22 @@ import http.client
 import re
 import socket
 import threading
+from contextlib import closing
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits, everywhere
-from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, Serve, echo, read_all
+from tests.unit.httpd.conftest import (
+    GET,
+    TIMEOUT_SECONDS,
+    Serve,
+    echo,
+    exchange,
+    open_socket,
+    read_all,
+)
 
 STATUS = re.compile(rb"HTTP/1\.1 (\d{3}) ")
 
@@ -22,7 +31,7 @@ def statuses(answer: bytes) -> list[int]:
     return [int(status) for status in STATUS.findall(answer)]
 
 
-def test_get_is_served(serve: Serve, exchange: Exchange) -> None:
+def test_get_is_served(serve: Serve) -> None:
     """A plain GET reaches the handler with path and query apart and still encoded."""
     answer = exchange(serve(), b"GET /a%20b?x=%31&y HTTP/1.1\r\nHost: h\r\n\r\n")
     assert answer.endswith(b"\r\n\r\nGET /a%20b x=%31&y ")
@@ -58,15 +67,13 @@ def test_get_is_served(serve: Serve, exchange: Exchange) -> None:
         (b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nFFFFFFFF\r\n", 413),
     ],
 )
-def test_malformed_is_refused(
-    serve: Serve, exchange: Exchange, request_bytes: bytes, status: int
-) -> None:
+def test_malformed_is_refused(serve: Serve, request_bytes: bytes, status: int) -> None:
     """A malformed or oversized request gets its status, once, and the connection ends."""
     server = serve()
     answer = exchange(server, request_bytes + b"GET /second HTTP/1.1\r\nHost: a\r\n\r\n")
     assert statuses(answer) == [status]
     assert b"Connection: close\r\n" in answer
-    assert statuses(exchange(server, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")) == [200]
+    assert statuses(exchange(server, GET)) == [200]
 
 
 @pytest.mark.parametrize(
@@ -88,16 +95,14 @@ def test_malformed_is_refused(
         (b"Transfer-Encoding: \x0bchunked\r\n", 400),
     ],
 )
-def test_ambiguous_length_is_refused(
-    serve: Serve, exchange: Exchange, fields: bytes, status: int
-) -> None:
+def test_ambiguous_length_is_refused(serve: Serve, fields: bytes, status: int) -> None:
     """A request whose length two parties could read differently is refused before its body."""
     head = b"POST / HTTP/1.1\r\nHost: a\r\n" + fields + b"\r\n"
     smuggled = b"0\r\n\r\nGET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n"
     assert statuses(exchange(serve(), head + smuggled)) == [status]
 
 
-def test_transfer_encoding_needs_http_1_1(serve: Serve, exchange: Exchange) -> None:
+def test_transfer_encoding_needs_http_1_1(serve: Serve) -> None:
     """HTTP/1.0 knows no chunks, so a 1.0 request in chunks is refused."""
     request = b"POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
     assert statuses(exchange(serve(), request)) == [400]
@@ -111,7 +116,7 @@ def test_transfer_encoding_needs_http_1_1(serve: Serve, exchange: Exchange) -> N
         b"1 \r\na\r\n02\r\nbc\r\n0\r\n\r\n",
     ],
 )
-def test_chunked_body_is_joined(serve: Serve, exchange: Exchange, chunks: bytes) -> None:
+def test_chunked_body_is_joined(serve: Serve, chunks: bytes) -> None:
     """Chunks become one body; extensions and trailers are read and dropped."""
     head = b"PUT /c HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
     answer = exchange(serve(), head + chunks + b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -134,15 +139,13 @@ def test_chunked_body_is_joined(serve: Serve, exchange: Exchange, chunks: bytes)
         (b"0\r\n" + b"Trailer: x\r\n" * 6000 + b"\r\n", 431),
     ],
 )
-def test_malformed_chunks_are_refused(
-    serve: Serve, exchange: Exchange, chunks: bytes, status: int
-) -> None:
+def test_malformed_chunks_are_refused(serve: Serve, chunks: bytes, status: int) -> None:
     """A chunk that is not exactly as long as it says, or says it oddly, ends the connection."""
     head = b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
     assert statuses(exchange(serve(), head + chunks)) == [status]
 
 
-def test_pipelined_requests_are_answered_in_order(serve: Serve, exchange: Exchange) -> None:
+def test_pipelined_requests_are_answered_in_order(serve: Serve) -> None:
     """Requests sent in one go are answered one after the other."""
     requests = b"".join(b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n" % n for n in range(20))
     answer = exchange(serve(), requests)
@@ -152,14 +155,14 @@ def test_pipelined_requests_are_answered_in_order(serve: Serve, exchange: Exchan
 def test_bytes_that_arrive_one_by_one(serve: Serve) -> None:
     """Where the network cuts a request does not matter."""
     request = b"POST /p HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nConnection: close\r\n\r\nbody"
-    with socket.create_connection(("127.0.0.1", serve().port), TIMEOUT_SECONDS) as sock:
+    with open_socket(serve()) as sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for position in range(len(request)):
             sock.sendall(request[position : position + 1])
         assert read_all(sock).endswith(b"POST /p  body")
 
 
-def test_forms_of_the_target(serve: Serve, exchange: Exchange) -> None:
+def test_forms_of_the_target(serve: Serve) -> None:
     """An absolute target loses scheme and authority; OPTIONS may ask about the whole server."""
     server = serve()
     absolute = b"GET http://proxy:1/a?b HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -169,7 +172,7 @@ def test_forms_of_the_target(serve: Serve, exchange: Exchange) -> None:
     assert exchange(server, b"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n").endswith(b"OPTIONS *  ")
 
 
-def test_headers_are_a_case_insensitive_multimap(serve: Serve, exchange: Exchange) -> None:
+def test_headers_are_a_case_insensitive_multimap(serve: Serve) -> None:
     """Fields keep order and spelling, compare without case, and do not print their values."""
     seen: list[Request] = []
 
@@ -190,7 +193,7 @@ def test_headers_are_a_case_insensitive_multimap(serve: Serve, exchange: Exchang
 
 def test_expect_continue(serve: Serve) -> None:
     """The client that waits for permission gets it before it sends the body."""
-    with socket.create_connection(("127.0.0.1", serve().port), TIMEOUT_SECONDS) as sock:
+    with open_socket(serve()) as sock:
         sock.sendall(
             b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nExpect: 100-continue\r\n"
             b"Connection: close\r\n\r\n"
@@ -200,7 +203,7 @@ def test_expect_continue(serve: Serve) -> None:
         assert read_all(sock).endswith(b"PUT /  ok")
 
 
-def test_expect_continue_of_a_body_too_large(serve: Serve, exchange: Exchange) -> None:
+def test_expect_continue_of_a_body_too_large(serve: Serve) -> None:
     """Permission is refused for a body over the limit."""
     server = serve(limits=ServerLimits(body_bytes=10))
     request = b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 11\r\nExpect: 100-continue\r\n\r\n"
@@ -210,20 +213,19 @@ def test_expect_continue_of_a_body_too_large(serve: Serve, exchange: Exchange) -
 def test_answer_survives_an_oversized_upload(serve: Serve) -> None:
     """A client still sending a refused body reads the refusal, not a reset."""
     server = serve(limits=ServerLimits(body_bytes=10))
-    connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_SECONDS)
-    try:
+    with closing(
+        http.client.HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_SECONDS)
+    ) as connection:
         connection.request("POST", "/", body=b"x" * 500_000)
         assert connection.getresponse().status == 413
-    finally:
-        connection.close()
 
 
-def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve, exchange: Exchange) -> None:
+def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve) -> None:
     """A client that dribbles its head is cut off by the whole head's deadline."""
     server = serve(limits=ServerLimits(header_seconds=0.3))
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n")
-        assert statuses(exchange(server, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")) == [200]
+        assert statuses(exchange(server, GET)) == [200]
         sock.settimeout(0.02)
         answer = b""
         while not answer:
@@ -237,7 +239,7 @@ def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve, exchange: Exc
 def test_slow_body_is_answered_408(serve: Serve) -> None:
     """A body that never arrives is given up."""
     server = serve(limits=ServerLimits(body_seconds=0.1))
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nab")
         assert statuses(read_all(sock)) == [408]
 
@@ -245,9 +247,9 @@ def test_slow_body_is_answered_408(serve: Serve) -> None:
 def test_idle_connections_are_closed_without_a_response(serve: Serve) -> None:
     """This holds before the first request and between requests."""
     server = serve(limits=ServerLimits(header_seconds=0.1, idle_seconds=0.1))
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         assert read_all(sock) == b""
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         assert statuses(read_all(sock)) == [200]
 
@@ -280,7 +282,7 @@ def test_framing_does_not_depend_on_the_network(
             body = b"".join(pieces)
             stream += head + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
     server = serve(handler)
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for cut in cuts:
             sock.sendall(stream[:cut])
@@ -306,9 +308,7 @@ FRAGMENTS = st.sampled_from(
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(pieces=st.lists(st.one_of(FRAGMENTS, st.binary(max_size=30)), max_size=12))
-def test_hostile_bytes_never_kill_the_server(
-    serve: Serve, exchange: Exchange, pieces: list[bytes]
-) -> None:
+def test_hostile_bytes_never_kill_the_server(serve: Serve, pieces: list[bytes]) -> None:
     """Whatever is sent, the answers are well-formed statuses, no thread dies, others are served."""
     died: list[object] = []
     hook, threading.excepthook = threading.excepthook, died.append

@@ -13,7 +13,14 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
-from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, Serve, read_all
+from tests.unit.httpd.conftest import (
+    GET,
+    TIMEOUT_SECONDS,
+    Serve,
+    exchange,
+    open_socket,
+    read_all,
+)
 
 
 @contextmanager
@@ -63,7 +70,7 @@ def test_clients_wait_while_threads_are_short(
         start(thread)
 
     monkeypatch.setattr(threading.Thread, "start", sometimes)
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as client:
+    with open_socket(server) as client:
         client.sendall(GET)
         assert client.recv(1000).startswith(b"HTTP/1.1 200 ")
     assert next(failures, None) is None
@@ -83,11 +90,10 @@ def test_stop_while_clients_wait() -> None:
             Server(handler, name="test", limits=ServerLimits(connections=1))
         )
         stack.callback(go.set)
-        address = ("127.0.0.1", server.port)
-        first = stack.enter_context(socket.create_connection(address, TIMEOUT_SECONDS))
+        first = stack.enter_context(open_socket(server))
         first.sendall(GET)
         assert arrived.wait(TIMEOUT_SECONDS)
-        second = stack.enter_context(socket.create_connection(address, TIMEOUT_SECONDS))
+        second = stack.enter_context(open_socket(server))
         second.sendall(GET)
         second.settimeout(0.1)
         with pytest.raises(TimeoutError):
@@ -101,11 +107,11 @@ def test_stop_while_clients_wait() -> None:
         assert not stopping.is_alive()
 
 
-def test_clients_that_leave_at_once(serve: Serve, exchange: Exchange) -> None:
+def test_clients_that_leave_at_once(serve: Serve) -> None:
     """Connections reset before they are accepted do not affect the server."""
     server = serve()
     for _ in range(50):
-        with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as client:
+        with open_socket(server) as client:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     assert exchange(server, GET).startswith(b"HTTP/1.1 200 ")
 
@@ -124,18 +130,14 @@ class UnclosableBody:
         raise RuntimeError("stuck")
 
 
-def test_body_that_fails_to_close(
-    serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_body_that_fails_to_close(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
     """The response is complete, the failure is logged, and the connection stays open."""
     answer = exchange(serve(lambda _: Response(200, [], UnclosableBody())), GET + GET)
     assert answer.count(b"5\r\npiece\r\n0\r\n\r\n") == 2
     assert "failed to close" in caplog.text
 
 
-def test_done_that_fails(
-    serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_done_that_fails(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
     """An exception in `done` is logged and ends only that connection."""
 
     def fail() -> None:

@@ -5,22 +5,27 @@ from __future__ import annotations
 import http.client
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server
-from tests.unit.httpd.conftest import GET, TIMEOUT_SECONDS, Exchange, LiveBody, Serve
+from tests.unit.httpd.conftest import (
+    GET,
+    TIMEOUT_SECONDS,
+    LiveBody,
+    Serve,
+    exchange,
+)
 
 
-def connect(server: Server) -> http.client.HTTPConnection:
+def http_client(server: Server) -> http.client.HTTPConnection:
     """Return a client of the standard library."""
     return http.client.HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT_SECONDS)
 
 
-def test_head_is_answered_like_get_without_the_body(
-    serve: Serve, exchange: Exchange, tmp_path: Path
-) -> None:
+def test_head_is_answered_like_get_without_the_body(serve: Serve, tmp_path: Path) -> None:
     """HEAD names the length GET would have, sends no more, and closes what it does not send."""
     path = tmp_path / "file"
     path.write_bytes(b"x" * 100)
@@ -53,7 +58,7 @@ def test_head_is_answered_like_get_without_the_body(
 
 
 @pytest.mark.parametrize("status", [204, 304])
-def test_statuses_without_a_body(serve: Serve, exchange: Exchange, status: int) -> None:
+def test_statuses_without_a_body(serve: Serve, status: int) -> None:
     """204 and 304 have neither body nor length, and the connection lives on."""
     answer = exchange(serve(lambda _: Response(status)), GET + GET)
     assert answer.count(b"HTTP/1.1 %d " % status) == 2
@@ -63,12 +68,9 @@ def test_statuses_without_a_body(serve: Serve, exchange: Exchange, status: int) 
 def test_large_bytes_arrive_whole(serve: Serve) -> None:
     """A body of many pieces arrives as it was."""
     body = bytes(range(256)) * 8000
-    connection = connect(serve(lambda _: Response(200, [], body)))
-    try:
+    with closing(http_client(serve(lambda _: Response(200, [], body)))) as connection:
         connection.request("GET", "/")
         assert connection.getresponse().read() == body
-    finally:
-        connection.close()
 
 
 def test_file_slice_is_sent_and_closed(serve: Serve, tmp_path: Path) -> None:
@@ -83,13 +85,10 @@ def test_file_slice_is_sent_and_closed(serve: Serve, tmp_path: Path) -> None:
         files.append(path.open("rb"))
         return Response(200, [], FileSlice(files[-1], start, end - start))
 
-    connection = connect(serve(handler))
-    try:
+    with closing(http_client(serve(handler))) as connection:
         for start, end in [(0, 0), (0, 1), (5, 3_000_000), (0, len(content))]:
             connection.request("GET", f"/?{start}-{end}")
             assert connection.getresponse().read() == content[start:end]
-    finally:
-        connection.close()
     assert all(file.closed for file in files)
 
 
@@ -100,24 +99,21 @@ def test_file_that_shrank_ends_short(
     path = tmp_path / "file"
     path.write_bytes(b"x" * 1000)
     server = serve(lambda _: Response(200, [], FileSlice(path.open("rb"), 0, 2000)))
-    connection = connect(server)
-    try:
+    with closing(http_client(server)) as connection:
         connection.request("GET", "/")
         with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
             connection.getresponse().read()
-    finally:
-        connection.close()
     server.stop()
     assert "ended 1000 bytes early" in caplog.text
 
 
-def test_iterator_is_sent_in_chunks(serve: Serve, exchange: Exchange) -> None:
+def test_iterator_is_sent_in_chunks(serve: Serve) -> None:
     """Each piece is a chunk, an empty piece is no end, and the connection lives on."""
     answer = exchange(serve(lambda _: Response(200, [], iter([b"ab", b"", b"c" * 20]))), GET + GET)
     assert answer.count(b"\r\n\r\n2\r\nab\r\n14\r\n" + b"c" * 20 + b"\r\n0\r\n\r\n") == 2
 
 
-def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve, exchange: Exchange) -> None:
+def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve) -> None:
     """A client that knows no chunks gets the bare pieces."""
     server = serve(lambda _: Response(200, [], iter([b"ab", b"c"])))
     answer = exchange(server, b"GET / HTTP/1.0\r\n\r\n")
@@ -127,7 +123,7 @@ def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve, exchange: 
 
 @pytest.mark.parametrize("pieces", [[b"ab"], [b"ab", b"cd"]])
 def test_iterator_that_does_not_match_its_length(
-    serve: Serve, exchange: Exchange, pieces: list[bytes], caplog: pytest.LogCaptureFixture
+    serve: Serve, pieces: list[bytes], caplog: pytest.LogCaptureFixture
 ) -> None:
     """An iterator with a declared length that yields less or more never overruns it."""
     server = serve(lambda _: Response(200, [("Content-Length", "3")], iter(pieces)))
@@ -138,7 +134,7 @@ def test_iterator_that_does_not_match_its_length(
     assert "the declared 3 bytes" in caplog.text
 
 
-def test_iterator_with_a_length(serve: Serve, exchange: Exchange) -> None:
+def test_iterator_with_a_length(serve: Serve) -> None:
     """An iterator that keeps its declared length is sent without chunks."""
     server = serve(lambda _: Response(200, [("Content-Length", "3")], iter([b"ab", b"c"])))
     answer = exchange(server, GET + GET)
@@ -146,7 +142,7 @@ def test_iterator_with_a_length(serve: Serve, exchange: Exchange) -> None:
 
 
 def test_iterator_that_fails_is_cut_and_closed(
-    serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
+    serve: Serve, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A stream whose source fails ends without its last chunk, is closed, and the log says why."""
     closed = threading.Event()
@@ -166,7 +162,7 @@ def test_iterator_that_fails_is_cut_and_closed(
 
 
 def test_handler_failure_is_500_and_the_connection_lives_on(
-    serve: Serve, exchange: Exchange, caplog: pytest.LogCaptureFixture
+    serve: Serve, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A handler's exception is logged, and its text does not reach the client."""
 
@@ -195,14 +191,14 @@ def test_handler_failure_is_500_and_the_connection_lives_on(
         Response(200, [("Content-Length", "many")], b"four"),
     ],
 )
-def test_invalid_responses_become_500(serve: Serve, exchange: Exchange, response: Response) -> None:
+def test_invalid_responses_become_500(serve: Serve, response: Response) -> None:
     """A header that would break the framing never reaches the wire."""
     answer = exchange(serve(lambda _: response), GET)
     assert answer.startswith(b"HTTP/1.1 500 ")
     assert b"Set-Cookie" not in answer
 
 
-def test_close_by_client_or_handler(serve: Serve, exchange: Exchange) -> None:
+def test_close_by_client_or_handler(serve: Serve) -> None:
     """Either side may ask for the connection's end, and the second request is then not served."""
     server = serve(lambda _: Response(200, [("Connection", "close")]))
     answer = exchange(server, GET + GET)
@@ -212,7 +208,7 @@ def test_close_by_client_or_handler(serve: Serve, exchange: Exchange) -> None:
     assert exchange(serve(), asked + GET).count(b"HTTP/1.1 200") == 1
 
 
-def test_done_is_called_once(serve: Serve, exchange: Exchange, tmp_path: Path) -> None:
+def test_done_is_called_once(serve: Serve, tmp_path: Path) -> None:
     """`done` is called once per answer, whole or not."""
     path = tmp_path / "file"
     path.write_bytes(b"x" * 1000)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import http.client
 import ipaddress
-import socket
 import ssl
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,7 +16,7 @@ from cryptography import x509
 from emulator import certificates
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server
 from gpustack_delivery.httpd.certificates import Authority, self_signed, server_context
-from tests.unit.httpd.conftest import TIMEOUT_SECONDS, read_all
+from tests.unit.httpd.conftest import TIMEOUT_SECONDS, open_socket, read_all
 
 
 @pytest.fixture(scope="module")
@@ -50,14 +50,13 @@ def server(authority: Authority, clients: certificates.Authority) -> Iterator[Se
 
 def get(server: Server, context: ssl.SSLContext) -> bytes:
     """Return the body of `GET /`."""
-    connection = http.client.HTTPSConnection(
-        "127.0.0.1", server.port, timeout=TIMEOUT_SECONDS, context=context
-    )
-    try:
+    with closing(
+        http.client.HTTPSConnection(
+            "127.0.0.1", server.port, timeout=TIMEOUT_SECONDS, context=context
+        )
+    ) as connection:
         connection.request("GET", "/")
         return connection.getresponse().read()
-    finally:
-        connection.close()
 
 
 def client_context(
@@ -149,7 +148,7 @@ def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> No
     context = client_context(authority)
     context.set_alpn_protocols(["h2", "http/1.1"])
     with (
-        socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock,
+        open_socket(server) as sock,
         context.wrap_socket(sock, server_hostname="127.0.0.1") as secure,
     ):
         assert secure.selected_alpn_protocol() == "http/1.1"
@@ -157,7 +156,7 @@ def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> No
 
 def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
     """A client that forgot the s in https reads why it fails."""
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         answer = read_all(sock)
     assert answer.startswith(b"HTTP/1.1 400 ")
@@ -166,9 +165,7 @@ def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
 
 def test_silent_handshakes_block_nobody(server: Server, authority: Authority) -> None:
     """Clients that connect and never shake hands delay neither others nor the stop."""
-    silent = [
-        socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) for _ in range(30)
-    ]
+    silent = [open_socket(server) for _ in range(30)]
     try:
         silent[0].sendall(b"\x16\x03\x01")  # the beginning of a handshake, and no more
         assert get(server, client_context(authority)) == b"anonymous"
@@ -182,7 +179,7 @@ def test_silent_handshakes_block_nobody(server: Server, authority: Authority) ->
 
 def test_garbage_instead_of_a_handshake(server: Server, authority: Authority) -> None:
     """Bytes that are no handshake end their own connection only."""
-    with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(b"\x00" * 600)
         read_all(sock)
     assert get(server, client_context(authority)) == b"anonymous"
