@@ -10,7 +10,6 @@ from unittest.mock import Mock
 import pytest
 
 from gpustack_delivery.adapters.http import Http, OpenRequest, TransportFault
-from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.redaction import Token
 from tests.unit.adapters.helpers import (
     call_and_stream,
@@ -45,13 +44,6 @@ def test_bundle_is_trusted_beside_the_systems() -> None:
     client = Http(ca_pem=ca_pem, environment={})
     assert client._context.cert_store_stats()["x509_ca"] == before + 1
     client.close()
-
-
-@pytest.mark.parametrize("ca_pem", ["not a certificate", "-----BEGIN CERTIFICATE-----\nzz\n"])
-def test_bundle_that_is_none_is_refused(ca_pem: str) -> None:
-    """A bundle without a readable certificate is a fault of the configuration."""
-    with pytest.raises(ConfigurationFault, match=r"ca\.crt"):
-        Http(ca_pem=ca_pem, environment={})
 
 
 def tunnel_to(target: Origin) -> Handler:

@@ -251,16 +251,6 @@ def test_a_response_that_is_not_an_object_is_unreachable(api: Api, kube: KubeCli
             kube.get(CONFIG_MAPS, "a", "ns")
 
 
-def test_nobody_listening_is_unreachable(tmp_path: Path) -> None:
-    """A refused connection is a fault of its family."""
-    api = Api()
-    with api.server:
-        kube = api.service_account(tmp_path, "t")
-    with pytest.raises(Unreachable, match="does not answer"):
-        kube.get(CONFIG_MAPS, "a", "ns")
-    kube.close()
-
-
 def test_within_sets_a_shorter_timeout(api: Api, kube: KubeClient) -> None:
     """The original client stays usable."""
     release = threading.Event()

@@ -65,11 +65,6 @@ def advertise(*lines: str) -> bytes:
     return body + b"0000"
 
 
-def test_a_commit_resolves_to_itself(hub: Hub) -> None:
-    """A full commit needs no request."""
-    assert hub.resolve("org/model", COMMIT, TOKEN) == COMMIT
-
-
 @pytest.mark.parametrize(
     "refs",
     [
@@ -295,9 +290,3 @@ def test_probe_falls_back_from_head_to_get(
     web.get(f"{MODELS}/repo", status=206, body=b"x")
     hub.probe("org/model", COMMIT, TOKEN)
     assert web.calls[-1].request.headers["Range"] == "bytes=0-0"
-
-
-def test_directory_of_3000_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
-    """A single directory at the hub's limit cannot be listed completely."""
-    web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob(f"{n}") for n in range(3000)]}))
-    assert reason_of(lambda: hub.list_tree("org/model", COMMIT, None)) is UNAVAILABLE

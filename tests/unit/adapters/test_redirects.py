@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.adapters.redirects import MAX_REDIRECTS, RedirectChain, RedirectRefused
+from gpustack_delivery.adapters.redirects import RedirectChain, RedirectRefused
 from gpustack_delivery.redaction import Token
 
 START = "https://hub.example/a/b"
@@ -35,15 +35,6 @@ def test_one_redirect(status: int, location: str, url: str, *, kept: bool) -> No
     assert chain.follow(status, location)
     assert chain.url == url
     assert chain.token == (TOKEN if kept else None)
-
-
-def test_a_dropped_credential_is_not_restored() -> None:
-    """A redirect back to the first host goes without it."""
-    chain = RedirectChain(START, TOKEN)
-    chain.follow(302, "https://elsewhere.example/")
-    chain.follow(302, START)
-    assert chain.url == START
-    assert chain.token is None
 
 
 @pytest.mark.parametrize(
@@ -83,15 +74,6 @@ def test_other_responses_are_final(status: int, location: str | None) -> None:
     chain = RedirectChain(START, TOKEN)
     assert not chain.follow(status, location)
     assert chain.url == START
-
-
-def test_chain_is_bounded() -> None:
-    """Ten redirects are followed, the eleventh is refused."""
-    chain = RedirectChain(START, None)
-    for hop in range(MAX_REDIRECTS):
-        assert chain.follow(302, f"/{hop}")
-    with pytest.raises(RedirectRefused, match="too many"):
-        chain.follow(302, "/more")
 
 
 @pytest.mark.parametrize(

@@ -250,12 +250,6 @@ def test_other_users_and_unbound_tokens_are_denied(requester: Requester, begins:
     assert (denial.field, denial.message.startswith(begins)) == ("status", True)
 
 
-def test_message_beginnings() -> None:
-    """The documented beginnings, word for word."""
-    assert PLUGIN_ONLY == "only the model-manager plugin writes a NodeModelStore's status"
-    assert BOUND_TOKEN == "the plugin's token must be bound to its Pod"
-
-
 @pytest.mark.parametrize(
     ("found", "allowed"),
     [

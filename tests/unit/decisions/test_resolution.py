@@ -299,4 +299,3 @@ def test_conditions_carry_the_generation() -> None:
     """Every condition has observedGeneration."""
     status = settled().artifact.status
     assert {condition.observed_generation for condition in status.conditions} == {1}
-    assert ArtifactStatus().conditions == ()

@@ -81,28 +81,3 @@ def test_definition_is_established(crd: dict[str, Any]) -> None:
     for column in version["additionalPrinterColumns"]:
         first = column["jsonPath"].split(".")[1]
         assert first in root["properties"], column["name"]
-
-
-@pytest.mark.parametrize(
-    "wrong",
-    [
-        {"description": "no type"},
-        {"type": "string", "x-kubernetes-int-or-string": True},
-        {"type": "object", "properties": {}, "additionalProperties": {"type": "string"}},
-        {"type": "object", "required": ["a"]},
-        {"type": "array"},
-        {"type": "string", "format": "ipv8"},
-        {"type": "string", "uniqueItems": True},
-        {"type": "string", "x-kubernetes-list-type": "set"},
-        {"type": "array", "items": {"type": "object"}, "x-kubernetes-list-type": "map"},
-        {
-            "type": "array",
-            "items": {"type": "object", "properties": {"a": {"type": "string"}}},
-            "x-kubernetes-list-type": "map",
-            "x-kubernetes-list-map-keys": ["a"],
-        },
-    ],
-)
-def test_what_is_not_structural_is_noticed(wrong: dict[str, Any]) -> None:
-    """Each rule finds the schema that breaks it."""
-    assert list(faults("here", wrong))

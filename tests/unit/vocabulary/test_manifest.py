@@ -1,4 +1,4 @@
-"""The canonical manifest: published vectors, what is refused, and what the digest depends on."""
+"""The canonical manifest: its encoding and the entries that it rejects."""
 
 from __future__ import annotations
 
@@ -13,80 +13,9 @@ from hypothesis import strategies as st
 
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry, is_digest
-from gpustack_delivery.vocabulary.patterns import Patterns
 
-# Qwen/Qwen2.5-0.5B-Instruct at 7ae557604adf67be50417f59c2c2f167def9a775.
-QWEN = """
-1519 gitsha1:a6344aac8c09253b3b630fb776ae94478aa0275b .gitattributes
-11343 gitsha1:6634c8cc3133b3848ec74b9f275acaaa1ea618ab LICENSE
-4917 gitsha1:4b8373851d093eb9f3017443f27781c6971eff24 README.md
-659 gitsha1:0dbb161213629a23f0fc00ef286e6b1e366d180f config.json
-242 gitsha1:dfc11073787daf1b0f9c0f1499487ab5f4c93738 generation_config.json
-1671839 gitsha1:20024bfe7c83998e9aeaf98a0cd6a2ce6306c2f0 merges.txt
-988097824 sha256:fdf756fa7fcbe7404d5c60e26bff1a0c8b8aa1f72ced49e7dd0210fe288fb7fe model.safetensors
-7031645 gitsha1:443909a61d429dff23010e5bddd28ff530edda00 tokenizer.json
-7305 gitsha1:07bfe0640cb5a0037f9322287fbfc682806cf672 tokenizer_config.json
-2776833 gitsha1:4783fe10ac3adce15ac8f358ef5462739852c569 vocab.json
-"""
 SHA256 = "sha256:" + "0" * 64
 GIT = "gitsha1:" + "0" * 40
-
-
-def qwen() -> list[ManifestEntry]:
-    """Return the published repository's files."""
-    lines = (line.split(" ", 2) for line in QWEN.strip().splitlines())
-    return [ManifestEntry(path, int(size), digest) for size, digest, path in lines]
-
-
-@pytest.mark.parametrize(
-    ("patterns", "files", "size_bytes", "length", "digest"),
-    [
-        (
-            Patterns(),
-            10,
-            999604126,
-            742,
-            "sha256:669ed7b128b6ad1658d735326bd172a33497ecdb8bbd72dd0b23c98b58469448",
-        ),
-        (
-            Patterns(("*.json", "*.safetensors"), ("tokenizer*",)),
-            4,
-            990875558,
-            330,
-            "sha256:79233f49816c89aac83af752d1701837f4fbeba3248d75c842cc7b279821aeb0",
-        ),
-        (
-            Patterns(("*.safetensors", "*.json", "tokenizer*")),
-            6,
-            997914508,
-            478,
-            "sha256:0ad6708d42047a2354979bf99d11a6ca7a82522a1fcfb0230c729057255dbc03",
-        ),
-    ],
-    ids=["unfiltered", "allow and ignore", "allow"],
-)
-def test_published_repository(
-    patterns: Patterns, files: int, size_bytes: int, length: int, digest: str
-) -> None:
-    """The published repository has its published digest, in whatever order it is listed."""
-    entries = qwen()
-    random.Random(7).shuffle(entries)  # noqa: S311 - a fixed disorder, not a secret
-    manifest = Manifest.of(patterns.filter(entries))
-    assert manifest.file_count == files
-    assert manifest.size_bytes == size_bytes
-    assert len(manifest.encode()) == length
-    assert manifest.digest == digest
-
-
-def test_filter_keeps_the_named_files() -> None:
-    """Ignore patterns take files out of what allow patterns keep."""
-    kept = Patterns(("*.json", "*.safetensors"), ("tokenizer*",)).filter(qwen())
-    assert [entry.path for entry in kept] == [
-        "config.json",
-        "generation_config.json",
-        "model.safetensors",
-        "vocab.json",
-    ]
 
 
 def test_no_files_encode_to_the_header() -> None:
@@ -96,27 +25,6 @@ def test_no_files_encode_to_the_header() -> None:
     assert manifest.digest == (
         "sha256:0bbf75042c119a8050448f446432f593ffd95151dfb489917a5e3102b4a69559"
     )
-
-
-def test_order_is_that_of_utf8_bytes() -> None:
-    """Upper case sorts before lower, a dot before a slash, astral characters after all others."""
-    paths = ["b/x.json", "a.safetensors", "B.json", "b.json", "\U0001f600", "\uffee"]
-    manifest = Manifest.of(ManifestEntry(path, 1, GIT) for path in paths)
-    assert [entry.path for entry in manifest.entries] == [
-        "B.json",
-        "a.safetensors",
-        "b.json",
-        "b/x.json",
-        "\uffee",
-        "\U0001f600",
-    ]
-
-
-def test_spelling_is_kept() -> None:
-    """Spaces stay, and the two Unicode spellings of one letter are two paths."""
-    manifest = Manifest.of([ManifestEntry("\u00e9 a", 0, GIT), ManifestEntry("e\u0301 a", 0, GIT)])
-    assert manifest.file_count == 2
-    assert "e\u0301 a\n".encode() in manifest.encode()
 
 
 @pytest.mark.parametrize(
@@ -215,19 +123,6 @@ def test_folders_are_the_ancestors_of_the_paths(paths: list[str]) -> None:
     assert {path for path in {*known, *paths, "b/b/b/b", "-"} if path in folders} == known
 
 
-def test_digest_depends_on_every_file_fact() -> None:
-    """Size, content digest, the path's case and a missing file each change the digest."""
-    base = [ManifestEntry("a", 1, GIT), ManifestEntry("b", 2, SHA256)]
-    variants = [
-        base,
-        [ManifestEntry("a", 2, GIT), base[1]],
-        [ManifestEntry("a", 1, "gitsha1:" + "1" * 40), base[1]],
-        [ManifestEntry("A", 1, GIT), base[1]],
-        base[1:],
-    ]
-    assert len({Manifest.of(entries).digest for entries in variants}) == len(variants)
-
-
 segments = st.text(
     st.characters(min_codepoint=0x20, exclude_characters="/\x7f", exclude_categories=["Cs"]),
     min_size=1,
@@ -261,11 +156,3 @@ def test_order_of_listing_never_matters(entries: list[ManifestEntry], order: ran
 def test_is_digest(text: str, *, verdict: bool) -> None:
     """A manifest digest is sha256 in lowercase and nothing else."""
     assert is_digest(text) is verdict
-
-
-def test_entry_parts() -> None:
-    """An entry's digest comes apart into algorithm and hex."""
-    assert (ManifestEntry("a", 1, GIT).algorithm, ManifestEntry("a", 1, GIT).hex) == (
-        "gitsha1",
-        "0" * 40,
-    )

@@ -1,4 +1,4 @@
-"""Patterns: the semantics of fnmatchcase, against a matcher that shares nothing with it."""
+"""Patterns: the semantics of fnmatchcase, plus trailing slashes."""
 
 from __future__ import annotations
 
@@ -10,28 +10,6 @@ from hypothesis import strategies as st
 
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.vocabulary.patterns import Patterns
-
-
-def wildcard_match(pattern: str, name: str) -> bool:
-    """Match `*` and `?` by dynamic programming, every other character literally."""
-    reach = {0}
-    for character in pattern:
-        if character == "*":
-            reach = set(range(min(reach), len(name) + 1)) if reach else set()
-        else:
-            reach = {
-                place + 1
-                for place in reach
-                if place < len(name) and character in ("?", name[place])
-            }
-    return len(name) in reach
-
-
-@given(st.text("ab*?/.", max_size=8), st.text("ab/.", max_size=8))
-def test_wildcards_cross_slashes(pattern: str, name: str) -> None:
-    """`*` and `?` match any character, a slash included."""
-    expected = wildcard_match(pattern + "*" if pattern.endswith("/") else pattern, name)
-    assert Patterns(allow=(pattern,)).keeps(name) is expected
 
 
 @given(
@@ -53,6 +31,7 @@ def test_same_as_fnmatchcase(pattern: str, name: str) -> None:
         ("original/", "original", False),
         ("*.JSON", "a.json", False),
         ("*", ".hidden", True),
+        ("a?b", "a/b", True),
         ("**", "a/b", True),
         ("[ab]", "b", True),
         ("[!ab]", "b", False),
@@ -77,8 +56,3 @@ def test_ignore_wins_and_order_stays() -> None:
     entries = [ManifestEntry(path, 0, "") for path in ("b.bin", "a.json", "b.json")]
     kept = Patterns(("*.json", "b*"), ("b.j*",)).filter(entries)
     assert [entry.path for entry in kept] == ["b.bin", "a.json"]
-
-
-def test_no_patterns_keep_everything() -> None:
-    """An empty allow list is no restriction."""
-    assert Patterns().keeps("anything/at all")

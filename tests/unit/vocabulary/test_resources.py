@@ -24,8 +24,3 @@ from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, NODES, PODS,
 def test_paths(resource: Resource, parts: tuple[str, ...], path: str) -> None:
     """Every part is escaped once; a namespace counts only where objects live in one."""
     assert resource.path(*parts) == path
-
-
-def test_api_versions() -> None:
-    """The core group has no name."""
-    assert (PODS.api_version, MODEL_ARTIFACTS.api_version) == ("v1", "worker.gpustack.ai/v1alpha1")

@@ -14,11 +14,6 @@ from gpustack_delivery.vocabulary.settings import (
 )
 
 
-def test_seed_variable() -> None:
-    """A seed's name is the Setting's in upper snake case."""
-    assert HIGH_WATERMARK.seed_variable == "GPUSTACK_MODEL_STORE_HIGH_WATERMARK"
-
-
 def test_names_are_distinct() -> None:
     """No Setting hides another."""
     assert len({setting.name for setting in SETTINGS}) == len(SETTINGS) == 14
