@@ -87,7 +87,9 @@ def withhold(text: str) -> str:
     """Redact the value of every live Token, and anything that looks like a credential."""
     for pattern, instead in _PATTERNS:
         text = pattern.sub(instead, text)
-    for value in {token.reveal().strip() for token in list(_live_tokens.values())}:
+    # `valuerefs` copies atomically; `values` raises if another thread creates a Token meanwhile.
+    tokens = [ref() for ref in _live_tokens.valuerefs()]
+    for value in {token.reveal().strip() for token in tokens if token}:
         if len(value) >= _SHORTEST_VALUE:
             text = text.replace(value, WITHHELD)
     return text

@@ -1,0 +1,20 @@
+"""Redaction under concurrency, which depends on the Python version's `weakref`."""
+
+from __future__ import annotations
+
+import sys
+
+from gpustack_delivery.redaction import WITHHELD, Token, withhold
+
+
+def test_withhold_survives_tokens_created_meanwhile() -> None:
+    """Every Kubernetes request creates a Token; a profile hook stands in for that other thread."""
+    tokens = [Token("canary-4711")]
+    before = sys.getprofile()
+    sys.setprofile(lambda *_: tokens.append(Token("other")))
+    try:
+        redacted = withhold("canary-4711")
+    finally:
+        sys.setprofile(before)
+        tokens.clear()
+    assert redacted == WITHHELD
