@@ -17,6 +17,7 @@ from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 _MASKED: Final = "*" * 64
+_SIZE: Final = re.compile(r"[0-9]{1,19}")
 _ETAG: Final = re.compile(r'(?:W/)?"?([0-9a-f]{40}|[0-9a-f]{64})"?')
 
 
@@ -50,7 +51,7 @@ def read_head(path: str, headers: Mapping[str, str]) -> ManifestEntry | None:
     # Content-Range is present if a one-byte GET replaced the HEAD.
     whole = headers.get("Content-Range", "").rpartition("/")[2] or headers.get("Content-Length", "")
     size = headers.get("X-Linked-Size") or whole
-    if etag is None or not size.isdecimal():
+    if etag is None or not _SIZE.fullmatch(size):
         return None
     return ManifestEntry(
         path, int(size), f"{'gitsha1' if len(etag[1]) == 40 else 'sha256'}:{etag[1]}"

@@ -36,7 +36,7 @@ def asked_pause(headers: Mapping[str, str], now: float) -> float:
     """
     sent = _time_of(headers.get("Date"), now)
     # Add a second, because the server rounds down.
-    ends = [int(end) + 1.0 for left, end in _windows(headers) if int(left) == 0]
+    ends = [float(end) + 1 for left, end in _windows(headers) if float(left) == 0]
     windows = [end - sent if end > _EPOCH else end for end in ends]
     seconds = max(windows) if windows else _retry_after(headers.get("Retry-After"), sent)
     return min(max(seconds, 0.0), MAX_PAUSE_SECONDS)

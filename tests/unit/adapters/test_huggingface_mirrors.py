@@ -309,3 +309,12 @@ def test_probe_falls_back_from_head_to_get(
         hub.probe("org/model", COMMIT, TOKEN)
     else:
         assert reason_of(CALLS["probe"], hub) is DENIED
+
+
+def test_an_absurd_size_header_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
+    """A size with more digits than `int` accepts is the hub's fault, not a ValueError."""
+    web.get(TREE, status=404)
+    web.get(f"{MODELS}/revision/{COMMIT}", json={"sha": COMMIT, "siblings": [{"rfilename": "a"}]})
+    headers = {"ETag": BLOB, "X-Linked-Size": "9" * 5000}
+    web.head(f"{HUB}/org/model/resolve/{COMMIT}/a", headers=headers)
+    assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE

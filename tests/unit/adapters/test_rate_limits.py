@@ -48,6 +48,8 @@ COMMIT = "0" * 40
             51,
         ),
         ({"X-RateLimit-Remaining": "3", "X-RateLimit-Reset": "50"}, 0),
+        ({"X-RateLimit-Remaining": "0", "X-RateLimit-Reset": "9" * 400}, 3600),
+        ({"X-RateLimit-Remaining": "9" * 5000, "X-RateLimit-Reset": "50"}, 0),
         ({"Retry-After": "7.5"}, 7.5),
         ({"Retry-After": "7, 7"}, 7),
         ({"Retry-After": time.asctime(time.gmtime(NOW + 20))}, 20),
