@@ -53,7 +53,7 @@ def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
     if pattern.startswith("!"):
         return "matches no file: a ! in front makes no exception"
     for correction in _corrections(pattern):
-        if all(_matches_any(one, some) for one in correction):
+        if correction and all(_matches_any(one, some) for one in correction):
             return f"matches no file: write {' and '.join(map(_quote, correction))}"
     folded = pattern.casefold()
     other_case = next((path for path in some if matches(folded, path.casefold())), "")

@@ -42,6 +42,7 @@ FILES = (
         ("readme.md", 'case counts, as in "README.md"'),
         ("!*.md", "a ! in front makes no exception"),
         ("*.gguf", ""),
+        (",", ""),
     ],
 )
 def test_pattern_without_a_file(pattern: str, cure: str) -> None:
