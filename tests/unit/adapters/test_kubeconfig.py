@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -112,7 +113,7 @@ def test_any_wrong_value_anywhere_is_used_or_refused(good: dict[str, Any], tmp_p
     path = tmp_path / "config"
     refused: list[tuple[object, ConfigurationFault]] = []
     for place, body in variants(good, WRONG):
-        path.write_text(yaml.safe_dump(body))
+        path.write_text(json.dumps(body))
         try:
             connect(str(path)).close()
         except ConfigurationFault as fault:

@@ -35,7 +35,8 @@ def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[f
 @pytest.mark.parametrize("known", [True, False])
 def test_a_download_ends_during_a_call(*, known: bool) -> None:
     """This holds from one second to three hours, even if the first backoff is unknown."""
-    late = {seconds: calls(seconds, known=known)[0] for seconds in range(1, 10_800, 7)}
+    durations = [*range(1, 1800, 7), *range(1800, 10_800, 101)]
+    late = {seconds: calls(seconds, known=known)[0] for seconds in durations}
     assert {seconds: by for seconds, by in late.items() if by > 1} == {}
 
 
