@@ -1,4 +1,4 @@
-"""The command line: one program, one command for each job.
+"""The entry point: dispatches to a subcommand and maps its errors to exit statuses.
 
 A `ConfigurationFault` that leaves a command becomes one line on standard error and exit status 2.
 """
@@ -31,13 +31,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         sys.stdout.flush()
         return status
     except ConfigurationFault as fault:
-        return _complain(name, str(fault), 2)
+        return _report_error(name, str(fault), 2)
     except DeliveryError as error:
-        return _complain(name, str(error), 1)
+        return _report_error(name, str(error), 1)
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:
-        # Whoever read our output has seen enough; the interpreter must not try to flush the rest.
+        # The reader closed the pipe; keep the interpreter from flushing to it at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 141
 
@@ -57,7 +57,7 @@ def _overview() -> argparse.ArgumentParser:
     return parser
 
 
-def _complain(name: str, message: str, status: int) -> int:
+def _report_error(name: str, message: str, status: int) -> int:
     sys.stderr.write(f"gpustack-delivery {name}: {one_line(message)}\n")
     return status
 

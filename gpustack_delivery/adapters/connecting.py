@@ -1,9 +1,8 @@
-"""Connects to a host by whichever of its addresses answers first, as browsers do (RFC 8305).
+"""TCP connections by Happy Eyeballs (RFC 8305).
 
-A name often has an address that leads nowhere, such as IPv6 on a node without a route for it. The
-next address is therefore tried after a quarter of a second, while the first may still answer, and
-all of them share the time of the call. An address that was overtaken or failed is tried last from
-then on; the others keep the resolver's order, which spreads the load of hosts with many.
+A host often has an unreachable address, such as IPv6 on a node without an IPv6 route. So a further
+address is tried in parallel every 250 ms, all within one timeout. Addresses that failed or lost the
+race are tried last next time; the others keep the resolver's order, which spreads the load.
 """
 
 from __future__ import annotations
@@ -21,8 +20,8 @@ from typing import Any, Final, NamedTuple
 from gpustack_delivery.adapters.host import SystemClock
 from gpustack_delivery.adapters.open_requests import OpenRequest, current_request
 
-NEXT_SECONDS: Final = 0.25
-_REMEMBERED: Final = 256
+ATTEMPT_DELAY_SECONDS: Final = 0.25
+_MAX_FAILED_ADDRESSES: Final = 256
 
 _clock: Final = SystemClock()
 
@@ -37,34 +36,34 @@ class _Address(NamedTuple):
 _Attempt = tuple[socket.socket, _Address]
 
 
-def connected(
+def open_connection(
     address: tuple[str, int], seconds: float | None, options: Iterable[tuple[int, int, int]]
 ) -> tuple[socket.socket, Any]:
     """Return a TCP connection and its peer's address; the thread's `OpenRequest` can abort this.
 
     Args:
         address: host and port.
-        seconds: how long it may take, all of the host's addresses together.
-        options: what `setsockopt` gets first.
+        seconds: the timeout for all of the host's addresses together.
+        options: `setsockopt` arguments, applied before connecting.
 
     Raises:
-        OSError: none could be reached, or the request was aborted.
+        OSError: no address could be reached, or the request was aborted.
     """
     host, port = address[0].strip("[]"), address[1]
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     addresses = [_Address(family, kind, number, where) for family, kind, number, _, where in found]
     race = _Race(tuple(options), current_request())
     try:
-        connection, winner = race.run(_unreliable.last(_alternating(addresses)), seconds)
+        connection, winner = race.run(_failed_addresses.last(_alternating(addresses)), seconds)
     finally:
         race.close()
     connection.settimeout(seconds)
     return connection, winner.sockaddr
 
 
-def distrust(sockaddr: Any) -> None:
+def deprioritize(sockaddr: Any) -> None:
     """Try an address last from now on: it connected, and then timed out."""
-    _unreliable.add(sockaddr)
+    _failed_addresses.add(sockaddr)
 
 
 class _Race:
@@ -83,24 +82,24 @@ class _Race:
         """Return the attempt that connected first.
 
         Raises:
-            OSError: there is none in time.
+            OSError: all attempts failed or timed out.
         """
-        due = inf if seconds is None else _clock.monotonic() + seconds
+        deadline = inf if seconds is None else _clock.monotonic() + seconds
         waiting = list(addresses)
         while waiting or self._running:
             if waiting:
                 self._start(waiting.pop(0))
             if not self._running:
                 continue
-            left = due - _clock.monotonic()
+            left = deadline - _clock.monotonic()
             if left <= 0:
                 raise self._failure or TimeoutError("timed out")
-            if winner := self._wait(min(left, NEXT_SECONDS) if waiting else left):
+            if winner := self._wait(min(left, ATTEMPT_DELAY_SECONDS) if waiting else left):
                 return winner
         raise self._failure or OSError("the name has no address")
 
     def close(self) -> None:
-        """Give up every attempt that has not won."""
+        """Close the attempts that are still pending."""
         for connection, _ in self._running.values():
             connection.close()
 
@@ -119,33 +118,33 @@ class _Race:
         self._poll.register(number, select.POLLOUT)
         begun = connection.connect_ex(address.sockaddr)
         if begun not in {0, errno.EINPROGRESS}:
-            self._lost(number, begun)
+            self._fail(number, begun)
 
     def _wait(self, seconds: float) -> _Attempt | None:
-        """Wait until an attempt ends, or for so long; return the one that connected."""
+        """Wait until an attempt ends or the timeout passes; return the one that connected."""
         ended = self._poll.poll(None if seconds == inf else seconds * 1000)
         for number, _ in ended:
             connection, address = self._running[number]
             self._track(connection)
             if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                self._lost(number, code)
+                self._fail(number, code)
                 continue
             started = list(self._running)
             overtaken = started[: started.index(number)]
-            _unreliable.add(*(self._running[other][1].sockaddr for other in overtaken))
-            _unreliable.discard(address.sockaddr)
+            _failed_addresses.add(*(self._running[other][1].sockaddr for other in overtaken))
+            _failed_addresses.discard(address.sockaddr)
             return self._running.pop(number)
         return None
 
-    def _lost(self, number: int, code: int) -> None:
+    def _fail(self, number: int, code: int) -> None:
         connection, address = self._running.pop(number)
         self._poll.unregister(number)
         connection.close()
-        _unreliable.add(address.sockaddr)
+        _failed_addresses.add(address.sockaddr)
         self._failure = OSError(code, os.strerror(code))
 
     def _track(self, *connections: socket.socket) -> None:
-        """Let an abort of the request reach what is waited for.
+        """Register the sockets with the `OpenRequest`, so that it can abort them.
 
         Raises:
             OSError: the request was aborted.
@@ -154,43 +153,43 @@ class _Race:
             return
         self._open_request.wait_on(*connections)
         if self._open_request.aborted:
-            # Not the kernel's own word, a reset: urllib3 would go on to read an earlier answer.
+            # Not ECONNRESET, which urllib3 ignores to read the response anyway.
             raise OSError(errno.ECANCELED, "the request was aborted")
 
 
-class _Unreliable:
-    """Addresses that failed or were overtaken when they were last tried."""
+class _FailedAddresses:
+    """Addresses whose last attempt failed or lost the race."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._failed: dict[Any, None] = {}
 
     def last(self, addresses: Iterable[_Address]) -> list[_Address]:
-        """Return addresses in their order, but these at the end, the latest to fail last."""
+        """Move the failed addresses to the end, the most recent failure last."""
         with self._lock:
             failed = {sockaddr: number for number, sockaddr in enumerate(self._failed, 1)}
         return sorted(addresses, key=lambda address: failed.get(address.sockaddr, 0))
 
     def add(self, *sockaddrs: Any) -> None:
-        """Remember some, and forget the oldest beyond a number."""
+        """Record failures, keeping only the most recent ones."""
         with self._lock:
             for sockaddr in sockaddrs:
                 self._failed.pop(sockaddr, None)
                 self._failed[sockaddr] = None
-            for oldest in list(self._failed)[:-_REMEMBERED]:
+            for oldest in list(self._failed)[:-_MAX_FAILED_ADDRESSES]:
                 del self._failed[oldest]
 
     def discard(self, sockaddr: Any) -> None:
-        """Forget one: it has answered."""
+        """Forget the failure of an address that has connected."""
         with self._lock:
             self._failed.pop(sockaddr, None)
 
 
-_unreliable: Final = _Unreliable()
+_failed_addresses: Final = _FailedAddresses()
 
 
 def _alternating(addresses: Sequence[_Address]) -> list[_Address]:
-    """Return addresses with their families in turns, the first one's first."""
+    """Interleave the address families, starting with that of the first address."""
     first = [each for each in addresses if each.family == addresses[0].family]
     others = [each for each in addresses if each.family != addresses[0].family]
     return [each for pair in zip_longest(first, others) for each in pair if each is not None]

@@ -1,8 +1,4 @@
-"""urllib3's connections, made so that another thread can abort them and a deadline ends them.
-
-`http` makes its requests to hubs and peers over them, `kube` those to the Kubernetes API. What
-urllib3 would say of its own retries is left out: whoever made the request says what came of it.
-"""
+"""urllib3 connections that honor a deadline and can be aborted from another thread."""
 
 from __future__ import annotations
 
@@ -16,23 +12,23 @@ import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.util.ssl_ import create_urllib3_context, resolve_cert_reqs
 
-from gpustack_delivery.adapters.connecting import connected, distrust
+from gpustack_delivery.adapters.connecting import deprioritize, open_connection
 from gpustack_delivery.adapters.deadlines import DeadlineResponse, time_left
 from gpustack_delivery.adapters.open_requests import TlsSocket, current_request
-from gpustack_delivery.adapters.tls import accept_usual
+from gpustack_delivery.adapters.tls import relax_verification
 
 
 def use_tracked_connections(manager: urllib3.PoolManager) -> urllib3.PoolManager:
-    """Let a pool manager make our connections from now on, and return it."""
-    # At DEBUG urllib3 logs request targets, and the query of a signed URL is a secret; at WARNING
-    # it tells, with the address of an object in it, what a line of ours tells as well.
+    """Make a pool manager use these connections, and return it."""
+    # At DEBUG urllib3 logs request targets, and the query of a signed URL is a secret. Its warnings
+    # about retries duplicate our own.
     logging.getLogger("urllib3").setLevel(logging.ERROR)
     manager.pool_classes_by_scheme = _POOL_CLASSES
     return manager
 
 
 class _TrackedConnection:
-    """A connection whose `OpenRequest` knows its socket before it waits for anything."""
+    """A mixin that registers the socket with the thread's `OpenRequest` before blocking."""
 
     sock: Any
     response_class: Any = DeadlineResponse
@@ -42,27 +38,29 @@ class _TrackedConnection:
         self._peer_address = None
         seconds = time_left(self.timeout)
         options = self.socket_options or ()
-        connection, self._peer_address = connected((self._dns_host, self.port), seconds, options)
+        connection, self._peer_address = open_connection(
+            (self._dns_host, self.port), seconds, options
+        )
         return connection
 
     def connect(self) -> None:
-        with self._distrusted_on_timeout():
-            super().connect()  # type: ignore[misc]  # the connection class beside this one
+        with self._deprioritized_on_timeout():
+            super().connect()  # type: ignore[misc]  # a mixin
 
     def getresponse(self) -> Any:
         open_request = current_request()
         if open_request is not None:
             open_request.wait_on(self.sock)
-        with self._distrusted_on_timeout():
-            return super().getresponse()  # type: ignore[misc]  # as above
+        with self._deprioritized_on_timeout():
+            return super().getresponse()  # type: ignore[misc]  # a mixin
 
     @contextmanager
-    def _distrusted_on_timeout(self) -> Iterator[None]:
+    def _deprioritized_on_timeout(self) -> Iterator[None]:
         try:
             yield
         except TimeoutError:
             if self._peer_address:
-                distrust(self._peer_address)
+                deprioritize(self._peer_address)
             raise
 
 
@@ -78,8 +76,10 @@ class _TlsConnection(_TrackedConnection, HTTPSConnection):
         self.is_verified = True
 
     def _own_context(self) -> ssl.SSLContext:
-        """Return urllib3's own context, but for sockets that can be aborted in the handshake."""
-        context = accept_usual(create_urllib3_context(cert_reqs=resolve_cert_reqs(self.cert_reqs)))
+        """Return urllib3's default context, with an abortable handshake."""
+        context = relax_verification(
+            create_urllib3_context(cert_reqs=resolve_cert_reqs(self.cert_reqs))
+        )
         context.sslsocket_class = TlsSocket
         if not (self.ca_certs or self.ca_cert_dir or self.ca_cert_data):
             context.load_default_certs()

@@ -1,4 +1,4 @@
-"""The Hugging Face hub's API, as far as artifacts need it: revisions, trees, access and file URLs.
+"""The Hugging Face client: revisions, trees, access checks and file URLs.
 
 Errors become a `ResolutionReason` from the status and the hub's own error code alone; bodies and
 headers are never repeated, because a proxy may have put anything there.
@@ -8,12 +8,10 @@ headers are never repeated, because a proxy may have put anything there.
     401, 403, any other 404                       AccessDenied: missing and private look the same
     everything else, and no answer                SourceUnavailable
 
-Mirrors know half of this API. Where one lacks the revision, the details of the repository or the
-head of a file tell its commit; where it lacks the listing, the details of the revision are read,
-and the heads of the files if these only name them; where it lacks HEAD, one byte is asked for. A
-missing call is not taken for a refusal.
+Mirrors often implement only part of the API, and a missing endpoint does not count as a denial.
+Without `revision`, the commit comes from the repository's details or a file's headers. Without
+`tree`, files come from the revision's details, or from a HEAD per file if those have no digests.
 
-The worker resolves and revalidates through it, the node plugin lists and downloads.
 Rules: AR-HF-01, AR-HF-02, AR-HF-03, NS-DL-03, NS-DL-10, NS-FR-02.
 """
 
@@ -25,12 +23,13 @@ from urllib.parse import quote
 from gpustack_delivery.adapters.http import CredentialFault, Http, HttpResponse
 from gpustack_delivery.adapters.hub_api import (
     INACCESSIBLE,
-    ask_for_head,
     call,
     checked_endpoint,
     decode,
     escaped_repository,
+    head_file,
     is_commit,
+    revision_not_found,
     unavailable,
     unexpected_response,
 )
@@ -48,43 +47,42 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 _BAD_REQUEST: Final = frozenset({400, 422})
-_UNKNOWN_CALL: Final = _BAD_REQUEST | {204, 404, 405, 410, 501}
+_UNIMPLEMENTED: Final = _BAD_REQUEST | {204, 404, 405, 410, 501}
 _SPACE: Final = b"\xef\xbb\xbf \t\r\n"
-_MOST_EMPTY: Final = 10
-_DEFAULT: Final = "main"
+_MAX_EMPTY_PAGES: Final = 10
+_DEFAULT_BRANCH: Final = "main"
 
 
 class HuggingFace:
-    """One endpoint's hub; safe for any number of threads.
+    """`ports.Hub` for Hugging Face; thread-safe.
 
     Args:
         endpoint: an http or https URL with a host; a path prefix is kept.
-        http: how requests are made.
+        http: the HTTP client.
 
     Raises:
-        ConfigurationFault: the endpoint is no such URL.
+        ConfigurationFault: the endpoint is invalid.
     """
 
     def __init__(self, endpoint: str, http: Http) -> None:
         self._endpoint = checked_endpoint(endpoint)
-        self._scheme = self._endpoint.partition(":")[0].lower()
         self._http = http
-        self._named: tuple[str, frozenset[str]] = ("", frozenset())
+        self._revision_files: tuple[str, frozenset[str]] = ("", frozenset())
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
         """Return the commit that a branch, tag or commit names now."""
-        answer = self._call("GET", self._api(repository, "revision", revision), token)
-        of_revision = not _lacks_call(answer, b"{")
+        response = self._get(self._api(repository, "revision", revision), token)
+        of_revision = not _lacks_endpoint(response, b"{")
         if not of_revision:
             url = f"{self._endpoint}{API}{escaped_repository(repository)}"
-            of_repository = self._call("GET", url, token)
+            of_repository = self._get(url, token)
             if of_repository.status != 200:
-                raise _refusal(answer)
-            answer = of_repository
-        details = decode(_successful(answer), dict)
+                raise _refusal(response)
+            response = of_repository
+        details = decode(_successful(response), dict)
         commit, names = details.get("sha"), frozenset(dict(siblings(details)))
-        self._named = str(commit), names
-        if is_commit(commit) and (of_revision or revision == _DEFAULT):
+        self._revision_files = str(commit), names
+        if is_commit(commit) and (of_revision or revision == _DEFAULT_BRANCH):
             return str(commit)
         return self._commit_of_file(repository, revision, min(names, default=""), token)
 
@@ -96,38 +94,38 @@ class HuggingFace:
         for folder in tree.to_list():
             try:
                 self._list_folder(tree, self._tree(repository, commit, folder), folder, token)
-            except _CallMissing as missing:
+            except _EndpointMissing as missing:
                 if folder:
                     raise unavailable(
                         f"the hub names folders but does not list them: {missing}"
                     ) from None
                 return self._list_by_revision(repository, commit, token, str(missing))
-        self._compare(commit, tree.files)
+        self._check_complete(commit, tree.files)
         return tuple(tree.files)
 
     def probe(self, repository: str, commit: str, token: Token | None) -> None:
-        """Ask for the head of one file: what a download would meet, without following it."""
+        """Check download access with a HEAD of one file, following no redirect."""
         url = self.file_url(repository, commit, self._any_path(repository, commit, token))
-        answer = ask_for_head(self._http, url, token)
-        if not 200 <= answer.status < 400:
-            raise _refusal(answer)
+        response = head_file(self._http, url, token)
+        if not 200 <= response.status < 400:
+            raise _refusal(response)
 
     def accepts(self, token: Token) -> bool:
-        """Say whether the hub knows the token."""
+        """Return whether the token is valid."""
         try:
-            answer = self._call("GET", f"{self._endpoint}/api/whoami-v2", token)
+            response = self._get(f"{self._endpoint}/api/whoami-v2", token)
         except HubFault as fault:
             if isinstance(fault.__cause__, CredentialFault):
                 return False
             raise
-        if answer.status == 401:
+        if response.status == 401:
             return False
-        if not 200 <= answer.status < 300:
-            raise _refusal(answer)
+        if not 200 <= response.status < 300:
+            raise _refusal(response)
         return True
 
     def file_url(self, repository: str, commit: str, path: str) -> str:
-        """Return where a file is downloaded, each segment of its path escaped once."""
+        """Return a file's download URL, each path segment escaped once."""
         where = f"{escaped_repository(repository)}/resolve/{commit}/{_escaped(path)}"
         return f"{self._endpoint}/{where}"
 
@@ -140,39 +138,39 @@ class HuggingFace:
         return f"{url}/{_escaped(folder)}" if folder else url
 
     def _list_folder(self, tree: Tree, url: str, folder: str, token: Token | None) -> None:
-        """Add what is below a folder, from all pages.
+        """Add the entries below a folder, from all pages.
 
         Raises:
-            _CallMissing: the hub does not know the call.
+            _EndpointMissing: the hub has no `tree` endpoint.
         """
         url, read = f"{url}?recursive=true", set[str]()
         before, repeated = b"", 0
-        while url and repeated < _MOST_EMPTY:  # some hubs name a next page for ever
-            answer = self._call("GET", url, token) if read else self._ask(url, token)
-            if not read and _lacks_call(answer, b"["):
-                raise _CallMissing(f"HTTP {answer.status}")
-            if answer.status != 200 and (read or folder):
-                # The credential has just been good for this repository.
+        while url and repeated < _MAX_EMPTY_PAGES:  # some hubs link to empty pages forever
+            response = self._get(url, token) if read else self._get_with_optional_query(url, token)
+            if not read and _lacks_endpoint(response, b"["):
+                raise _EndpointMissing(f"HTTP {response.status}")
+            if response.status != 200 and (read or folder):
+                # Not a denial: an earlier request with this credential succeeded.
                 raise unexpected_response(
-                    answer, f"HTTP {answer.status} for a later part of the list of files"
+                    response, f"HTTP {response.status} for a later part of the list of files"
                 )
-            page = decode(_successful(answer), list)
-            repeated = repeated + 1 if answer.body == before else 0
+            page = decode(_successful(response), list)
+            repeated = repeated + 1 if response.body == before else 0
             if url in read or (repeated and page):
                 raise unavailable("the hub repeats a page: it does not know the parameter cursor")
             read.add(url)
-            before = answer.body
+            before = response.body
             tree.count(len(page))
             for item in page:
                 add_entry(tree, item, folder)
-            url = next_page(self._endpoint, answer)
+            url = next_page(self._endpoint, response)
 
     def _list_by_revision(
         self, repository: str, commit: str, token: Token | None, why: str
     ) -> tuple[ManifestEntry, ...]:
-        """Return every file by the details of a revision, for hubs that lack the listing."""
+        """List files from the revision's details, for hubs without `tree`."""
         url = self._api(repository, "revision", commit) + "?blobs=true"
-        details = decode(_successful(self._ask(url, token)), dict)
+        details = decode(_successful(self._get_with_optional_query(url, token)), dict)
         files = {name: read_sibling(item) for name, item in siblings(details)}
         whole = files and len(files) == len(details["siblings"])
         if details.get("sha") != commit or not whole:
@@ -185,25 +183,24 @@ class HuggingFace:
     def _file_of_head(
         self, repository: str, commit: str, path: str, token: Token | None
     ) -> ManifestEntry:
-        """Return a file by its head, for hubs whose details of a revision have names alone."""
-        answer = ask_for_head(self._http, self.file_url(repository, commit, path), token)
-        if answer.status in {401, 403}:
-            raise _refusal(answer)
-        entry = read_head(path, answer.headers) if 200 <= answer.status < 400 else None
+        """Read a file's size and digest with a HEAD request."""
+        response = head_file(self._http, self.file_url(repository, commit, path), token)
+        if response.status in {401, 403}:
+            raise _refusal(response)
+        entry = read_head(path, response.headers) if 200 <= response.status < 400 else None
         if entry is None:
-            said = f"nor the digest of a file: HTTP {answer.status}"
+            status_text = f"nor the digest of a file: HTTP {response.status}"
             raise unexpected_response(
-                answer, f"the hub does not know the call that lists files (tree), {said}"
+                response, f"the hub does not know the call that lists files (tree), {status_text}"
             )
         return entry
 
-    def _compare(self, commit: str, files: list[ManifestEntry]) -> None:
-        """Refuse a listing that is only a part of the names that came with the revision.
+    def _check_complete(self, commit: str, files: list[ManifestEntry]) -> None:
+        """Reject a listing that is a proper subset of the files that `resolve` saw.
 
-        A proxy that drops the `Link` header leaves out all pages but the first. Names that are not
-        the listing's at all say nothing about it.
+        That happens when a proxy drops the `Link` header, leaving only the first page.
         """
-        named_at, names = self._named
+        named_at, names = self._revision_files
         listed = {entry.path for entry in files}
         if named_at == commit and listed < names:
             missing = names - listed
@@ -215,12 +212,12 @@ class HuggingFace:
     def _commit_of_file(
         self, repository: str, revision: str, path: str, token: Token | None
     ) -> str:
-        """Return the commit that comes with a file of a revision, for hubs that tell it there."""
+        """Resolve a revision by the `X-Repo-Commit` header of one of its files."""
         if is_commit(revision):
             return revision
         if path:
             url = self.file_url(repository, quote(revision, safe=""), path)
-            head = ask_for_head(self._http, url, token)
+            head = head_file(self._http, url, token)
             if "X-Error-Code" in head.headers:
                 raise _refusal(head)
             if is_commit(commit := head.headers.get("X-Repo-Commit", "")):
@@ -229,12 +226,14 @@ class HuggingFace:
 
     def _any_path(self, repository: str, commit: str, token: Token | None) -> str:
         """Return a file's path: the first at the root when there is one, else the first of all."""
-        answer = self._call("GET", self._tree(repository, commit, ""), token)
-        if _lacks_call(answer, b"["):
-            answer = self._ask(self._api(repository, "revision", commit), token)
-            paths = list(dict(siblings(decode(_successful(answer), dict))))
+        response = self._get(self._tree(repository, commit, ""), token)
+        if _lacks_endpoint(response, b"["):
+            response = self._get_with_optional_query(
+                self._api(repository, "revision", commit), token
+            )
+            paths = list(dict(siblings(decode(_successful(response), dict))))
         else:
-            page = decode(_successful(answer), list)
+            page = decode(_successful(response), list)
             paths = [entry.path for item in page if (entry := read_entry(item)) is not None]
         if not paths:
             paths = [entry.path for entry in self.list_tree(repository, commit, token)]
@@ -242,19 +241,19 @@ class HuggingFace:
             raise HubFault(ResolutionReason.EMPTY_MANIFEST, "the commit holds no file")
         return min(paths)
 
-    def _ask(self, url: str, token: Token | None) -> HttpResponse:
-        """Get a URL, once more without its parameters where these may be what the hub lacks."""
-        answer = self._call("GET", url, token)
-        if answer.status in _BAD_REQUEST:
-            answer = self._call("GET", url.partition("?")[0], token)
-        return answer
+    def _get_with_optional_query(self, url: str, token: Token | None) -> HttpResponse:
+        """GET a URL; after a 400 or 422, retry without the query."""
+        response = self._get(url, token)
+        if response.status in _BAD_REQUEST:
+            response = self._get(url.partition("?")[0], token)
+        return response
 
-    def _call(self, method: str, url: str, token: Token | None) -> HttpResponse:
-        return call(self._http, method, url, token)
+    def _get(self, url: str, token: Token | None) -> HttpResponse:
+        return call(self._http, "GET", url, token)
 
 
-class _CallMissing(Exception):
-    """The hub does not know a call."""
+class _EndpointMissing(Exception):
+    """The hub does not implement an endpoint."""
 
 
 def _escaped(path: str) -> str:
@@ -262,35 +261,35 @@ def _escaped(path: str) -> str:
     return "/".join(quote(part, safe="", errors="surrogatepass") for part in path.split("/"))
 
 
-def _lacks_call(answer: HttpResponse, begins: bytes) -> bool:
-    """Say whether nobody may have looked for what was asked: the hub itself gives a code.
+def _lacks_endpoint(response: HttpResponse, first_byte: bytes) -> bool:
+    """Return whether the endpoint seems unimplemented; real errors have `X-Error-Code`.
 
     Args:
-        begins: the first byte of the JSON that the call is answered with.
+        first_byte: the first byte of the expected JSON.
     """
-    if "X-Error-Code" in answer.headers:
+    if "X-Error-Code" in response.headers:
         return False
-    # Some servers answer every path that they do not know with their start page, or with nothing.
-    other = answer.status == 200 and not answer.body.lstrip(_SPACE).startswith(begins)
-    return other or answer.status in _UNKNOWN_CALL
+    # Some servers answer unknown paths with 200 and their home page or an empty body.
+    other = response.status == 200 and not response.body.lstrip(_SPACE).startswith(first_byte)
+    return other or response.status in _UNIMPLEMENTED
 
 
-def _successful(answer: HttpResponse) -> HttpResponse:
-    if answer.status != 200:
-        raise _refusal(answer)
-    return answer
+def _successful(response: HttpResponse) -> HttpResponse:
+    if response.status != 200:
+        raise _refusal(response)
+    return response
 
 
-def _refusal(answer: HttpResponse) -> HubFault:
-    code = answer.headers.get("X-Error-Code", "")
-    said = f"HTTP {answer.status}"
-    if answer.status == 404 and code == "RevisionNotFound":
-        return HubFault(ResolutionReason.REVISION_NOT_FOUND, "the repository has no such revision")
+def _refusal(response: HttpResponse) -> HubFault:
+    code = response.headers.get("X-Error-Code", "")
+    status_text = f"HTTP {response.status}"
+    if response.status == 404 and code == "RevisionNotFound":
+        return revision_not_found()
     if code == "GatedRepo":
         return HubFault(
             ResolutionReason.ACCESS_DENIED,
-            f"the repository is gated and this credential has no access, {said}",
+            f"the repository is gated and this credential has no access, {status_text}",
         )
-    if answer.status in {401, 403, 404}:
-        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {said}")
-    return unexpected_response(answer, said)
+    if response.status in {401, 403, 404}:
+        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {status_text}")
+    return unexpected_response(response, status_text)

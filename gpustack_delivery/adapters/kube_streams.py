@@ -1,12 +1,9 @@
-"""Answers of the Kubernetes API as they come in: whole, line by line, or piece by piece.
-
-`kube` opens them. What a socket does when it is closed under its reader is understood here, once.
-"""
+"""Reads the bodies of Kubernetes API responses, whole or line by line."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Generator, Iterator
+from contextlib import closing, suppress
 from ssl import SSLCertVerificationError
 from typing import Any, Final
 
@@ -24,39 +21,23 @@ _CHUNK_BYTES: Final = 1 << 16
 
 
 class WatchStream:
-    """An open watch: one JSON object a line; silence past the read timeout ends it."""
+    """An open watch: one JSON event per line, until it is closed or a read times out."""
 
     def __init__(self, response: Any) -> None:
-        self._response = response
-        self._reading = False
-        self._closed = False
+        self._response = ForwardedResponse(response)
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        self._reading = True
-        try:
-            for line in _lines(self._response):
-                yield read_change(line)
-        except TransportTimeout:
-            return  # nothing happened: whether anybody is there, the next watch finds out
-        except (*TRANSPORT_ERRORS, ValueError) as error:
-            # A read on a socket that `close` has just shut down fails in many ways, all of them
-            # meant.
-            if not self._closed:
-                raise unreachable(error) from None
-        finally:
-            self._response.close()
+        # A timeout may only mean that nothing changed; the next watch detects a dead server.
+        with suppress(ReadTimeout), closing(self._response.lines()) as lines:
+            yield from map(read_change, lines)
 
     def close(self) -> None:
-        """Wake the reader and end the watch; the reader closes the connection, if there is one."""
-        self._closed = True
-        with suppress(ValueError, RuntimeError, OSError):  # it had ended by itself
-            self._response.shutdown()
-        if not self._reading:
-            self._response.close()
+        """End the watch; thread-safe and idempotent."""
+        self._response.close()
 
 
 class ForwardedResponse:
-    """The answer to a request that was passed on; satisfies `ports.ForwardedReply`."""
+    """Implements `ports.ForwardedReply`."""
 
     def __init__(self, response: Any) -> None:
         self._response = response
@@ -69,34 +50,34 @@ class ForwardedResponse:
         return str(self._response.headers.get(name, ""))
 
     def read(self) -> bytes:
-        """Return the whole body and end the exchange."""
+        """Return the whole body and release the connection."""
         return drain(self._response)
 
-    def lines(self) -> Iterator[bytes]:
+    def lines(self) -> Generator[bytes, None, None]:
         """Yield the body's lines as they come."""
         self._reading = True
         try:
             yield from _lines(self._response)
         except TransportTimeout:
             if not self._closed:
-                raise ReadTimeout("the Kubernetes API has nothing to tell") from None
+                raise ReadTimeout("the Kubernetes API sent nothing within the timeout") from None
         except (*TRANSPORT_ERRORS, ValueError) as error:
-            if not self._closed:
+            if not self._closed:  # `close` makes a blocked read fail in various ways
                 raise unreachable(error) from None
         finally:
             self._response.close()
 
     def close(self) -> None:
-        """End the exchange; a reader in another thread wakes and closes the connection."""
+        """Close the response; a reader in another thread wakes and closes the connection."""
         self._closed = True
-        with suppress(ValueError, RuntimeError, OSError):  # it had ended by itself
+        with suppress(ValueError, RuntimeError, OSError):  # closed already
             self._response.shutdown()
         if not self._reading:
             self._response.close()
 
 
 def drain(response: Any) -> bytes:
-    """Return a response's body and give its connection back."""
+    """Return a response's body and release its connection."""
     try:
         raw: bytes = response.read()
     except TRANSPORT_ERRORS as error:
@@ -106,7 +87,7 @@ def drain(response: Any) -> bytes:
 
 
 def unreachable(error: Exception, address: str = "") -> Unreachable:
-    """Return the fault that a transport's error is; `address` is the host and port asked."""
+    """Convert a transport error; `address` is the server's host and port."""
     who = f"the Kubernetes API at {address}" if address else "the Kubernetes API"
     why = _reason(error)
     return Unreachable(
@@ -116,7 +97,7 @@ def unreachable(error: Exception, address: str = "") -> Unreachable:
 
 
 def _reason(error: BaseException) -> str:
-    """Return the system's own words for a transport's error, "" if it has none."""
+    """Return the root cause of a transport error as text, or ""."""
     seen: list[BaseException] = []
     found: BaseException | None = error
     while found is not None and found not in seen:
@@ -127,7 +108,7 @@ def _reason(error: BaseException) -> str:
             return found.strerror
         inside = (getattr(found, "reason", None), *found.args)
         found = next((e for e in inside if isinstance(e, BaseException)), found.__cause__)
-    # Asked last: a refused connection is one of this class too.
+    # Checked last: urllib3's error for a refused connection is a subclass of its timeout.
     timed_out = any(isinstance(one, TransportTimeout) for one in seen)
     return "no answer in time" if timed_out else ""
 

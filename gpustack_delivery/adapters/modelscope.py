@@ -1,4 +1,4 @@
-"""The ModelScope hub's API, with the cross-check that its answers about revisions need.
+"""The ModelScope client: revisions, trees, access checks and file URLs.
 
 Every JSON answer is an envelope of `Code`, `Message` and `Data`; only HTTP 200 with Code 200 is a
 success. For a revision it does not know the hub may silently answer for its default branch, so a
@@ -9,7 +9,6 @@ branch or tag is also looked up among the repository's git refs, and both must n
     401, 403, 404                           AccessDenied
     everything else, and no answer          SourceUnavailable
 
-The worker resolves and revalidates through it, the node plugin lists and downloads.
 Rules: AR-MS-01, AR-MS-02, AR-MS-03.
 """
 
@@ -24,13 +23,14 @@ from gpustack_delivery.adapters.git_refs import advertised_commit
 from gpustack_delivery.adapters.http import CredentialFault, Http, HttpResponse
 from gpustack_delivery.adapters.hub_api import (
     INACCESSIBLE,
-    ask_for_head,
     call,
     checked_endpoint,
     decode,
     escaped_repository,
+    head_file,
     invalid,
     is_commit,
+    revision_not_found,
     unavailable,
     unexpected_response,
 )
@@ -40,7 +40,7 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 PAGE_ENTRIES: Final = 3000
-"""A listing of so many entries has been cut off; it is taken again directory by directory."""
+"""The hub truncates listings at this size; such a tree is listed directory by directory."""
 
 _SHA256: Final = re.compile(r"[0-9a-f]{64}")
 _NO_REVISION: Final = 10990101004
@@ -48,14 +48,14 @@ _NO_ACCESS: Final = frozenset({10010205001, 10010200001})
 
 
 class ModelScope:
-    """One endpoint's hub; stateless, safe for any number of threads.
+    """`ports.Hub` for ModelScope; thread-safe.
 
     Args:
         endpoint: an http or https URL with a host; a path prefix is kept.
-        http: how requests are made.
+        http: the HTTP client.
 
     Raises:
-        ConfigurationFault: the endpoint is no such URL.
+        ConfigurationFault: the endpoint is invalid.
     """
 
     def __init__(self, endpoint: str, http: Http) -> None:
@@ -63,39 +63,37 @@ class ModelScope:
         self._http = http
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
-        """Return the commit of a branch or tag, on which hub and git agree; a commit is itself."""
+        """Resolve a branch or tag by both the API and git; a commit is returned unchanged."""
         if is_commit(revision):
             return revision
         query = urlencode({"Ref": revision, "PageSize": 1})
         data = self._data(f"{self._model(repository)}/commits?{query}", token)
         commits = data.get("Commit")
         if not isinstance(commits, list) or not commits:
-            raise HubFault(
-                ResolutionReason.REVISION_NOT_FOUND, "the repository has no such revision"
-            )
-        said = commits[0].get("Id") if isinstance(commits[0], dict) else None
-        if not is_commit(said):
+            raise revision_not_found()
+        commit = commits[0].get("Id") if isinstance(commits[0], dict) else None
+        if not is_commit(commit):
             raise unavailable("the hub answered without a full commit")
         git = advertised_commit(
             self._http, f"{self._endpoint}/{escaped_repository(repository)}.git", revision, token
         )
-        if git != said:
-            raise unavailable(f"the hub names commit {said}, git names {git}")
-        return str(said)
+        if git != commit:
+            raise unavailable(f"the hub names commit {commit}, git names {git}")
+        return str(commit)
 
     def list_tree(
         self, repository: str, commit: str, token: Token | None
     ) -> tuple[ManifestEntry, ...]:
-        """Return every file at a commit; a listing that was cut off is taken by directories."""
+        """Return every file at a commit, directory by directory if the listing is truncated."""
         tree = Tree()
         for folder in tree.to_list():
             try:
-                items = self._items(repository, commit, token, folder, deep=True)
+                items = self._items(repository, commit, token, folder, recursive=True)
                 if len(items) >= PAGE_ENTRIES:
-                    items = self._items(repository, commit, token, folder, deep=False)
+                    items = self._items(repository, commit, token, folder, recursive=False)
             except HubFault as fault:
                 if folder and fault.reason is ResolutionReason.ACCESS_DENIED:
-                    # The credential has just been good for this repository.
+                    # Not a denial: an earlier request with this credential succeeded.
                     raise unavailable(f"a folder cannot be listed: {fault}") from None
                 raise
             if len(items) >= PAGE_ENTRIES:
@@ -109,35 +107,35 @@ class ModelScope:
         return tuple(tree.files)
 
     def probe(self, repository: str, commit: str, token: Token | None) -> None:
-        """Ask for the head of one file: what a download would meet, without following it."""
-        items = self._items(repository, commit, token, "", deep=False)
+        """Check download access with a HEAD of one file, following no redirect."""
+        items = self._items(repository, commit, token, "", recursive=False)
         paths = [_path(item) for item in items if _kind(item) == "blob"]
         if not paths:
             paths = [entry.path for entry in self.list_tree(repository, commit, token)]
         if not paths:
             raise HubFault(ResolutionReason.EMPTY_MANIFEST, "the commit holds no file")
         url = self.file_url(repository, commit, min(paths))
-        answer = ask_for_head(self._http, url, token)
-        if answer.status != 200 and not 300 <= answer.status < 400:
-            raise _refusal(answer)
+        response = head_file(self._http, url, token)
+        if response.status != 200 and not 300 <= response.status < 400:
+            raise _refusal(response)
 
     def accepts(self, token: Token) -> bool:
-        """Say whether the hub knows the token."""
+        """Return whether the token is valid."""
         try:
             url = f"{self._endpoint}/openapi/v1/users/me"
-            answer = call(self._http, "GET", url, token, follow=False)
+            response = call(self._http, "GET", url, token, follow=False)
         except HubFault as fault:
             if isinstance(fault.__cause__, CredentialFault):
                 return False
             raise
-        if answer.status in {401, 403}:
+        if response.status in {401, 403}:
             return False
-        if answer.status != 200:
-            raise unexpected_response(answer, f"HTTP {answer.status}")
+        if response.status != 200:
+            raise unexpected_response(response, f"HTTP {response.status}")
         return True
 
     def file_url(self, repository: str, commit: str, path: str) -> str:
-        """Return where a file is downloaded."""
+        """Return a file's download URL."""
         query = urlencode({"Revision": commit, "FilePath": path}, errors="surrogatepass")
         return f"{self._model(repository)}/repo?{query}"
 
@@ -145,12 +143,12 @@ class ModelScope:
         return f"{self._endpoint}/api/v1/models/{escaped_repository(repository)}"
 
     def _items(
-        self, repository: str, commit: str, token: Token | None, root: str, *, deep: bool
+        self, repository: str, commit: str, token: Token | None, root: str, *, recursive: bool
     ) -> list[Any]:
         query = {"Revision": commit}
         if root:
             query["Root"] = root
-        if deep:
+        if recursive:
             query["Recursive"] = "true"
         encoded = urlencode(query, errors="surrogatepass")
         data = self._data(f"{self._model(repository)}/repo/files?{encoded}", token)
@@ -162,41 +160,41 @@ class ModelScope:
         return items
 
     def _data(self, url: str, token: Token | None) -> dict[str, Any]:
-        answer = call(self._http, "GET", url, token)
-        if answer.status != 200:
-            raise _refusal(answer)
-        envelope = decode(answer, dict)
-        if _code(answer) != 200:
-            raise _refusal(answer)
+        response = call(self._http, "GET", url, token)
+        if response.status != 200:
+            raise _refusal(response)
+        envelope = decode(response, dict)
+        if _code(response) != 200:
+            raise _refusal(response)
         data = envelope.get("Data")
         if not isinstance(data, dict):
             raise unavailable("the hub's answer holds no data")
         return data
 
 
-def _code(answer: HttpResponse) -> int:
+def _code(response: HttpResponse) -> int:
     """Return the envelope's code, 0 when there is no envelope."""
     try:
-        code = json.loads(answer.body)["Code"]
+        code = json.loads(response.body)["Code"]
     except (ValueError, TypeError, KeyError, RecursionError):
         return 0
     return code if type(code) is int else 0
 
 
-def _refusal(answer: HttpResponse) -> HubFault:
-    code = _code(answer)
-    said = f"HTTP {answer.status}, code {code}" if code else f"HTTP {answer.status}"
+def _refusal(response: HttpResponse) -> HubFault:
+    code = _code(response)
+    status_text = f"HTTP {response.status}, code {code}" if code else f"HTTP {response.status}"
     if code == _NO_REVISION:
-        return HubFault(ResolutionReason.REVISION_NOT_FOUND, "the repository has no such revision")
-    if code in _NO_ACCESS or answer.status in {401, 403, 404}:
-        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {said}")
-    return unexpected_response(answer, said)
+        return revision_not_found()
+    if code in _NO_ACCESS or response.status in {401, 403, 404}:
+        return HubFault(ResolutionReason.ACCESS_DENIED, f"{INACCESSIBLE}, {status_text}")
+    return unexpected_response(response, status_text)
 
 
 def _kind(item: Any) -> str:
     """Return `tree` or `blob`; anything else cannot be delivered."""
     kind = item.get("Type") if isinstance(item, dict) else None
-    if kind not in ("tree", "blob"):  # a tuple: what stands there may not even be hashable
+    if kind not in ("tree", "blob"):  # not a set: `kind` may be unhashable
         raise invalid(
             f"the listing holds an entry that is neither file nor directory: {kind!a:.40}"
         )

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
 
+from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.vocabulary.artifact import DigestSource, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, UNKNOWN, Condition, assign
@@ -27,8 +27,6 @@ from gpustack_delivery.vocabulary.stores import (
     ModelStoreBinding,
 )
 
-_MAX_NAMES_SHOWN: Final = 3
-
 
 @dataclass(frozen=True, slots=True)
 class Footprint:
@@ -40,7 +38,7 @@ class Footprint:
 
 @dataclass(frozen=True, slots=True)
 class PrefetchDemand:
-    """One prefetch as the projection sees it: a digest on so many nodes.
+    """A prefetch's input to the projection: digest, size and number of targets.
 
     The digest is empty, and the size 0, while the artifact is not resolved.
     """
@@ -53,7 +51,7 @@ class PrefetchDemand:
 def measure(
     artifacts: Mapping[str, ModelArtifact | None], held: Callable[[str], Sequence[ModelEntry]]
 ) -> Footprint:
-    """Measure what a namespace's prefetches have made nodes hold.
+    """Measure the bytes that a namespace's prefetches occupy on nodes.
 
     Args:
         artifacts: the artifacts that the namespace's prefetches name; None for one that is missing.
@@ -99,7 +97,7 @@ def account(
     Args:
         binding: the binding with its current status.
         missing: the ModelStores that it names and that do not exist.
-        footprint: what its namespace takes.
+        footprint: its namespace's usage.
         now: seconds since the epoch.
     """
     ready, over = _ready(missing, footprint), _over_quota(binding, footprint)
@@ -115,7 +113,7 @@ def account(
 
 def _ready(missing: Sequence[str], footprint: Footprint) -> Condition:
     if missing:
-        named = ", ".join(missing[:_MAX_NAMES_SHOWN])
+        named = abbreviate(missing)
         message = f"no ModelStore named {named} exists; nothing can be warmed on its nodes"
         return Condition(READY, FALSE, "StoreMissing", message)
     if footprint.used_bytes is None:
@@ -130,8 +128,8 @@ def _over_quota(binding: ModelStoreBinding, footprint: Footprint) -> Condition:
     quota = amount(binding.spec.quota_bytes)
     if footprint.used_bytes > binding.spec.quota_bytes:
         message = (
-            f"the content takes more than the {quota} granted: remove a prefetch, or have "
-            "the grant enlarged"
+            f"the content takes more than the quota of {quota}: remove a prefetch, or have "
+            "the quota raised"
         )
         return Condition(OVER_QUOTA, TRUE, "PastBudget", message)
-    return Condition(OVER_QUOTA, FALSE, "WithinBudget", f"the grant is {quota}")
+    return Condition(OVER_QUOTA, FALSE, "WithinBudget", f"the quota is {quota}")

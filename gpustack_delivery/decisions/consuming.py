@@ -50,9 +50,8 @@ class MountedArtifact:
     @property
     def digest(self) -> str:
         """Return the digest that the node plugin delivers, "" if it delivers nothing."""
-        resolved = self.artifact.status.resolved
         of_hub = isinstance(self.artifact.spec.source, HubSource)
-        return resolved.manifest_digest if resolved and of_hub else ""
+        return self.artifact.status.digest if of_hub else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +154,7 @@ def _mount(use: MountedArtifact) -> Json:
 def _prefer(
     spec: Json, uses: Sequence[MountedArtifact], hostnames: Mapping[str, Sequence[str]]
 ) -> None:
-    """Add one term for each digest that somebody holds, beside whatever the template prefers."""
+    """Append a preferred node affinity term for each digest that some node has."""
     digests = dict.fromkeys(use.digest for use in uses if use.digest)
     terms = [term(hosts) for digest in digests if (hosts := hostnames.get(digest))]
     if terms:

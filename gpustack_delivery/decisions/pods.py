@@ -64,7 +64,7 @@ _NO_SIDECAR: Final = {"sidecar.istio.io/inject": "false", "linkerd.io/inject": "
 
 @dataclass(frozen=True, slots=True)
 class Taint:
-    """What keeps Pods from a node unless they tolerate it."""
+    """A node's taint."""
 
     key: str
     value: str = ""
@@ -100,12 +100,11 @@ class WarmUpTemplate:
     @property
     def digest(self) -> str:
         """Return the digest to be warmed."""
-        resolved = self.artifact.status.resolved
-        return resolved.manifest_digest if resolved else ""
+        return self.artifact.status.digest
 
     @property
     def fingerprint(self) -> str:
-        """Return a text that differs when a Pod rendered now would differ."""
+        """Return a hash of the inputs, to detect outdated Pods."""
         parts = [self.image, _secret_name(self.artifact), *map(repr, _tolerated(self.taints))]
         if self.additions != NO_ADDITIONS:
             parts.append(repr(self.additions))
@@ -114,7 +113,7 @@ class WarmUpTemplate:
 
 @dataclass(frozen=True, slots=True)
 class WarmUpPod:
-    """A warm-up Pod as it is; `finished_at` is None while it has not ended."""
+    """An existing warm-up Pod; `finished_at` is None until it ends."""
 
     metadata: Metadata
     node: str
@@ -156,14 +155,13 @@ class WarmUpPod:
 
 def volume(artifact: ModelArtifact, name: str = _VOLUME) -> Json:
     """Return the inline volume that mounts a resolved hub artifact read-only."""
-    resolved = artifact.status.resolved
     csi: Json = {
         "driver": DRIVER_NAME,
         "readOnly": True,
         "volumeAttributes": {
             ATTRIBUTE_ARTIFACT: artifact.metadata.name,
             ATTRIBUTE_UID: artifact.metadata.uid,
-            ATTRIBUTE_DIGEST: resolved.manifest_digest if resolved else "",
+            ATTRIBUTE_DIGEST: artifact.status.digest,
         },
     }
     if secret := _secret_name(artifact):

@@ -71,14 +71,13 @@ class DeliveryProgress:
 
 
 def uncountable(artifact: ModelArtifact) -> str:
-    """Return why nothing can be counted about an artifact, "" if something can."""
+    """Return why an artifact has no progress to report, or ""."""
     source = artifact.spec.source
     if isinstance(source, ClaimSource):
         return "a claim is mounted directly: no node downloads it"
     if isinstance(source, ImageSource):
         return "an image is pulled by the container runtime: no node downloads it here"
-    resolved = artifact.status.resolved
-    if resolved is None or not resolved.manifest_digest:
+    if not artifact.status.digest:
         return "the artifact is not resolved yet: see its conditions"
     return ""
 

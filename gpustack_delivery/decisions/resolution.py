@@ -55,7 +55,7 @@ CONFIRM_SECONDS: Final = 60.0
 UNAVAILABLE_SECONDS: Final = 60.0
 REFUSED_SECONDS: Final = 600.0
 
-# Refusals by which nobody's right was withdrawn: the repository is gone, gated or hidden.
+# The repository was deleted, gated or hidden, as opposed to its content having changed.
 _KEEPABLE: Final = frozenset({ResolutionReason.ACCESS_DENIED, ResolutionReason.REVISION_NOT_FOUND})
 _REVOKING: Final = _KEEPABLE | {ResolutionReason.DIGEST_MISMATCH}
 
@@ -152,7 +152,7 @@ def _due(
     schedule: Schedule | None,
     interval_seconds: float,
 ) -> float | None:
-    """Return when the source is to be asked; the past means now."""
+    """Return when the next request to the source is due; a past time means now."""
     same_credential = schedule is not None and schedule.credential_version == credential.version
     if not same_credential and (schedule is not None or credential.version):
         # The Secret changed, or may have changed while no worker looked.
@@ -202,7 +202,7 @@ def conclude(
         if keeps_refused and public and status.resolved and outcome.reason in _KEEPABLE:
             return _keep(status, outcome, now)
         return _refused(spec, status, outcome, now, interval_seconds)
-    resolved = status.resolved or _first_facts(outcome, now)
+    resolved = status.resolved or _first_resolution(outcome, now)
     if resolved.digest_source is DigestSource.HUB:
         resolved = replace(resolved, last_validated_time=float(int(now)))
     again = interval_seconds if isinstance(spec.source, HubSource) else None
@@ -220,7 +220,7 @@ def announce(artifact: ModelArtifact, now: float) -> ArtifactStatus:
     return with_resolved(status, UNKNOWN, "Resolving", "the source has not been asked yet", now)
 
 
-def _first_facts(outcome: ResolvedRevision | StepSuccess, now: float) -> Resolved:
+def _first_resolution(outcome: ResolvedRevision | StepSuccess, now: float) -> Resolved:
     if isinstance(outcome, StepSuccess):
         return Resolved(resolved_time=float(int(now)))
     return Resolved(

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -38,7 +39,7 @@ MAX_HIGH_PERCENT: Final = 95
 MAX_CONCURRENCY: Final = 64
 MIN_INTERVAL_SECONDS: Final = 60.0
 _MAX_BYTES: Final = 2**63 - 1
-LEAST_BANDWIDTH: Final = 2**16  # at which a model of one GB takes four hours
+MIN_PLAUSIBLE_BANDWIDTH: Final = 2**16  # at which a model of one GB takes four hours
 _PAGE_OF_HUB: Final = re.compile(
     r"/api/(?:models|v1)\b|/[{%$]|/[^/]+/[^/]+/(?:tree|blob|resolve|summary)\b"
 )
@@ -55,7 +56,7 @@ def parse_mode(text: str) -> str:
 
 
 def parse_refused_source(text: str) -> bool:
-    """Return whether nodes keep what a hub refuses to everybody."""
+    """Return whether nodes keep a public model that its hub now denies."""
     if text not in {"Revoke", "Keep"}:
         raise ValueError("must be Revoke or Keep")
     return text == "Keep"
@@ -72,7 +73,7 @@ def parse_proxy(text: str) -> str:
 
 
 def parse_no_proxy(text: str) -> str:
-    """Return the hosts that need no proxy, separated by commas, as every program reads them."""
+    """Return the normalized, comma-separated hosts that bypass the proxy."""
     return ",".join(filter(None, read_hosts(_checked(" ".join(text.split()), plain_text_fault))))
 
 
@@ -113,7 +114,7 @@ def parse_bandwidth(text: str) -> int:
         amount = quantity.parse(text)
     except ValueError:
         raise ValueError("must be a quantity of bytes per second such as 200Mi, or 0") from None
-    whole = amount.denominator == 1 or amount > LEAST_BANDWIDTH  # 0.1Gi is as good as whole
+    whole = amount.denominator == 1 or amount > MIN_PLAUSIBLE_BANDWIDTH  # 0.1Gi is as good as whole
     if amount < 0 or not whole or amount > _MAX_BYTES:
         thousandth = "; m is a thousandth, M a million" if text.endswith("m") else ""
         raise ValueError(f"must be a whole number of bytes per second, not negative{thousandth}")
@@ -121,7 +122,7 @@ def parse_bandwidth(text: str) -> int:
 
 
 def parse_switch(text: str) -> bool:
-    """Return a yes or no."""
+    """Return a boolean."""
     if text not in _BOOLEANS:
         raise ValueError("must be true or false")
     return _BOOLEANS[text]
@@ -154,7 +155,7 @@ _PARSERS: Final[Mapping[settings.Setting, Callable[[str], object]]] = {
 
 def _check_bandwidth(text: str) -> str:
     speed = parse_bandwidth(text)
-    if not 0 < speed < LEAST_BANDWIDTH:
+    if not 0 < speed < MIN_PLAUSIBLE_BANDWIDTH:
         return ""
     return f"would be {speed} bytes per second: write 100Mi for 100 MiB per second, 0 for no limit"
 
@@ -172,14 +173,6 @@ def _check_proxy(text: str) -> str:
     if not fault and (urlsplit(text).path.strip("/") or re.search("[?#]", text)):
         return "must be the proxy alone, as in http://proxy.example:3128, not a page or PAC file"
     return fault
-
-
-def _check_hugging_face(text: str) -> str:
-    return _check_endpoint(text, "huggingface")
-
-
-def _check_model_scope(text: str) -> str:
-    return _check_endpoint(text, "modelscope")
 
 
 def _check_endpoint(text: str, hub: str) -> str:
@@ -212,8 +205,8 @@ def _check_image(text: str) -> str:
 
 
 _PLAUSIBILITY_CHECKS: Final[Mapping[settings.Setting, Callable[[str], str]]] = {
-    settings.HUGGING_FACE_ENDPOINT: _check_hugging_face,
-    settings.MODEL_SCOPE_ENDPOINT: _check_model_scope,
+    settings.HUGGING_FACE_ENDPOINT: partial(_check_endpoint, hub="huggingface"),
+    settings.MODEL_SCOPE_ENDPOINT: partial(_check_endpoint, hub="modelscope"),
     settings.HTTPS_PROXY: _check_proxy,
     settings.DOWNLOAD_BANDWIDTH: _check_bandwidth,
     settings.NO_PROXY: _check_no_proxy,
@@ -270,8 +263,7 @@ def edit_fault(
 ) -> str:
     """Return what is wrong with an edit of one Setting, "" if nothing is.
 
-    A fault that another Setting had before is not held against this one; a fault that it would get
-    from this edit is.
+    Errors that the edit causes in another Setting count; those that existed before do not.
     """
     before = check(effective(stored, environment))
     values = effective(edited(stored, name, value), environment)
@@ -299,7 +291,7 @@ def check_seeds(environment: Mapping[str, str]) -> None:
 
 
 def unknown_seeds(variables: Iterable[str]) -> list[str]:
-    """Return which variables look like a seed and are none, and what the nearest seed is called."""
+    """Return a warning for each unknown variable that looks like a seed."""
     return [
         f"the variable {variable} seeds no Setting and changes nothing"
         + (f"; the nearest that does is {near.seed_variable}" if near else "")
@@ -308,12 +300,12 @@ def unknown_seeds(variables: Iterable[str]) -> list[str]:
 
 
 def keeps_refused(values: Mapping[str, str]) -> bool:
-    """Return whether nodes keep what a hub refuses to everybody."""
+    """Return whether nodes keep a public model that its hub now denies."""
     return values[settings.REFUSED_SOURCE.name] == "Keep"
 
 
 def revalidate_seconds(values: Mapping[str, str]) -> float:
-    """Return the revalidation interval; the built-in one stands in for a bad value."""
+    """Return the revalidation interval, or the default if it is invalid."""
     try:
         return parse_interval(values[settings.REVALIDATE_INTERVAL.name])
     except ValueError:

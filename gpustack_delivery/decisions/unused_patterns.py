@@ -1,4 +1,4 @@
-"""Which patterns of an artifact match no file, and what was probably meant by them.
+"""Finds the patterns of an artifact that match no file, and suggests corrections.
 
 The contract and Hugging Face define the pattern syntax, and an artifact's spec is immutable.
 Without a warning, a leading `./`, a comma between patterns or a folder without its slash would
@@ -16,8 +16,8 @@ from unicodedata import normalize
 
 from gpustack_delivery.vocabulary.patterns import Patterns, matches
 
-_MOST_NAMED: Final = 8
-_MOST_PATHS: Final = 2_000  # that a proposal is tried on
+_MAX_REPORTED: Final = 8
+_MAX_PATHS: Final = 2_000  # suggestions are tested against this many paths
 _SEPARATORS: Final = re.compile(r"[\s,;|]+")
 _BRACES: Final = re.compile(r"\{([^{}]*)\}")
 _QUOTES: Final = "'\"`\u2018\u2019\u201c\u201d\ufeff\u200b"
@@ -25,12 +25,12 @@ _ANY_FOLDERS: Final = "**/"
 
 
 def describe_unused(patterns: Patterns, paths: Sequence[str]) -> str:
-    """Name the patterns that keep or leave out none of these files; "" if each does something.
+    """Describe the patterns that match none of the paths; "" if there are none.
 
-    An ignore pattern whose files no allow pattern takes has done its work.
+    Ignore patterns are tested against all paths, whether allowed or not.
     """
-    found = [*islice(_describe_each(patterns, paths), _MOST_NAMED + 1)]
-    return "; ".join(found[:_MOST_NAMED] + ["and more"] * (len(found) > _MOST_NAMED))
+    found = [*islice(_describe_each(patterns, paths), _MAX_REPORTED + 1)]
+    return "; ".join(found[:_MAX_REPORTED] + ["and more"] * (len(found) > _MAX_REPORTED))
 
 
 def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
@@ -46,22 +46,22 @@ def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
 
 
 def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
-    """Return what a pattern misses, "" if it does what it seems to."""
+    """Return a warning about one pattern, or ""."""
     if _matches_any(pattern, paths):
         return _describe_missed_root(pattern, paths, listed)
-    some = paths[:_MOST_PATHS]
+    some = paths[:_MAX_PATHS]
     if pattern.startswith("!"):
         return "matches no file: a ! in front makes no exception"
-    for meant in _near(pattern):
-        if all(_matches_any(one, some) for one in meant):
-            return f"matches no file: write {' and '.join(map(_quote, meant))}"
+    for correction in _corrections(pattern):
+        if correction and all(_matches_any(one, some) for one in correction):
+            return f"matches no file: write {' and '.join(map(_quote, correction))}"
     folded = pattern.casefold()
     other_case = next((path for path in some if matches(folded, path.casefold())), "")
     return "matches no file" + (f": case counts, as in {_quote(other_case)}" if other_case else "")
 
 
 def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str:
-    """In git `**/` also stands for no folder at all; here there must be one."""
+    """Warn if `**/` misses a file at the root, which it would match in git."""
     rest = pattern.removeprefix(_ANY_FOLDERS)
     if rest == pattern:
         return ""
@@ -71,7 +71,7 @@ def _describe_missed_root(pattern: str, paths: Sequence[str], listed: Sequence[s
     return f"misses {_quote(found)}, which is in no folder: write {_quote(rest)}" if found else ""
 
 
-def _near(pattern: str) -> Iterator[Sequence[str]]:
+def _corrections(pattern: str) -> Iterator[Sequence[str]]:
     """Yield corrections for the syntax of other tools, the closest first."""
     plain = normalize("NFKC", pattern).strip().strip(_QUOTES).strip().replace("\\", "/")
     plain = re.sub(r"^(\.?/)+", "", plain)

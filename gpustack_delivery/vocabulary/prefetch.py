@@ -1,4 +1,4 @@
-"""ModelPrefetch: a tenant's wish that some nodes hold an artifact before anybody mounts it.
+"""ModelPrefetch: a request to download an artifact to nodes before any Pod mounts it.
 
 Rules: MP-RES-08, MP-PLC-01 to 04, MP-PIN-01, MP-PIN-03, MP-STA-01 to 05.
 """
@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from gpustack_delivery.vocabulary.conditions import Conditions, read_conditions, write_conditions
-from gpustack_delivery.vocabulary.duration import format_duration, parse_duration
+from gpustack_delivery.vocabulary.duration import parse_duration
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.selector import Selector
-from gpustack_delivery.vocabulary.wire import overlay, present
+from gpustack_delivery.vocabulary.wire import overlay
 
 PROGRESSING: Final = "Progressing"
 AVAILABLE: Final = "Available"
@@ -26,7 +26,7 @@ LABEL_DIGEST: Final = "worker.gpustack.ai/model-prefetch-digest"
 
 @dataclass(frozen=True, slots=True)
 class Placement:
-    """Where: by InstanceTypes, by node labels, or, with neither, by who uses the artifact."""
+    """Target nodes by InstanceTypes or labels; if empty, by the artifact's deployments."""
 
     instance_types: tuple[str, ...] = ()
     node_selector: Selector | None = None
@@ -40,17 +40,10 @@ class Placement:
             None if selector is None else Selector.from_wire(selector),
         )
 
-    def to_wire(self) -> Json:
-        """Write a placement; an empty selector selects every node and stays."""
-        selector = self.node_selector
-        return present({"instanceTypes": list(self.instance_types)}) | (
-            {} if selector is None else {"nodeSelector": selector.to_wire()}
-        )
-
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """How long: pinned against collection, and for how long after the last use (None: no end)."""
+    """Whether copies are pinned, and their TTL after the last use (None: unlimited)."""
 
     pinned: bool = False
     ttl_seconds: float | None = None
@@ -60,23 +53,15 @@ class Retention:
         """Read a retention.
 
         Raises:
-            ValueError: the time to live is no duration.
+            ValueError: the TTL is not a duration.
         """
         ttl = wire.get("ttlAfterLastUse")
         return cls(bool(wire.get("pinned")), parse_duration(ttl) if ttl else None)
 
-    def to_wire(self) -> Json:
-        """Write a retention."""
-        ttl = None if self.ttl_seconds is None else format_duration(self.ttl_seconds)
-        return present({"pinned": self.pinned, "ttlAfterLastUse": ttl})
-
 
 @dataclass(frozen=True, slots=True)
 class PrefetchSpec:
-    """What to warm, under which grant, where, how much of it counts as available, and for how long.
-
-    `min_ready` 0 means every target.
-    """
+    """A prefetch's spec; `min_ready` 0 means every target."""
 
     artifact_name: str
     binding_name: str
@@ -95,27 +80,13 @@ class PrefetchSpec:
             Retention.from_wire(wire.get("retention") or {}),
         )
 
-    def to_wire(self) -> Json:
-        """Write a spec."""
-        required = {
-            "artifactRef": {"name": self.artifact_name},
-            "bindingRef": {"name": self.binding_name},
-        }
-        return required | present(
-            {
-                "placement": self.placement.to_wire(),
-                "minReady": self.min_ready,
-                "retention": self.retention.to_wire(),
-            }
-        )
-
 
 @dataclass(frozen=True, slots=True)
 class PrefetchStatus:
-    """How far: target nodes, those that hold the content, those still at it.
+    """A prefetch's status.
 
-    `lapsed_nodes` is the memory of copies whose time ran out: once collection has taken one, its
-    node's report no longer tells. It holds for the generation observed.
+    `lapsed_nodes` records the copies whose TTL expired under the observed generation, because a
+    node stops reporting a copy once it is collected.
     """
 
     desired_nodes: int = 0

@@ -1,4 +1,4 @@
-"""Label selectors: which labelled objects a selector matches.
+"""Kubernetes label selectors.
 
 Rules: MP-RES-01, MP-PLC-02.
 """
@@ -8,9 +8,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self
-
-from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.wire import present
 
 IN: Final = "In"
 NOT_IN: Final = "NotIn"
@@ -29,11 +26,11 @@ class Requirement:
 
     @property
     def is_valid(self) -> bool:
-        """Say whether the operator exists and has the values it needs."""
+        """Return whether the operator exists and has the values it needs."""
         return self.operator in _OPERATORS and bool(self.values) == (self.operator in {IN, NOT_IN})
 
     def matches(self, labels: Mapping[str, str]) -> bool:
-        """Say whether labels satisfy this expression; one that is not valid, none do."""
+        """Return whether the labels match; an invalid expression matches nothing."""
         match self.operator:
             case "In":
                 return labels.get(self.key) in self.values
@@ -71,23 +68,11 @@ class Selector:
             )
         )
 
-    def to_wire(self) -> Json:
-        """Write the selector, every requirement as an expression."""
-        return present(
-            {
-                "matchExpressions": [
-                    {"key": item.key, "operator": item.operator}
-                    | present({"values": list(item.values)})
-                    for item in self.requirements
-                ]
-            }
-        )
-
     @property
     def is_valid(self) -> bool:
-        """Say whether every expression is well formed; one that is not selects nothing."""
+        """Return whether every expression is well formed; one that is not selects nothing."""
         return all(requirement.is_valid for requirement in self.requirements)
 
     def matches(self, labels: Mapping[str, str]) -> bool:
-        """Say whether an object with these labels is selected."""
+        """Return whether an object with these labels is selected."""
         return all(item.matches(labels) for item in self.requirements)

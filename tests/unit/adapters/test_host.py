@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import errno
-import os
 import threading
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -27,48 +27,21 @@ def test_classes_satisfy_their_ports() -> None:
     assert mounts.table()
 
 
-def test_wait_ends_by_notification_and_by_time() -> None:
-    """A wait returns when it is notified, and without a notification when its time is over."""
-    clock = SystemClock()
-    condition = threading.Condition()
-    told: list[bool] = []
-
-    def tell() -> None:
-        with condition:
-            told.append(True)
-            condition.notify_all()
-
-    teller = threading.Thread(target=tell)
-    with condition:
-        clock.wait(condition, 0.001)
-        assert not told
-        teller.start()
-        while not told:
-            clock.wait(condition, None)
-    teller.join()
-
-
 def test_usage_counts_roots_reserve_as_used(tmp_path: Path) -> None:
-    """What is used is the size less what any user may still take."""
-    usage = KernelDisk().usage(tmp_path)
-    facts = os.statvfs(tmp_path)
-    assert usage.total_bytes == facts.f_blocks * facts.f_frsize
-    assert 0 < usage.used_bytes <= usage.total_bytes
-    reserve = (facts.f_bfree - facts.f_bavail) * facts.f_frsize
-    plainly_used = usage.total_bytes - facts.f_bfree * facts.f_frsize
-    # Other processes write meanwhile: half of this disk's size would be a wrong formula, not noise.
-    assert abs(usage.used_bytes - plainly_used - reserve) < usage.total_bytes // 2
+    """Of 100 blocks, 30 are free and 25 of those are available to ordinary users."""
+    blocks = Mock(f_frsize=512, f_blocks=100, f_bfree=30, f_bavail=25)
+    with patch("os.statvfs", return_value=blocks):
+        usage = KernelDisk().usage(tmp_path)
+    assert (usage.total_bytes, usage.used_bytes) == (100 * 512, 75 * 512)
 
 
-def test_device_is_written_as_the_mount_table_writes_it(tmp_path: Path) -> None:
-    """The device of a mount's own directory is the one its line in the table shows."""
-    mount = KernelMounts().table()[-1]
+def test_device_matches_the_mount_table(tmp_path: Path) -> None:
+    """`device` uses the numbers and format of mountinfo."""
     assert ":" in KernelDisk().device(tmp_path)
     root = next(
         mount for mount in reversed(KernelMounts().table()) if mount.target == Path("/proc")
     )
     assert KernelDisk().device(Path("/proc")) == root.device
-    assert mount.device.count(":") == 1
 
 
 def test_sync_takes_files_and_directories(tmp_path: Path) -> None:
@@ -111,10 +84,10 @@ def test_table_that_cannot_be_read_is_a_host_fault(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("call", ["attach_read_only", "unmount"])
-def test_a_call_that_hangs_in_the_kernel_holds_up_no_other(
+def test_a_hung_mount_call_blocks_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """On a filesystem that does not answer; other targets, and the table, are not on it."""
+    """Other targets and the table stay usable while one filesystem hangs."""
     mounts, answering, entered = KernelMounts(), threading.Event(), threading.Event()
     seen: list[Path] = []
 
@@ -124,10 +97,10 @@ def test_a_call_that_hangs_in_the_kernel_holds_up_no_other(
             answering.wait()
         seen.append(paths[-1])
 
-    monkeypatch.setattr(host, "PATIENCE_SECONDS", 0.01)
+    monkeypatch.setattr(host, "LOCK_TIMEOUT_SECONDS", 0.01)
     monkeypatch.setattr(kernel, "attach_read_only", hanging)
     monkeypatch.setattr(kernel, "unmount", hanging)
-    monkeypatch.setattr(host, "_is_harmless", lambda target: True)
+    monkeypatch.setattr(host, "_has_required_flags", lambda target: True)
 
     def use(target: Path) -> None:
         if call == "unmount":

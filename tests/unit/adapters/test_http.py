@@ -1,41 +1,29 @@
-"""Requests over real sockets: answers, bodies, redirects, credentials and failures."""
+"""The HTTP client over real sockets: bodies, redirects, credentials and failures."""
 
 from __future__ import annotations
 
 import gzip
 import logging
 import socket
-from collections.abc import Iterator
 
 import pytest
 
-from gpustack_delivery.adapters.http import CredentialFault, Http, ResponseStream, TransportFault
+from gpustack_delivery.adapters.http import CredentialFault, Http, TransportFault
 from gpustack_delivery.redaction import Token
+from tests.unit.adapters.helpers import (
+    call_and_stream,
+    get,
+    read_all,
+)
+from tests.unit.fakes import refusing_address
 from tests.unit.origin import HANG_UP, Origin, Seen, Wire
 
 TOKEN = Token("hf_canary")
 CONTENT = bytes(range(256)) * 1000
 
 
-@pytest.fixture
-def http() -> Iterator[Http]:
-    """Give requests without any proxy of the machine's."""
-    http = Http(environment={})
-    yield http
-    http.close()
-
-
-def read_all(stream: ResponseStream, into: bytearray | None = None) -> bytes:
-    """Read a body to its end through a small buffer."""
-    body = bytearray() if into is None else into
-    with memoryview(bytearray(70_000)) as view:
-        while count := stream.read_into(view):
-            body += view[:count]
-    return bytes(body)
-
-
 def test_call_returns_status_headers_and_body(http: Http) -> None:
-    """A small answer comes whole, with our name in the request and the credential as a bearer."""
+    """The response is buffered, and the request has our User-Agent and a bearer token."""
     with Origin(lambda seen, wire: wire.respond(404, b"no", X_Error_Code="Gone")) as origin:
         answer = http.call("GET", f"{origin.url}/x?y=1", token=TOKEN)
     assert (answer.status, answer.body, answer.headers["x-error-code"]) == (404, b"no", "Gone")
@@ -86,8 +74,8 @@ def test_call_follows_redirects_unless_told_not_to(http: Http) -> None:
         assert (answer.status, answer.url) == (302, f"{origin.url}/here")
 
 
-@pytest.mark.parametrize("way", ["call", "stream"])
-def test_credential_stays_with_its_host(http: Http, way: str) -> None:
+@call_and_stream
+def test_credential_stays_with_its_host(http: Http, via: str) -> None:
     """A redirect to another port is followed without the credential, and back without it too."""
     hub: Origin
 
@@ -101,19 +89,14 @@ def test_credential_stays_with_its_host(http: Http, way: str) -> None:
             wire.respond(302, b"moved", Location=f"{other.url}/signed?secret=1")
 
     with Origin(at_hub) as hub, Origin(elsewhere) as other:
-        if way == "call":
-            http.call("GET", f"{hub.url}/start", token=TOKEN)
-        else:
-            stream = http.stream(f"{hub.url}/start", token=TOKEN)
-            assert read_all(stream) == b"end"
-            stream.close()
+        assert get(http, via, f"{hub.url}/start", TOKEN) == b"end"
         carried = [seen.headers.get("authorization") for seen in hub.seen]
         assert carried == ["Bearer hf_canary", None]
         assert [seen.headers.get("authorization") for seen in other.seen] == [None]
 
 
-def test_callers_own_authorization_obeys_the_rule_too(http: Http) -> None:
-    """A header that a caller made for a host is not sent to another one."""
+def test_authorization_header_is_dropped_on_a_cross_host_redirect(http: Http) -> None:
+    """A caller's own header is treated like a token."""
     with Origin(lambda seen, wire: wire.respond(200, b"end")) as other:
         redirect = f"{other.url}/end"
         with Origin(lambda seen, wire: wire.respond(302, b"", Location=redirect)) as hub:
@@ -122,8 +105,8 @@ def test_callers_own_authorization_obeys_the_rule_too(http: Http) -> None:
         assert "authorization" not in other.seen[0].headers
 
 
-def test_redirects_that_never_end_are_ended(http: Http) -> None:
-    """Eleven requests are made, then the chain is given up."""
+def test_a_redirect_loop_fails(http: Http) -> None:
+    """The request fails after ten redirects."""
     with Origin(lambda seen, wire: wire.respond(302, Location="/again")) as origin:
         with pytest.raises(TransportFault, match="too many redirects"):
             http.call("GET", origin.url)
@@ -146,8 +129,8 @@ def test_stream_reads_a_declared_body_and_keeps_the_connection(http: Http) -> No
     assert origin.seen[0].headers["range"] == "bytes=0-9"
 
 
-def test_stream_closed_early_gives_its_connection_up(http: Http) -> None:
-    """What is left of an unread body can never be taken for the next answer."""
+def test_stream_closed_early_discards_its_connection(http: Http) -> None:
+    """The rest of an unread body must not be parsed as the next response."""
     with Origin(lambda seen, wire: wire.respond(200, CONTENT)) as origin:
         first = http.stream(origin.url)
         with memoryview(bytearray(10)) as view:
@@ -198,7 +181,7 @@ def test_stream_of_a_body_that_ends_with_its_connection(http: Http) -> None:
     ],
 )
 def test_body_that_ends_early_is_a_fault(http: Http, broken: bytes) -> None:
-    """Every byte before the break is delivered, then the break is told."""
+    """The bytes before the break are delivered, and then the read raises."""
 
     def handler(seen: Seen, wire: Wire) -> str:
         wire.send(b"HTTP/1.1 200 OK\r\n" + broken)
@@ -213,56 +196,46 @@ def test_body_that_ends_early_is_a_fault(http: Http, broken: bytes) -> None:
     assert got.startswith(b"12345")
 
 
-def refusing() -> str:
-    """Return the URL of a port that nobody listens on."""
-    with Origin(lambda seen, wire: None) as origin:
-        return origin.url
-
-
-@pytest.mark.parametrize("way", ["call", "stream"])
+@call_and_stream
 @pytest.mark.parametrize("answer", [b"", b"no HTTP at all\r\n\r\n"])
-def test_connection_failures_have_few_words(http: Http, way: str, answer: bytes) -> None:
-    """A hang-up, an answer that is none and a closed port are told without host and URL."""
+def test_connection_errors_name_no_host_or_url(http: Http, via: str, answer: bytes) -> None:
+    """This holds for a disconnect, a malformed response and a closed port."""
 
     def handler(seen: Seen, wire: Wire) -> str:
         wire.send(answer)
         return HANG_UP
 
-    with Origin(handler) as origin:
+    with Origin(handler) as origin, refusing_address() as address:
         for url, words in (
             (f"{origin.url}/secret?signature=canary", "a connection failure"),
-            (refusing(), "a connection that was refused"),
+            (f"http://{address}", "a connection that was refused"),
         ):
             with pytest.raises(TransportFault) as caught:
-                http.call("GET", url) if way == "call" else http.stream(url)
+                get(http, via, url)
             assert str(caught.value) == words
             assert "canary" not in caught.value.detail
             assert "127.0.0.1" not in str(caught.value)
 
 
-@pytest.mark.parametrize("way", ["call", "stream"])
-def test_a_name_without_an_address_is_told_as_such(
-    http: Http, way: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Whoever reads it looks at the name and at DNS, not at the server."""
+@call_and_stream
+def test_a_dns_failure_is_named(http: Http, via: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The message points to DNS rather than to the server."""
 
     def unknown(*_: object, **__: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
     with pytest.raises(TransportFault, match=r"^a host name that cannot be resolved$"):
-        http.call("GET", "http://hub.example/x") if way == "call" else http.stream(
-            "http://hub.example/x"
-        )
+        get(http, via, "http://hub.example/x")
 
 
 @pytest.mark.parametrize("value", ["with\nnewline", "with space", "snow\u2603", "tab\t"])
-def test_credential_that_no_header_carries_is_never_sent(http: Http, value: str) -> None:
-    """A token that would break the header is refused before any request, and not repeated."""
+def test_an_invalid_token_is_never_sent(http: Http, value: str) -> None:
+    """A token that is not a valid header value is rejected without being quoted."""
     with Origin(lambda seen, wire: wire.respond(200)) as origin:
-        for ask in (http.call, lambda _, url, token: http.stream(url, token=token)):
+        for via in ("call", "stream"):
             with pytest.raises(CredentialFault) as caught:
-                ask("GET", origin.url, token=Token(value))
+                get(http, via, origin.url, Token(value))
             assert value not in f"{caught.value!s}{caught.value.detail}"
     assert origin.seen == []
 
@@ -273,8 +246,6 @@ def test_debug_logging_shows_no_signed_url(http: Http, caplog: pytest.LogCapture
         caplog.at_level(logging.DEBUG),
         Origin(lambda seen, wire: wire.respond(200, b"ok")) as origin,
     ):
-        stream = http.stream(f"{origin.url}/x?signature=canary")
-        read_all(stream)
-        stream.close()
-        http.call("GET", f"{origin.url}/x?signature=canary")
+        for via in ("call", "stream"):
+            get(http, via, f"{origin.url}/x?signature=canary")
     assert "canary" not in caplog.text

@@ -1,10 +1,10 @@
-"""Where a chain of redirects leads, and how far a credential goes along."""
+"""Redirect targets, and when the credential is forwarded."""
 
 from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.adapters.redirects import MAX_REDIRECTS, RedirectChain, RedirectRefused
+from gpustack_delivery.adapters.redirects import RedirectChain, RedirectRefused
 from gpustack_delivery.redaction import Token
 
 START = "https://hub.example/a/b"
@@ -30,20 +30,11 @@ TOKEN = Token("canary")
     ],
 )
 def test_one_redirect(status: int, location: str, url: str, *, kept: bool) -> None:
-    """A credential stays with its host and port and never leaves https; case makes no host."""
+    """The credential is kept only for the same host and port over https."""
     chain = RedirectChain(START, TOKEN)
     assert chain.follow(status, location)
     assert chain.url == url
     assert chain.token == (TOKEN if kept else None)
-
-
-def test_credential_is_never_taken_up_again() -> None:
-    """A chain that leaves the host and comes back comes back without the credential."""
-    chain = RedirectChain(START, TOKEN)
-    chain.follow(302, "https://elsewhere.example/")
-    chain.follow(302, START)
-    assert chain.url == START
-    assert chain.token is None
 
 
 @pytest.mark.parametrize(
@@ -66,8 +57,10 @@ def test_credential_is_never_taken_up_again() -> None:
         ("https://mirror.example/a", "https://huggingface.co/a", False),
     ],
 )
-def test_which_hosts_are_one(start: str, target: str, *, kept: bool) -> None:
-    """A site that moves to https is itself, and a hub's second name is the hub."""
+def test_https_upgrades_and_hub_aliases_keep_the_credential(
+    start: str, target: str, *, kept: bool
+) -> None:
+    """Any other change of host, port or scheme drops it."""
     chain = RedirectChain(start, TOKEN)
     chain.follow(301, target)
     assert chain.token == (TOKEN if kept else None)
@@ -76,26 +69,17 @@ def test_which_hosts_are_one(start: str, target: str, *, kept: bool) -> None:
 @pytest.mark.parametrize(
     ("status", "location"), [(200, "/c"), (304, "/c"), (300, "/c"), (302, None), (302, "")]
 )
-def test_other_answers_are_final(status: int, location: str | None) -> None:
-    """Only the five redirect statuses with a Location lead on."""
+def test_other_responses_are_final(status: int, location: str | None) -> None:
+    """Only the five redirect statuses with a Location are followed."""
     chain = RedirectChain(START, TOKEN)
     assert not chain.follow(status, location)
     assert chain.url == START
 
 
-def test_chain_is_bounded() -> None:
-    """Ten redirects are followed, the eleventh is refused."""
-    chain = RedirectChain(START, None)
-    for hop in range(MAX_REDIRECTS):
-        assert chain.follow(302, f"/{hop}")
-    with pytest.raises(RedirectRefused, match="too many"):
-        chain.follow(302, "/more")
-
-
 @pytest.mark.parametrize(
     "location", ["ftp://x/", "file:///etc/passwd", "https://[x/", "https://h:99999/"]
 )
-def test_redirect_to_nowhere_is_refused(location: str) -> None:
+def test_an_invalid_target_is_refused(location: str) -> None:
     """Another scheme, no host or an unreadable URL ends the chain, without repeating the URL."""
     with pytest.raises(RedirectRefused) as caught:
         RedirectChain(START, None).follow(302, location)

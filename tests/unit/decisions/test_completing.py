@@ -42,9 +42,9 @@ def artifact(source: Json = HUB, status: str = "True", reason: str = "Resolved")
 
 
 def patched(body: Json, found: ModelArtifact | None = None) -> Any:
-    """Return what becomes of a Pod's only gap."""
-    (gap,) = incomplete_volumes(body)
-    return complete(gap, found or artifact(), "team-a")
+    """Complete a Pod's only incomplete volume."""
+    (volume,) = incomplete_volumes(body)
+    return complete(volume, found or artifact(), "team-a")
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def patched(body: Json, found: ModelArtifact | None = None) -> Any:
     ],
 )
 def test_other_volumes_are_left_alone(body: Json) -> None:
-    """No volume, another driver's, one that names no artifact, and one with both are no gaps."""
+    """Complete volumes, other drivers' volumes and those without an artifact are skipped."""
     assert incomplete_volumes(body) == ()
 
 
@@ -75,20 +75,20 @@ def test_a_volume_that_names_its_artifact_is_completed() -> None:
         {"op": "add", "path": f"{base}/volumeAttributes/artifactUID", "value": "u-1"},
         {"op": "add", "path": f"{base}/volumeAttributes/manifestDigest", "value": DIGEST},
     ]
-    assert [gap.index for gap in incomplete_volumes(pod(WHOLE, ALONE, ALONE))] == [2, 3]
+    assert [volume.index for volume in incomplete_volumes(pod(WHOLE, ALONE, ALONE))] == [2, 3]
 
 
 @pytest.mark.parametrize("missing", ["artifactUID", "manifestDigest"])
-def test_the_missing_half_is_added_to_the_right_one(missing: str) -> None:
-    """One that is there and the artifact's stays, and only the other is written."""
+def test_only_the_missing_attribute_is_added(missing: str) -> None:
+    """A correct existing attribute is kept."""
     half = {key: value for key, value in WHOLE.items() if key != missing}
     (step,) = patched(pod(half))
     assert (step["path"].rpartition("/")[2], step["value"]) == (missing, WHOLE[missing])
 
 
 @pytest.mark.parametrize("given", ["artifactUID", "manifestDigest"])
-def test_a_wrong_half_is_refused_and_never_changed(given: str) -> None:
-    """What the artifact does not have is said with its field."""
+def test_a_wrong_attribute_is_denied(given: str) -> None:
+    """The denial names its field."""
     denial = patched(pod(ALONE | {given: "another"}))
     assert isinstance(denial, Denial)
     assert denial.field == f"spec.volumes[1].csi.volumeAttributes.{given}"
@@ -128,8 +128,8 @@ def test_an_artifact_that_cannot_be_mounted_is_refused_in_one_line(
 
 def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in() -> None:
     """Nothing is said about other namespaces."""
-    (gap,) = incomplete_volumes(pod(ALONE))
-    denial = complete(gap, None, "team-b")
+    (volume,) = incomplete_volumes(pod(ALONE))
+    denial = complete(volume, None, "team-b")
     assert isinstance(denial, Denial)
     assert denial.message.startswith("there is no ModelArtifact tiny in the Pod's namespace team-b")
 
@@ -137,8 +137,8 @@ def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in()
 @pytest.mark.parametrize("name", ["", "team-a/tiny", "../secrets/hub", "Tiny", "tiny\n"])
 def test_an_invalid_name_is_never_looked_up(name: str) -> None:
     """A path or an empty text in place of a name has a fault of its own."""
-    (gap,) = incomplete_volumes(pod({"artifact": name}))
-    fault = name_fault(gap)
+    (volume,) = incomplete_volumes(pod({"artifact": name}))
+    fault = name_fault(volume)
     assert fault is not None
     assert "without the namespace" in fault.message
     assert name_fault(incomplete_volumes(pod(ALONE))[0]) is None

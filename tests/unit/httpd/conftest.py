@@ -5,27 +5,27 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Protocol
 
 import pytest
 
 from gpustack_delivery.httpd import Handler, Request, Response, Server, ServerLimits
 
-PATIENCE_SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
 class Serve(Protocol):
-    """Starts a server that the test's end stops."""
+    """Starts a server that is stopped when the test ends."""
 
     def __call__(self, handler: Handler = ..., *, limits: ServerLimits = ...) -> Server: ...
 
 
-Exchange = Callable[[Server, bytes], bytes]
+Connect = Callable[[Server, bytes], socket.socket]
 
 
-class Feed:
+class LiveBody:
     """A live body: yields what it is given, and ends when closed from any thread."""
 
     def __init__(self) -> None:
@@ -76,27 +76,38 @@ def serve() -> Iterator[Serve]:
 
 
 @pytest.fixture
-def exchange() -> Exchange:
-    """Return a function that sends bytes, ends its side and returns everything the server says."""
+def connect() -> Iterator[Connect]:
+    """Yield a function that connects and sends bytes; its sockets are closed at the end."""
+    with ExitStack() as stack:
 
-    def say(server: Server, data: bytes) -> bytes:
-        with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
-            try:
-                sock.sendall(data)
-                sock.shutdown(socket.SHUT_WR)
-            except OSError:
-                pass  # the server has heard enough already; its answer may be waiting
-            return read_all(sock)
+        def send(server: Server, data: bytes) -> socket.socket:
+            sock = stack.enter_context(open_socket(server))
+            sock.sendall(data)
+            return sock
 
-    return say
+        yield send
+
+
+def open_socket(server: Server) -> socket.socket:
+    """Connect to a server."""
+    return socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS)
+
+
+def exchange(server: Server, data: bytes) -> bytes:
+    """Send bytes, half-close, and return the whole response."""
+    with open_socket(server) as sock:
+        with suppress(OSError):  # the server closed early; its response may still be readable
+            sock.sendall(data)
+            sock.shutdown(socket.SHUT_WR)
+        return read_all(sock)
 
 
 def read_all(sock: socket.socket) -> bytes:
     """Return everything until the server closes; what came before a reset still counts."""
-    heard = bytearray()
+    received = bytearray()
     try:
         while data := sock.recv(65536):
-            heard += data
+            received += data
     except ConnectionError:
         pass
-    return bytes(heard)
+    return bytes(received)

@@ -1,13 +1,13 @@
-"""HTTPS, the certificates for it, and clients that speak something else."""
+"""HTTPS, certificates and failed handshakes."""
 
 from __future__ import annotations
 
 import http.client
 import ipaddress
-import socket
 import ssl
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,7 +16,7 @@ from cryptography import x509
 from emulator import certificates
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server
 from gpustack_delivery.httpd.certificates import Authority, self_signed, server_context
-from tests.unit.httpd.conftest import PATIENCE_SECONDS, read_all
+from tests.unit.httpd.conftest import TIMEOUT_SECONDS, open_socket, read_all
 
 
 @pytest.fixture(scope="module")
@@ -50,14 +50,13 @@ def server(authority: Authority, clients: certificates.Authority) -> Iterator[Se
 
 def get(server: Server, context: ssl.SSLContext) -> bytes:
     """Return the body of `GET /`."""
-    connection = http.client.HTTPSConnection(
-        "127.0.0.1", server.port, timeout=PATIENCE_SECONDS, context=context
-    )
-    try:
+    with closing(
+        http.client.HTTPSConnection(
+            "127.0.0.1", server.port, timeout=TIMEOUT_SECONDS, context=context
+        )
+    ) as connection:
         connection.request("GET", "/")
         return connection.getresponse().read()
-    finally:
-        connection.close()
 
 
 def client_context(
@@ -81,7 +80,7 @@ def test_client_certificate_is_verified_and_optional(
 
 
 def test_foreign_client_certificate_is_refused(server: Server, authority: Authority) -> None:
-    """A certificate of another authority does not get in, and does not count as none."""
+    """A certificate of another CA is rejected, not treated as anonymous."""
     foreign = certificates.Authority("other").issue("ann", client=True)
     with pytest.raises((ssl.SSLError, ConnectionError, http.client.RemoteDisconnected)):
         get(server, client_context(authority, foreign))
@@ -109,8 +108,8 @@ def test_self_signed_is_trusted_as_itself() -> None:
         self_signed([])
 
 
-def test_hosts_are_told_apart(authority: Authority) -> None:
-    """Addresses and names stand in the certificate as what they are."""
+def test_subject_alternative_names_have_the_right_type(authority: Authority) -> None:
+    """Hosts become DNS or IP entries."""
     pair = authority.issue("server", ["10.0.0.1", "::1", "*.svc", "localhost"])
     certificate = x509.load_pem_x509_certificate(pair.certificate_pem.encode())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -124,7 +123,7 @@ def test_hosts_are_told_apart(authority: Authority) -> None:
 def test_keys_leave_no_trace(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A key does not print, and no file of it outlives the making of a context."""
+    """The key is not in the repr, and its temporary file is removed."""
     pair = authority.issue("server", ["localhost"])
     assert "PRIVATE" not in repr(pair)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
@@ -145,11 +144,11 @@ def test_old_tls_is_refused(server: Server, authority: Authority) -> None:
 
 
 def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> None:
-    """A client that would rather speak HTTP/2 is told that this server does not."""
+    """ALPN never selects HTTP/2."""
     context = client_context(authority)
     context.set_alpn_protocols(["h2", "http/1.1"])
     with (
-        socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock,
+        open_socket(server) as sock,
         context.wrap_socket(sock, server_hostname="127.0.0.1") as secure,
     ):
         assert secure.selected_alpn_protocol() == "http/1.1"
@@ -157,7 +156,7 @@ def test_only_http_1_1_is_negotiated(server: Server, authority: Authority) -> No
 
 def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
     """A client that forgot the s in https reads why it fails."""
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         answer = read_all(sock)
     assert answer.startswith(b"HTTP/1.1 400 ")
@@ -166,13 +165,11 @@ def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
 
 def test_silent_handshakes_block_nobody(server: Server, authority: Authority) -> None:
     """Clients that connect and never shake hands delay neither others nor the stop."""
-    silent = [
-        socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) for _ in range(30)
-    ]
+    silent = [open_socket(server) for _ in range(30)]
     try:
         silent[0].sendall(b"\x16\x03\x01")  # the beginning of a handshake, and no more
         assert get(server, client_context(authority)) == b"anonymous"
-        server.stop(drain_seconds=PATIENCE_SECONDS * 100)
+        server.stop(drain_seconds=TIMEOUT_SECONDS * 100)
         for sock in silent:
             read_all(sock)
     finally:
@@ -182,7 +179,7 @@ def test_silent_handshakes_block_nobody(server: Server, authority: Authority) ->
 
 def test_garbage_instead_of_a_handshake(server: Server, authority: Authority) -> None:
     """Bytes that are no handshake end their own connection only."""
-    with socket.create_connection(("127.0.0.1", server.port), PATIENCE_SECONDS) as sock:
+    with open_socket(server) as sock:
         sock.sendall(b"\x00" * 600)
         read_all(sock)
     assert get(server, client_context(authority)) == b"anonymous"

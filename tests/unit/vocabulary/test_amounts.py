@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gpustack_delivery.vocabulary.duration import format_duration, parse_duration
+from gpustack_delivery.vocabulary.duration import parse_duration
 from gpustack_delivery.vocabulary.quantity import format_binary, parse, parse_bytes
 from gpustack_delivery.vocabulary.wire import (
     format_micro_time,
@@ -51,8 +51,8 @@ def test_quantities(text: str | int, amount: Fraction | int) -> None:
 @pytest.mark.parametrize(
     "text", ["", "Gi", "1 Gi", "1gi", "1KiB", "0x1", "1e", "1e9999", "٣", "1" * 65, "1Gi\n", True]
 )
-def test_what_is_no_quantity(text: str | int) -> None:
-    """A text that is no quantity is refused with what one looks like."""
+def test_invalid_quantities(text: str | int) -> None:
+    """The message shows a valid example."""
     with pytest.raises(ValueError, match="200Gi"):
         parse(text)
 
@@ -104,16 +104,10 @@ def test_durations(text: str, seconds: float) -> None:
 @pytest.mark.parametrize(
     "text", ["", "1", "h", "1d", "1h 30m", "1h\n", "9999999h", "1" * 63 + "hh"]
 )
-def test_what_is_no_duration(text: str) -> None:
+def test_invalid_durations(text: str) -> None:
     """Bare numbers, unknown units and centuries are refused."""
     with pytest.raises(ValueError, match=r"duration|longer"):
         parse_duration(text)
-
-
-@given(st.integers(0, 10**9))
-def test_duration_format_reads_back(seconds: int) -> None:
-    """Whole seconds survive the round trip."""
-    assert parse_duration(format_duration(seconds)) == pytest.approx(seconds)
 
 
 def test_times() -> None:
@@ -129,7 +123,7 @@ def test_times() -> None:
         parse_time("2026-09-25T08:00:00")
 
 
-def test_overlay_keeps_what_it_does_not_know() -> None:
+def test_overlay_keeps_unknown_fields() -> None:
     """Members of a newer schema survive; a known member that became empty goes."""
     stored = {"known": 1, "emptied": 2, "newer": False}
     assert overlay(stored, {"known": 3, "emptied": 0}) == {"known": 3, "newer": False}

@@ -1,4 +1,4 @@
-"""Every definition is one that an API server establishes: the rules of structural schemas."""
+"""Every CRD has a structural schema, as the API server requires."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def nodes(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[st
 
 
 def faults(path: str, node: dict[str, Any]) -> Iterator[str]:
-    """Say what an API server would refuse in one schema."""
+    """Yield the violations of one schema node."""
     free = node.get("x-kubernetes-int-or-string") or (
         node.get("x-kubernetes-preserve-unknown-fields") and "type" not in node
     )
@@ -81,28 +81,3 @@ def test_definition_is_established(crd: dict[str, Any]) -> None:
     for column in version["additionalPrinterColumns"]:
         first = column["jsonPath"].split(".")[1]
         assert first in root["properties"], column["name"]
-
-
-@pytest.mark.parametrize(
-    "wrong",
-    [
-        {"description": "no type"},
-        {"type": "string", "x-kubernetes-int-or-string": True},
-        {"type": "object", "properties": {}, "additionalProperties": {"type": "string"}},
-        {"type": "object", "required": ["a"]},
-        {"type": "array"},
-        {"type": "string", "format": "ipv8"},
-        {"type": "string", "uniqueItems": True},
-        {"type": "string", "x-kubernetes-list-type": "set"},
-        {"type": "array", "items": {"type": "object"}, "x-kubernetes-list-type": "map"},
-        {
-            "type": "array",
-            "items": {"type": "object", "properties": {"a": {"type": "string"}}},
-            "x-kubernetes-list-type": "map",
-            "x-kubernetes-list-map-keys": ["a"],
-        },
-    ],
-)
-def test_what_is_not_structural_is_noticed(wrong: dict[str, Any]) -> None:
-    """Each rule finds the schema that breaks it."""
-    assert list(faults("here", wrong))

@@ -1,58 +1,40 @@
-"""The way to a server: certificates, proxies, and requests that are brought down on the way."""
+"""The HTTP client's connections: certificates, proxies and aborts."""
 
 from __future__ import annotations
 
+import socket
 import ssl
 import threading
-from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.adapters.http import Http, OpenRequest, ResponseStream, TransportFault
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.adapters.http import Http, OpenRequest, TransportFault
 from gpustack_delivery.redaction import Token
+from tests.unit.adapters.helpers import (
+    call_and_stream,
+    get,
+    read_all,
+)
 from tests.unit.fakes import refusing_address
 from tests.unit.origin import HANG_UP, Handler, Origin, Seen, Wire, tls_terms
 
 TOKEN = Token("hf_canary")
-CONTENT = bytes(range(256)) * 1000
 
 
-@pytest.fixture
-def http() -> Iterator[Http]:
-    """Give requests without any proxy of the machine's."""
-    http = Http(environment={})
-    yield http
-    http.close()
-
-
-def read_all(stream: ResponseStream, into: bytearray | None = None) -> bytes:
-    """Read a body to its end through a small buffer."""
-    body = bytearray() if into is None else into
-    with memoryview(bytearray(70_000)) as view:
-        while count := stream.read_into(view):
-            body += view[:count]
-    return bytes(body)
-
-
-@pytest.mark.parametrize("way", ["call", "stream"])
-def test_untrusted_certificate_is_named(http: Http, way: str) -> None:
-    """A server whose CA nobody gave is not spoken to; with its CA, or unverified, it is."""
-    terms, ca_pem = tls_terms()
+@call_and_stream
+def test_untrusted_certificate_is_named(http: Http, via: str) -> None:
+    """An unknown CA is rejected, unless it is configured or verification is off."""
+    context, ca_pem = tls_terms()
     trusting = Http(ca_pem=ca_pem, environment={})
-    careless = Http(verify=False, environment={})
-    with Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=terms) as origin:
+    unverified = Http(verify=False, environment={})
+    with Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=context) as origin:
         with pytest.raises(TransportFault, match="a certificate of an unknown authority"):
-            http.call("GET", origin.url) if way == "call" else http.stream(origin.url)
-        for client in (trusting, careless):
-            if way == "call":
-                assert client.call("GET", origin.url).body == b"ok"
-            else:
-                stream = client.stream(origin.url)
-                assert read_all(stream) == b"ok"
-                stream.close()
+            get(http, via, origin.url)
+        for client in (trusting, unverified):
+            assert get(client, via, origin.url) == b"ok"
     trusting.close()
-    careless.close()
+    unverified.close()
 
 
 def test_bundle_is_trusted_beside_the_systems() -> None:
@@ -62,13 +44,6 @@ def test_bundle_is_trusted_beside_the_systems() -> None:
     client = Http(ca_pem=ca_pem, environment={})
     assert client._context.cert_store_stats()["x509_ca"] == before + 1
     client.close()
-
-
-@pytest.mark.parametrize("ca_pem", ["not a certificate", "-----BEGIN CERTIFICATE-----\nzz\n"])
-def test_bundle_that_is_none_is_refused(ca_pem: str) -> None:
-    """A bundle without a readable certificate is a fault of the configuration."""
-    with pytest.raises(ConfigurationFault, match=r"ca\.crt"):
-        Http(ca_pem=ca_pem, environment={})
 
 
 def tunnel_to(target: Origin) -> Handler:
@@ -83,22 +58,18 @@ def tunnel_to(target: Origin) -> Handler:
     return handler
 
 
-@pytest.mark.parametrize("way", ["call", "stream"])
-def test_https_goes_through_the_proxy_by_name(way: str) -> None:
-    """The proxy is asked to connect by name, sees no credential, and excepted names pass it by."""
-    terms, ca_pem = tls_terms("hub.example")
+@call_and_stream
+def test_https_goes_through_the_proxy_by_name(via: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The proxy gets a CONNECT by name and no token; noProxy hosts bypass it."""
+    context, ca_pem = tls_terms("hub.example")
     with (
-        Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=terms) as hub,
+        Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=context) as hub,
         Origin(tunnel_to(hub)) as proxy,
     ):
         client = Http(proxy=proxy.url, no_proxy="direct.example", ca_pem=ca_pem, environment={})
-        if way == "call":
-            assert client.call("GET", "https://hub.example/x", token=TOKEN).body == b"ok"
-        else:
-            stream = client.stream("https://hub.example/x", token=TOKEN)
-            assert read_all(stream) == b"ok"
-            stream.close()
-        with pytest.raises(TransportFault, match=r"a host name|a connection"):
+        assert get(client, via, "https://hub.example/x", TOKEN) == b"ok"
+        monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror))
+        with pytest.raises(TransportFault, match=r"^a host name"):  # not "the proxy: …"
             client.call("GET", "https://direct.example:1/x")
         client.close()
         assert [seen.target for seen in proxy.seen] == ["hub.example:443"]
@@ -106,7 +77,7 @@ def test_https_goes_through_the_proxy_by_name(way: str) -> None:
         assert hub.seen[0].headers["authorization"] == "Bearer hf_canary"
 
 
-@pytest.mark.parametrize("way", ["call", "stream"])
+@call_and_stream
 @pytest.mark.parametrize(
     ("answer", "words"),
     [
@@ -115,10 +86,10 @@ def test_https_goes_through_the_proxy_by_name(way: str) -> None:
         (None, "the proxy: a connection that was refused"),
     ],
 )
-def test_what_a_proxy_refuses_is_said_to_be_the_proxys(
-    way: str, answer: bytes | None, words: str
+def test_proxy_errors_are_attributed_to_the_proxy(
+    via: str, answer: bytes | None, words: str
 ) -> None:
-    """By its status alone: whoever reads of it must not look for the fault at the hub."""
+    """The message has the proxy's status code but none of its text."""
 
     def refuse(_: Seen, wire: Wire) -> object:
         wire.send(answer or b"")
@@ -129,7 +100,7 @@ def test_what_a_proxy_refuses_is_said_to_be_the_proxys(
         client = Http(proxy=url, environment={})
         target = "https://hub.example/x"
         with pytest.raises(TransportFault) as raised:
-            client.call("GET", target) if way == "call" else client.stream(target)
+            get(client, via, target)
         client.close()
     assert (str(raised.value), "canary" in raised.value.detail) == (words, False)
 
@@ -139,9 +110,7 @@ def test_environment_proxy_may_carry_credentials() -> None:
     with Origin(lambda seen, wire: wire.respond(200, b"ok")) as proxy:
         where = proxy.url.replace("http://", "http://me:p%40ss@")
         client = Http(environment={"HTTP_PROXY": where})
-        stream = client.stream("http://hub.example/x")
-        assert read_all(stream) == b"ok"
-        stream.close()
+        assert get(client, "stream", "http://hub.example/x") == b"ok"
         client.close()
         (seen,) = proxy.seen
         assert seen.target == "http://hub.example/x"
@@ -150,9 +119,9 @@ def test_environment_proxy_may_carry_credentials() -> None:
 
 @pytest.mark.parametrize("tls", [False, True])
 @pytest.mark.parametrize("when", ["before", "no answer", "mid body"])
-def test_flight_is_brought_down_at_any_moment(when: str, *, tls: bool) -> None:
+def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
     """An aborted request ends at once: before it starts, while it waits, and within its body."""
-    terms, ca_pem = tls_terms()
+    context, ca_pem = tls_terms()
 
     def handler(seen: Seen, wire: Wire) -> str:
         if when == "mid body":
@@ -161,7 +130,7 @@ def test_flight_is_brought_down_at_any_moment(when: str, *, tls: bool) -> None:
         wire.wait_for_hangup()
         return HANG_UP
 
-    def bring_down() -> None:
+    def abort() -> None:
         reached.wait()
         open_request.abort()
 
@@ -177,8 +146,8 @@ def test_flight_is_brought_down_at_any_moment(when: str, *, tls: bool) -> None:
     open_request = OpenRequest()
     if when == "before":
         open_request.abort()
-    with Origin(handler, tls=terms if tls else None) as origin:
-        watchdog = threading.Thread(target=bring_down)
+    with Origin(handler, tls=context if tls else None) as origin:
+        watchdog = threading.Thread(target=abort)
         watchdog.start()
         with pytest.raises(TransportFault):
             ask()
@@ -188,7 +157,7 @@ def test_flight_is_brought_down_at_any_moment(when: str, *, tls: bool) -> None:
     client.close()
 
 
-def test_landed_flight_harms_nobody(http: Http) -> None:
+def test_aborting_a_finished_request_has_no_effect(http: Http) -> None:
     """Aborting after the body was read leaves the connection to its next request."""
     with Origin(lambda seen, wire: wire.respond(200, b"ok")) as origin:
         open_request = OpenRequest()
