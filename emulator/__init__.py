@@ -1,7 +1,7 @@
-"""A Kubernetes and two model hubs, small enough to read, faithful enough for real clients.
+"""An in-process Kubernetes cluster and two model hubs that real clients can talk to.
 
-`Cluster` is the whole of it in one object; `python -m emulator up` is the same on a terminal. It is
-imported when it is asked for: a program that only follows the clock starts without a cluster.
+`Cluster` is the entry point, `python -m emulator up` its command line. `Cluster` is imported
+lazily, so that a program that only needs the clock starts quickly.
 """
 
 from __future__ import annotations

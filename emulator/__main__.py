@@ -1,10 +1,9 @@
-"""The emulator on a terminal.
+"""The emulator's command line.
 
-`python -m emulator up` starts a cluster, prints the path of a kubeconfig as its first line and
-stays until it is interrupted; `python -m emulator hub serve DIR` does the same with a model hub
-alone. `python -m emulator fault FILE COMMAND` breaks a running cluster; FILE is the control file
-that `up` names, and without a COMMAND it lists them. What cannot be done is said in one line on
-standard error, with exit status 2.
+`up` starts a cluster, prints the path of a kubeconfig first and runs until it is interrupted. `hub
+serve DIR` does the same for a model hub alone. `fault FILE COMMAND` injects a fault into a running
+cluster; FILE is the control file that `up` prints, and without COMMAND it lists the commands. An
+error is one line on standard error and exit status 2.
 """
 
 from __future__ import annotations
@@ -40,24 +39,24 @@ from emulator.terminal import Parser, one_line, plain, whole_number
 _STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM}
 _MOST_NODES = 254
 _FAULT_SECONDS = 60.0
-# What a hub's clients take for a repository's name: NAME or ORG/NAME.
+# A repository name that hub clients accept: NAME or ORG/NAME.
 _NAME = re.compile(r"(?:(?!\.)[\w.-]{1,96}/)?(?!\.)[\w.-]{1,96}", re.ASCII)
 
 
 class UsageError(Exception):
-    """A flag cannot be followed; the text says what would do."""
+    """An invalid flag; the message says how to correct it."""
 
 
 _EXPECTED = (UsageError, ApiError, ChartError, CommandError, HubError, OSError, ValueError)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command until it is interrupted; return 0, or 2 for what cannot be done."""
+    """Run one command; return 0, or 2 after an error."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):  # whose encoding may lack a letter
             stream.reconfigure(errors="backslashreplace")
     arguments = _parser().parse_args(argv)
-    # Every thread inherits the block, so that the signal waits for the main thread to ask for it.
+    # Every thread inherits the mask, so only the main thread's sigwait receives these signals.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
     try:
         with ExitStack() as stack:
@@ -76,7 +75,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _words(error: Exception) -> str:
-    """Return an error as people write it, without numbers and quotes of the system's."""
+    """Return an error's message without the errno prefix."""
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     return str(error)
@@ -145,7 +144,7 @@ def _declare_up(up: argparse.ArgumentParser) -> None:
 
 
 def _up(arguments: argparse.Namespace, stack: ExitStack) -> None:
-    """Start a cluster with everything that was asked for, and say how to reach it."""
+    """Start the cluster and print how to reach it."""
     try:
         Features.of(arguments.kubernetes)
     except ValueError as error:
@@ -200,7 +199,7 @@ def _up(arguments: argparse.Namespace, stack: ExitStack) -> None:
 
 
 def _fault(arguments: argparse.Namespace, _: ExitStack) -> None:
-    """Send one command to a running cluster, or list the commands, and say what came of it."""
+    """Send one command to a running cluster, or list the commands, and print the response."""
     try:
         control = json.loads(arguments.file.read_text(encoding="utf-8"))
         address = urlsplit(control["url"])
@@ -238,7 +237,7 @@ def _send(command: list[str], connection: HTTPConnection, headers: dict[str, str
 
 
 def _serve(arguments: argparse.Namespace, stack: ExitStack) -> None:
-    """Start a hub that serves one folder, and say where."""
+    """Start a hub that serves one folder and print its URL."""
     folder = arguments.directory
     name = arguments.name or f"local/{Path(os.path.realpath(folder)).name}"
     if not _NAME.fullmatch(name):

@@ -1,13 +1,11 @@
-"""The API server as a model: every verb, no HTTP.
+"""The API server's verbs, without HTTP.
 
-`api_server.ApiServer` puts HTTP before it, `client.Client` calls it in the same process. Both ask
-`authorize` first: a verb itself does not, so that a forbidden request is refused before its body is
-looked at. An apply that comes to create asks once more, for that.
+`api_server.ApiServer` and `client.Client` call `authorize` before a verb, so a forbidden request is
+rejected before its body is decoded. An apply that creates is authorized again, for create.
 
-A write goes through the same stations as in the real server: decode and warn of unknown fields,
-patch, default and prune, reset of what the caller may not write, managed fields, mutating
-admission, validation, validating admission, store. What the steps do is theirs
-(`contracts.Authorizer`, `Admission`).
+A write takes the same steps as in the real server: decoding, patching, defaulting and pruning,
+resetting read-only fields, managed fields, mutating admission, validation, validating admission,
+storage.
 """
 
 from __future__ import annotations
@@ -52,13 +50,10 @@ _PLAIN_DELETE = DeleteOptions()
 
 
 class Api:
-    """One API server. Thread-safe; construct, use, close.
+    """One API server. Thread-safe.
 
-    Args:
-        state: the server's clock, objects and kinds, and who judges its requests.
-        root_ca: PEM of the CA that every namespace's kube-root-ca.crt carries; "" for no such map.
-        controllers: collect garbage, empty namespaces and end CRDs in the background; without them
-            the server is as a kube-apiserver alone.
+    `root_ca` is the PEM for every namespace's kube-root-ca.crt, "" for no such ConfigMap.
+    `controllers` runs the garbage collector and the namespace and CRD finalizers in the background.
     """
 
     def __init__(
@@ -68,7 +63,7 @@ class Api:
         root_ca: str = "",
         controllers: bool = True,
     ) -> None:
-        """Start with the four first namespaces and the two critical priorities."""
+        """Create the default namespaces and PriorityClasses."""
         self._state = state
         self._reads = Reads(self._state)
         self._writes = Writes(self._state)
@@ -92,7 +87,7 @@ class Api:
         priorities = self.resource("scheduling.k8s.io", "v1", "priorityclasses")
         for name, value in _CRITICAL.items():
             self.create(ADMIN, Target(priorities), {"metadata": {"name": name}, "value": value})
-        # Nothing of the beginning can be watched: version 1 is too old, as on a real cluster.
+        # A watch from resourceVersion 1 gets 410, as on a real cluster.
         self._state.store.compact()
 
     def close(self) -> None:
@@ -104,7 +99,7 @@ class Api:
             self._state.store.moved.notify_all()
 
     def idle(self) -> bool:
-        """Say whether the controllers have acted on every change so far."""
+        """Return whether the controllers have acted on every change so far."""
         return self._loop.idle()
 
     def settle(self) -> None:
@@ -113,9 +108,9 @@ class Api:
 
     @property
     def heartbeat_seconds(self) -> float:
-        """How often a kubelet renews its Lease; bookmarks and looks at APIServices go by it too.
+        """The Lease renewal interval, which also scales bookmarks and APIService checks.
 
-        Rare ones leave a manual clock fewer moments to stop at.
+        A longer one gives a manual clock fewer deadlines to stop at.
         """
         return self._state.heartbeat_seconds
 
@@ -124,7 +119,7 @@ class Api:
         self._state.heartbeat_seconds = seconds
 
     def compact(self) -> None:
-        """Forget the past: whoever is not up to date gets 410 Expired."""
+        """Drop the history: older resourceVersions get 410 Expired."""
         self._state.store.compact()
 
     def drop_watches(self) -> None:
@@ -137,12 +132,10 @@ class Api:
 
     @property
     def store(self) -> ObjectStore:
-        """Return the store, for steps that look objects up; writes go through the verbs."""
         return self._state.store
 
     @property
     def clock(self) -> Clock:
-        """Return the server's clock."""
         return self._state.clock
 
     def resource(self, group: str, version: str, plural: str) -> Resource:
@@ -162,7 +155,7 @@ class Api:
         return tuple(kind.resource for kind in self._state.registry.kinds())
 
     def withdraw(self, group: str, plural: str) -> None:
-        """Serve a resource in no version any longer, as a server that is too old for it."""
+        """Stop serving a resource, like a server that is too old to have it."""
         self._state.registry.replace(group, plural, ())
 
     def kind(self, resource: Resource) -> Kind:
@@ -174,22 +167,21 @@ class Api:
         return self._state.kind(resource).schema
 
     def register(self, resource: Resource, subresource: str, virtual: Virtual) -> None:
-        """Answer creates of a resource ("" as subresource), or of a subresource, by a function."""
+        """Handle creates of a resource ("" as subresource) or subresource with a function."""
         key = (resource.group, resource.plural, subresource)
         self._state.virtuals[key] = virtual
 
     def new_uid(self) -> str:
-        """Return a uid that nothing has."""
         return self._state.uid()
 
     # access
 
     def authorize(self, access: Access) -> None:
-        """Ask the authorizer. Raises ApiError 403 in the server's own sentence when it says no."""
+        """Raise ApiError 403 unless the request is authorized."""
         self._state.authorize(access)
 
     def tell_access(self, listener: Callable[[Access], None]) -> None:
-        """Tell a listener of every question to the authorizer from now on, before it is asked."""
+        """Call a listener before every authorization from now on."""
         self._state.listeners.append(listener)
 
     # verbs; each raises ApiError
@@ -255,7 +247,7 @@ class Api:
     def delete(
         self, caller: Caller, target: Target, options: DeleteOptions = _PLAIN_DELETE
     ) -> Outcome:
-        """Delete an object: a Status when it is gone, the object when something still holds it."""
+        """Delete an object; return a Status, or the object while it is terminating."""
         self.check_verb(target, "delete")
         outcome = self._deletion.delete(caller, target, options)
         if target.resource.collection == _DEFINITIONS and not options.dry_run:
@@ -269,19 +261,15 @@ class Api:
         selection: ListOptions = _ALL,
         options: DeleteOptions = _PLAIN_DELETE,
     ) -> ListResult:
-        """Delete what a selection matches, one by one; return it as it was."""
+        """Delete the selected objects and return their previous state."""
         return self._deletion.delete_collection(caller, target, selection, options)
 
     def check_verb(self, target: Target, verb: str) -> None:
-        """Refuse subresources that are not there, and verbs they do not have.
-
-        Raises:
-            ApiError: 404; 405; 501 for what a real server has and this one has not.
-        """
+        """Raise ApiError 404, 405 or 501 for a subresource or verb that is not served."""
         check_verb(self._state, target, verb)
 
     def _follow_up(self, target: Target, object_: Json, *, created: bool) -> None:
-        """Do at once what others would have to wait for: furnish a namespace, establish a CRD."""
+        """Populate a new namespace or establish a CRD synchronously, so clients need not wait."""
         name = object_["metadata"]["name"]
         if target.subresource:
             return

@@ -1,8 +1,4 @@
-"""The API over HTTP: requests in, verbs of the model, answers out. Nothing is decided here.
-
-In order: who asks (authenticator), what for (`routes`), may they (`Api.authorize`), is it served,
-what does the body say (`decoding`), the verb, and the form of the answer (`tables`).
-"""
+"""The HTTP front of `Api`: authentication, routing, authorization, decoding and encoding."""
 
 from __future__ import annotations
 
@@ -68,7 +64,7 @@ class ApiServer:
         *,
         connectors: Mapping[tuple[str, str, str], Connector] | None = None,
     ) -> None:
-        """Put a server together; what is left out is not served, and everybody is anonymous."""
+        """Omitted parts are not served; without an authenticator every request is anonymous."""
         self._api, self._authenticator = api, authenticator
         self._discovery, self._aggregation = discovery, aggregation
         self._connectors = connectors or {}
@@ -79,7 +75,6 @@ class ApiServer:
         ]
 
     def handle(self, request: Request) -> Response:
-        """Answer one request."""
         audit = request.headers.get("Audit-Id") or self._api.new_uid()
         try:
             response = self._answer(request, audit)
@@ -161,7 +156,7 @@ class ApiServer:
 
 
 class _Answer:
-    """Puts results into the form that a request asked for."""
+    """Encodes results in the format that the request accepts."""
 
     def __init__(self, api: Api, target: Target, route: Route, form: tables.AnswerForm) -> None:
         self._api, self._target, self._form = api, target, form
@@ -186,7 +181,6 @@ class _Answer:
         return self._rendered(outcome.code, body, outcome.warnings)
 
     def page(self, result: Any) -> Response:
-        """Answer with a page of a collection."""
         if self._tabulator is not None:
             body = self._tabulator.page(result)
         elif self._form.shape == "PartialObjectMetadataList":
@@ -198,7 +192,6 @@ class _Answer:
         return self._rendered(200, body, ())
 
     def stream(self, stream: Any) -> Response:
-        """Answer with a watch."""
         shape: Callable[[Json], Json] | None = None
         if self._tabulator is not None:
             shape = _Tables(self._tabulator)

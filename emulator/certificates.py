@@ -1,4 +1,4 @@
-"""Certificates for the emulated servers and whoever calls them, made in memory."""
+"""In-memory certificates for the emulated servers and their clients."""
 
 from __future__ import annotations
 
@@ -22,13 +22,11 @@ _PEM: Final = serialization.Encoding.PEM
 
 @dataclass(frozen=True, slots=True)
 class KeyPair:
-    """A certificate and its private key, both PEM."""
-
     certificate_pem: str
     key_pem: str = field(repr=False)
 
     def present(self, context: ssl.SSLContext) -> None:
-        """Give a context the certificate; OpenSSL reads keys from files alone."""
+        """Load the pair into a context; OpenSSL reads keys from files only."""
         with tempfile.NamedTemporaryFile("w", encoding="ascii") as private:
             private.write(self.certificate_pem + self.key_pem)
             private.flush()
@@ -36,8 +34,6 @@ class KeyPair:
 
 
 class Authority:
-    """A certificate authority."""
-
     def __init__(self, common_name: str) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _subject(common_name)

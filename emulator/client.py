@@ -1,7 +1,6 @@
-"""An API client in the same process, for one caller, on plain dicts.
+"""An in-process API client on plain dicts, for tests, kubelets and the scheduler.
 
-It asks for permission as the HTTP server would, and copies what comes out, so its user may do with
-an object what it likes. Tests, the kubelet and the scheduler of the emulator use it.
+It authorizes requests like the HTTP server and returns copies.
 """
 
 from __future__ import annotations
@@ -45,7 +44,6 @@ class Client:
     def get(
         self, api_version: str, kind: str, name: str, *, namespace: str = "", subresource: str = ""
     ) -> Json:
-        """Return one object."""
         target = self._target(api_version, kind, namespace, name)
         target = Target(target.resource, target.namespace, name, subresource)
         self._ask("get", target)
@@ -111,7 +109,6 @@ class Client:
         return copied(self.api.update(self.caller, target, copied(object_)).object)
 
     def update_status(self, object_: Json) -> Json:
-        """Replace an object's status."""
         return self.update(object_, subresource="status")
 
     def modify(
@@ -124,7 +121,7 @@ class Client:
         namespace: str = "",
         subresource: str = "",
     ) -> Json:
-        """Read, change and write an object until nobody else wrote in between."""
+        """Read, change and update an object, retrying on conflict."""
         while True:
             found = self.get(api_version, kind, name, namespace=namespace)
             change(found)
@@ -144,7 +141,7 @@ class Client:
         namespace: str = "",
         subresource: str = "",
     ) -> Json:
-        """Patch an object: by JSON merge patch, or by a Patch that says its type itself."""
+        """Patch an object; a mapping is a JSON merge patch."""
         resource = self.api.resource_of(api_version, kind)
         target = Target(resource, namespace, name, subresource)
         self._ask("patch", target)
@@ -176,14 +173,13 @@ class Client:
         namespace: str = "",
         options: DeleteOptions | None = None,
     ) -> Json:
-        """Delete an object; return the Status, or the object when something still holds it."""
+        """Delete an object; return a Status, or the object while it is terminating."""
         target = self._target(api_version, kind, namespace, name)
         self._ask("delete", target)
         outcome = self.api.delete(self.caller, target, options or DeleteOptions())
         return copied(outcome.object)
 
     def bind(self, namespace: str, pod: str, node: str) -> None:
-        """Bind a Pod to a node."""
         target = Target(self.api.resource("", "v1", "pods"), namespace, pod, "binding")
         self.post(target, {"metadata": {"name": pod}, "target": {"kind": "Node", "name": node}})
 
@@ -212,7 +208,6 @@ class Watch:
             yield event.type, copied(event.object)
 
     def close(self) -> None:
-        """End the watch; safe from any thread, and twice."""
         self._stream.close()
 
     def __enter__(self) -> Watch:

@@ -1,14 +1,12 @@
-"""The emulator's time: the machine's own, and one that a test moves by hand.
+"""The system clock, and a manual clock that tests advance.
 
-Everything in the emulator waits through `wait(condition, seconds)` on a condition it holds, and
-looks at its own predicate and deadline when it comes back. That one habit makes time movable:
-`ManualClock.advance` goes from deadline to deadline, wakes the threads whose time has come one
-after the other, and lets everything they set in motion come to rest before it takes the next step.
-The same program under the same steps then does the same things in the same order.
+All emulator code waits with `clock.wait(condition, seconds)` and rechecks its predicate and
+deadline afterwards. `ManualClock.advance` can therefore jump from deadline to deadline, wake the
+due threads one at a time, and wait until the process is idle after each. That makes runs
+deterministic.
 
-Coming to rest has two parts. A thread that waits on the clock is known exactly, also between the
-moment somebody notifies it and the moment it runs. Threads the clock has never seen (a socket
-reader, a gRPC server, a download) are judged from outside (`stillness`).
+Threads that wait on the clock are tracked exactly, even between notification and wake-up. Other
+threads (socket readers, gRPC servers, downloads) are observed through the kernel (`stillness`).
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ def wait_until(
     holds: Callable[[], bool],
     seconds: float | None = None,
 ) -> bool:
-    """Wait on a held condition until something holds; return False when time was over first."""
+    """Wait on a held condition until the predicate is true; return False on timeout."""
     deadline = None if seconds is None else clock.monotonic() + seconds
     while not holds():
         left = None if deadline is None else deadline - clock.monotonic()
@@ -42,14 +40,12 @@ def wait_until(
 
 
 class SystemClock:
-    """The machine's own time."""
+    """Real time."""
 
     def now(self) -> float:
-        """Return seconds since the epoch, UTC."""
         return time.time()  # noqa: TID251 - this is the clock
 
     def monotonic(self) -> float:
-        """Return seconds that never go back."""
         return time.monotonic()
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
@@ -68,34 +64,29 @@ class _Waiter:
 
 
 class Guest(Protocol):
-    """Another process on a manual clock; `clock_service` has it."""
+    """Another process that follows a manual clock; see `clock_service`."""
 
     def stirs(self) -> bool:
-        """Say whether it has run since it was asked last, or runs now, or wants to."""
+        """Return whether it is runnable or has run since the last call."""
 
     def next_deadline(self) -> float:
-        """Return the next moment that a thread of that process waits for; infinity for none."""
+        """Return its earliest deadline; infinity for none."""
 
     def show(self, elapsed: float) -> None:
-        """Let it read this time from now on."""
+        """Set the time that it reads."""
 
     def wake(self) -> None:
-        """Wake those of its threads whose time has come, and return when they have run."""
+        """Wake its due threads and return when they have run."""
 
 
 class ManualClock:
-    """Time that stands still until `advance` moves it. Deadlines are met exactly, never late.
-
-    `guests` are other processes that live by this clock.
-    """
+    """A clock that only `advance` moves. Deadlines are met exactly."""
 
     def __init__(self, start: float = 1_767_225_600.0, *, patience_seconds: float = 10.0) -> None:
-        """Stand at `start`, in seconds since the epoch (the beginning of 2026 unless told
-        otherwise).
+        """Start at `start` seconds since the epoch, by default at the beginning of 2026.
 
-        Args:
-            patience_seconds: real seconds after which a step goes on although something is still
-                busy: a test may hold a transfer up on purpose.
+        After `patience_seconds` of real time a step continues although a thread is still busy,
+        because a test may block a transfer on purpose.
         """
         self._epoch = start
         self._face: MutableSequence[float] | memoryview[float] = [0.0, math.inf]
@@ -108,7 +99,6 @@ class ManualClock:
         self.guests: list[Guest] = []
 
     def now(self) -> float:
-        """Return seconds since the epoch, UTC."""
         return self._epoch + self.monotonic()
 
     def monotonic(self) -> float:
@@ -135,14 +125,10 @@ class ManualClock:
                 self._show_next()
 
     def advance(self, seconds: float) -> None:
-        """Move time forward, stopping at every deadline on the way, and return when all has come to
-        rest.
+        """Move time forward, stopping at every deadline, and return when all threads are idle.
 
-        One thread at a time advances a clock, and it must hold none of the conditions that others
-        wait on.
-
-        Raises:
-            ValueError: for a negative number.
+        The caller must not hold a condition that others wait on. Raises ValueError for a negative
+        number.
         """
         if seconds < 0:
             raise ValueError("a clock does not go back: advance it by zero seconds or more")
@@ -160,7 +146,7 @@ class ManualClock:
         self._show(target)
 
     def _wake_due(self) -> None:
-        """Wake the threads of this process whose time has come, one after the other."""
+        """Wake this process's due threads, one at a time."""
         with self._lock:
             now = self._face[0]
             due = [w for w in self._waiters if w.deadline is not None and w.deadline <= now]
@@ -168,7 +154,7 @@ class ManualClock:
             self._wake(waiter)
 
     def _next_up_to(self, target: float) -> float | None:
-        """Return the next moment that anybody waits for, None when it lies behind the target."""
+        """Return the earliest deadline, None if it is after the target."""
         guests = list(self.guests)
         moment = min([self._face[1], *(guest.next_deadline() for guest in guests)])
         return moment if moment <= target else None
@@ -179,15 +165,14 @@ class ManualClock:
             guest.show(elapsed)
 
     def _show_next(self) -> None:
-        """Say what the earliest deadline is, with the lock held."""
+        """Publish the earliest deadline; the caller holds the lock."""
         deadlines = (w.deadline for w in self._waiters if w.deadline is not None)
         self._face[1] = min(deadlines, default=math.inf)
 
     def rest(self) -> None:
-        """Return when every thread on this clock waits again and the rest of the process is still.
+        """Wait until this process and all its followers are idle at the same time.
 
-        With guests, when that holds for all processes at one and the same moment. Gives up after
-        the clock's patience, so that a thread held up elsewhere cannot stop time for good.
+        Gives up after `patience_seconds`, so that a busy thread cannot stop time for good.
         """
         wait_for_rest(
             self._anybody_stirs, patience_seconds=self._patience_seconds, asleep=self.asleep
@@ -199,7 +184,7 @@ class ManualClock:
             return frozenset(waiter.thread for waiter in self._waiters)
 
     def _anybody_stirs(self) -> bool:
-        # All are asked, each time: what one hands to another between two looks shows in the first.
+        # No short circuit: each call also resets that process's CPU time baseline.
         return any([self.stirring(), *(guest.stirs() for guest in list(self.guests))])
 
     def _wake(self, waiter: _Waiter) -> None:
@@ -214,11 +199,10 @@ class ManualClock:
             self.rest()
 
     def stirring(self) -> bool:
-        """Say whether a thread was notified, or is about to wait, and has not got there yet.
+        """Return whether a thread has been notified but has not run, or is about to wait.
 
-        A condition keeps a queue of those that wait on it and takes a thread off at the moment of
-        its notification. Nothing public shows that queue, and guessing by time would leave a step's
-        end to luck.
+        This reads the private queue of `threading.Condition`, which a thread leaves when it is
+        notified. No public API shows that, and a timed guess would be flaky.
         """
         with self._lock:
             return any(

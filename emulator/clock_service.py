@@ -1,13 +1,8 @@
-"""A manual clock for several processes: served on a unix socket, and followed from elsewhere.
+"""Shares a manual clock between processes over a unix socket.
 
-    service = ClockService(clock, path).start()          # where the cluster is
-    clock = RemoteClock(path)                            # in a plugin's process, say
-
-A follower reads the time of the server, and the server goes to the next moment that anybody, in any
-of the processes, waits for. It goes on when all of them have come to rest at once, so what holds
-for the threads of one process holds for those of several. Either side may ask to advance.
-
-On the socket go JSON values, one a line; docs/conformance.md says which.
+`ClockService` serves it and `RemoteClock` follows it. The server advances to the earliest deadline
+of any process once all of them are idle. Either side may call `advance`. docs/conformance.md
+describes the protocol.
 """
 
 from __future__ import annotations
@@ -37,7 +32,6 @@ class _Line:
         self._file = sock.makefile("rb")
 
     def send(self, value: Any) -> None:
-        """Send a value. Raises OSError."""
         self._socket.sendall(json.dumps(value).encode() + b"\n")
 
     def receive(self) -> Any:
@@ -55,46 +49,42 @@ class _Line:
         return pid
 
     def hang_up(self) -> None:
-        """Make the other thread's `receive` end."""
+        """Unblock another thread's `receive`."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Close it."""
         self._file.close()
         self._socket.close()
 
 
 class _Face:
-    """Two numbers in a file that the server and one follower map, as doubles of the machine.
+    """Two native doubles in a file that the server and one follower map.
 
-    The first is the time, which the server writes. The second is the next moment that a thread of
-    the follower waits for, infinity for none, which the follower writes before that thread waits.
-    So a follower never reads an old time, and a server that finds it at rest no old deadline.
+    The server writes the first, the time. The follower writes the second, its earliest deadline
+    (infinity for none), before a thread waits. So neither side reads a stale value.
     """
 
     _DOUBLES: Final = struct.Struct("=dd")
 
     def __init__(self, file: Path) -> None:
-        """Map a file that `make` made. Raises OSError."""
         with file.open("r+b") as opened:
             memory = mmap.mmap(opened.fileno(), self._DOUBLES.size)
         self.numbers: memoryview[float] = memoryview(memory).cast("d")
 
     @classmethod
     def make(cls, file: Path, elapsed: float) -> Self:
-        """Make one at a time, in a file that is not there yet. Raises OSError."""
+        """Create the file. Raises OSError."""
         file.touch(mode=0o600)
         file.write_bytes(cls._DOUBLES.pack(elapsed, math.inf))
         return cls(file)
 
 
 class _Follower:
-    """One follower, as the server's clock sees it.
+    """The server's view of one follower.
 
-    Whether it is at rest is seen from outside, as for the threads of one's own process: it has
-    burnt no CPU time and none of its threads is runnable. Where the kernel shows neither, it is
-    believed to be.
+    It is idle when it has used no CPU time and has no runnable thread, or when the kernel shows
+    neither.
     """
 
     def __init__(self, line: _Line, pid: int, face: _Face) -> None:
@@ -107,7 +97,6 @@ class _Follower:
         self.gone = threading.Event()
 
     def stirs(self) -> bool:
-        """Say whether it has run since it was asked last, or runs now, or wants to."""
         if self._cpu_clock is None or self.gone.is_set():
             return False
         try:
@@ -119,15 +108,12 @@ class _Follower:
         return before != burnt or runnable(self._tasks)
 
     def next_deadline(self) -> float:
-        """Return the next moment that one of its threads waits for."""
         return math.inf if self.gone.is_set() else float(self._face.numbers[1])
 
     def show(self, elapsed: float) -> None:
-        """Let it read this time from now on."""
         self._face.numbers[0] = elapsed
 
     def wake(self) -> None:
-        """Have it wake those of its threads whose time has come, and return when they have run."""
         try:
             self._line.send({"wake": self._face.numbers[0]})
             answer = self._line.receive()
@@ -151,7 +137,7 @@ class ClockService:
         self._stopped = False
 
     def start(self) -> Self:
-        """Listen; whoever can reach the socket can move the clock. Raises OSError."""
+        """Listen; any process that can open the socket can move the clock. Raises OSError."""
         listener = socket.socket(socket.AF_UNIX)
         try:
             listener.bind(str(self._path))
@@ -168,7 +154,7 @@ class ClockService:
         return self
 
     def stop(self) -> None:
-        """Let every follower's time stand still, and listen no more."""
+        """Stop listening and disconnect all followers; their time stands still."""
         with self._lock:
             self._stopped = True
         if self._listener is not None:
@@ -217,7 +203,7 @@ class ClockService:
             line.close()
 
     def _follow(self, line: _Line) -> None:
-        """Make a process a guest of the clock until it goes."""
+        """Register a follower until it disconnects."""
         now, elapsed = self._clock.now(), self._clock.monotonic()
         with self._lock:
             self._served += 1
@@ -238,7 +224,7 @@ class ClockService:
                 self._followers.remove(follower)
 
     def _obey(self, line: _Line, asked: Any) -> None:
-        """Advance the clock as often as a process asks for it, and say the time."""
+        """Handle a connection's advance requests."""
         while asked is not None:
             try:
                 self._clock.advance(float(asked["advance"]))
@@ -249,7 +235,7 @@ class ClockService:
 
 
 class RemoteClock(ManualClock):
-    """The clock of another process; used like one of one's own, from construction to `close`."""
+    """Follows the manual clock of another process until `close`."""
 
     def __init__(self, path: Path) -> None:
         """Follow the clock that is served at a path. Raises OSError when there is none."""
@@ -260,13 +246,14 @@ class RemoteClock(ManualClock):
         super().__init__(hello["epoch"])
         self._face = _Face(Path(hello["face"])).numbers
         self._thread = threading.Thread(target=self._follow, name="clock-follower", daemon=True)
-        # A program's signals are its own: this thread is no place for them to end it by default.
+        # Block signals in this thread, or their default action could end a program that waits for
+        # them with sigwait.
         held = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         self._thread.start()
         signal.pthread_sigmask(signal.SIG_SETMASK, held)
 
     def advance(self, seconds: float) -> None:
-        """Ask the server to move the time of everybody.
+        """Ask the server to advance the clock.
 
         Raises:
             ValueError: for a negative number, or when the server does not answer.
@@ -281,7 +268,7 @@ class RemoteClock(ManualClock):
             raise ValueError(f"the clock did not move: {answer and answer['error']}")
 
     def close(self) -> None:
-        """Follow no more: time stands still here."""
+        """Disconnect; time stands still in this process."""
         self._line.hang_up()
         self._thread.join()
         self._line.close()

@@ -41,7 +41,7 @@ from emulator.node import ALLOCATABLE, Node, NodeOptions
 from emulator.stillness import wait_for_rest
 
 _FIRST = ("Namespace", "CustomResourceDefinition", "ServiceAccount")
-# Longer than the kernel keeps a packet on its way over loopback; nobody sees it until it is there.
+# Longer than a loopback packet is in transit, during which no thread is runnable.
 _CALM_SECONDS = 0.02
 _DEFAULT_NODE = NodeOptions()
 
@@ -88,13 +88,12 @@ class Cluster:
         self._plane.request_faults = self.faults
 
     def start(self) -> Self:
-        """Bring the control plane up."""
         self._folder = Path(tempfile.mkdtemp(prefix="emulator-"))
         self._plane.start()
         return self
 
     def stop(self) -> None:
-        """Take everything down, and the private folder with it; twice is no error."""
+        """Stop everything and remove the private folder. Idempotent."""
         if self._folder is None:
             return
         for hub in self._hubs:
@@ -111,20 +110,14 @@ class Cluster:
         self._folder = None
 
     def __enter__(self) -> Self:
-        """Start."""
         return self.start()
 
     def __exit__(self, *_: object) -> None:
-        """Stop."""
         self.stop()
 
     @property
     def folder(self) -> Path:
-        """Return the cluster's private folder.
-
-        Raises:
-            RuntimeError: the cluster is not started.
-        """
+        """The cluster's private folder. Raises RuntimeError before `start`."""
         if self._folder is None:
             raise RuntimeError(
                 "the cluster is not started: call start(), or use it in a with block"
@@ -133,17 +126,16 @@ class Cluster:
 
     @property
     def url(self) -> str:
-        """Return where clients find the API server."""
         return self._plane.url
 
     @property
     def ca_pem(self) -> str:
-        """Return what a client has to trust."""
+        """The CA certificate that clients must trust."""
         return self._plane.authority.certificate_pem
 
     @property
     def front_proxy(self) -> FrontProxy:
-        """Who the API server is to servers behind it, for calls past the API server."""
+        """The API server's client identity, for calling extension servers directly."""
         return self._plane.front_proxy
 
     @property
@@ -217,14 +209,14 @@ class Cluster:
     def add_model_scope(
         self, *, tls: bool = False, habits: ModelScopeQuirks | None = None
     ) -> ModelScopeHub:
-        """Add a ModelScope hub likewise; `habits` says where it cuts listings and the like."""
+        """Add a ModelScope hub on this cluster's clock, plain or with the cluster's CA."""
         authority = self._plane.authority if tls else None
         hub = ModelScopeHub(clock=self.clock, authority=authority, habits=habits)
         self._hubs.append(hub.start())
         return hub
 
     def add_relay(self, name: str, target: tuple[str, int]) -> Relay:
-        """Add a network link to a program, which can be cut; give clients its `address` instead.
+        """Add a TCP relay to a target; give clients its `address` instead.
 
         Raises:
             ValueError: the name is taken.
@@ -255,7 +247,7 @@ class Cluster:
         return [self.client.apply(obj) for obj in objects]
 
     def kubeconfig(self, user: str = "admin", pod: tuple[str, str] | None = None) -> Path:
-        """Write a file that clients find the cluster with, and return its path.
+        """Write a kubeconfig and return its path.
 
         Args:
             user: `admin`, a service account as `system:serviceaccount:NAMESPACE:NAME`, or any name.
@@ -273,7 +265,7 @@ class Cluster:
         return path
 
     def _renew(self, kubeconfig: Path) -> None:
-        """Replace a kubeconfig as a whole by one with a new token. Raises LookupError."""
+        """Atomically replace a kubeconfig by one with a new token. Raises LookupError."""
         if kubeconfig not in self._users:
             raise LookupError(f"{kubeconfig} is not a kubeconfig of this cluster")
         fresh = self.kubeconfig(*self._users[kubeconfig])
@@ -304,14 +296,14 @@ class Cluster:
         )
 
     def dump(self) -> str:
-        """Return what the cluster looks like now, for whoever has a failed test; no secrets."""
+        """Return a text summary of the cluster's state, without secrets."""
         found = picture.lines(self.client, self.nodes, self._hubs, self.faults.rules())
         return "\n".join(found) + "\n"
 
     def settle(self, patience_seconds: float = 30.0) -> bool:
-        """Wait until nothing is in flight and nothing changes; say whether it came to that.
+        """Wait until the cluster is idle; return False on timeout.
 
-        What waits for its time, such as a retry in half a second, does not count.
+        Pending timers, such as a retry in half a second, do not count as activity.
         """
         seen = self.api.store.version
 

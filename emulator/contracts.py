@@ -1,11 +1,7 @@
-"""The words of the emulated API server: records that its rooms exchange, and the steps that are
-plugged into it.
+"""Types and interfaces that the parts of the API server share.
 
-`Api` (in `api.py`) is the model: every verb, no HTTP. Access and admission are steps that its
-`State` names, so each can be read, tested and replaced alone. Objects are
-plain JSON dicts; one that came out of the model is shared with the store and with every other
-reader, and must not be changed: copy it first (`copied`), or use `client.Client`, which copies
-for you.
+Objects are plain JSON dicts. Those that `Api` returns are shared with the store and must not be
+changed: use `copied`, or `client.Client`, which copies.
 """
 
 from __future__ import annotations
@@ -23,7 +19,7 @@ Value = TypeVar("Value", bound=Any)
 
 
 def copied(value: Value) -> Value:
-    """Return a deep copy of JSON data, as fast as a codec in C can make it."""
+    """Return a deep copy of JSON data; faster than `copy.deepcopy`."""
     return cast(Value, msgspec.json.decode(msgspec.json.encode(value)))
 
 
@@ -34,7 +30,7 @@ def condition_of(object_: Json, kind: str) -> Json:
 
 
 class Clock(Protocol):
-    """Time, and the only way to wait for it."""
+    """Tells the time and waits."""
 
     def now(self) -> float:
         """Return seconds since the epoch, UTC."""
@@ -48,7 +44,7 @@ class Clock(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who asks: what authentication found out, and what admission and access reviews show of it."""
+    """An authenticated user."""
 
     name: str
     groups: tuple[str, ...] = ()
@@ -120,7 +116,7 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """One question to the authorizer: may `caller` do `verb`?
+    """The attributes of one authorization request.
 
     Either a resource (group, version, plural, subresource, namespace, name) or, when `path` is
     set, a path outside the resources, with the HTTP method in lower case as its verb.
@@ -139,7 +135,7 @@ class Access:
 
     @classmethod
     def to(cls, target: Target, caller: Caller, verb: str, field_selector: str = "") -> Access:
-        """Ask for a verb on a target."""
+        """Return the attributes of a verb on a target."""
         resource = target.resource
         return cls(
             caller=caller,
@@ -193,7 +189,7 @@ class WriteOptions:
 
 @dataclass(frozen=True, slots=True)
 class DeleteOptions:
-    """What a delete asks for; `grace_period_seconds` matters to Pods alone."""
+    """Options of a delete; `grace_period_seconds` applies to Pods only."""
 
     dry_run: bool = False
     uid: str = ""
@@ -230,7 +226,7 @@ class ListResult:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What a write answered: the object (or Status), the HTTP code, and warnings in order."""
+    """The result of a write: the object or Status, the HTTP code, and warnings."""
 
     object: Json
     code: int = 200
@@ -239,7 +235,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Attributes:
-    """What admission judges: one write, as far as it has come.
+    """The attributes of one admission request.
 
     `object` is the object after defaulting, reset and pruning (None for DELETE); `old_object` is
     what is stored (None for CREATE). `options` is the wire form of CreateOptions, UpdateOptions,
@@ -279,7 +275,7 @@ class Patch:
 
 @dataclass(frozen=True, slots=True)
 class FieldWrite:
-    """Who writes fields, when and how; `schema` is that of a CRD, None for built-in kinds."""
+    """The manager, operation and time of a write; `schema` is None for built-in kinds."""
 
     manager: str
     operation: str  # Update or Apply

@@ -1,8 +1,4 @@
-"""The API server with everything it is put together from, its controllers and the scheduler.
-
-`Cluster` owns one. The parts know each other only here: access, admission, patches, discovery and
-the connections that pass through the server.
-"""
+"""Assembles the API server, its controllers and the scheduler for a `Cluster`."""
 
 from __future__ import annotations
 
@@ -51,13 +47,7 @@ class ControlPlane:
         nodes: Mapping[str, Node],
         seed: int | None = None,
     ) -> None:
-        """Prepare.
-
-        Args:
-            kubernetes: the version it plays, such as 1.30.
-            nodes: the machines by name, whose kubelets the node proxy reaches; it may grow.
-            seed: of uids and generated names.
-        """
+        """`nodes` is a live mapping of the nodes that the node proxy can reach."""
         self._kubernetes = kubernetes
         self._nodes = nodes
         self.authority = Authority("emulated-kubernetes")
@@ -86,7 +76,6 @@ class ControlPlane:
         self._front: ApiServer | None = None
 
     def start(self) -> Self:
-        """Serve."""
         self._server.start()
         info = ServerInfo(self._kubernetes, f"127.0.0.1:{self._server.port}")
         discovery = Discovery(self.api, info, self.security.signer, self.aggregation)
@@ -103,7 +92,6 @@ class ControlPlane:
         return self
 
     def stop(self) -> None:
-        """End it all."""
         self._lifecycle.stop()
         self._scheduler.stop()
         self.aggregation.stop()
@@ -117,14 +105,13 @@ class ControlPlane:
         self._server.start()
 
     def stop_server(self) -> None:
-        """Break every connection and refuse new ones; controllers and what is stored stay."""
+        """Close all connections and refuse new ones; controllers and the store keep running."""
         self.request_faults.gate.shut = False
         self.request_faults.gate.open()
         self._server.stop(drain_seconds=0.0)
 
     @property
     def url(self) -> str:
-        """Return where clients find the server."""
         return f"https://127.0.0.1:{self._server.port}"
 
     def kubeconfig(self, user: str, pod: tuple[str, str] | None) -> Json:
@@ -159,7 +146,7 @@ class ControlPlane:
         return self.request_faults.respond(request, self._front.handle)
 
     def user_of(self, request: Request) -> str:
-        """Return the name of the user that sent a request, "" for one that has no right."""
+        """Return the name of a request's user, "" if authentication fails."""
         try:
             return self.security.authenticator.authenticate(request).name
         except ApiError:

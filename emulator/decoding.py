@@ -1,4 +1,4 @@
-"""Bodies and parameters of requests, in the server's own words where they are wrong."""
+"""Decodes request bodies and parameters, with the real server's error messages."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def _yaml_without_times(body: bytes) -> Any:
 
 
 class _YamlLoader(yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader):  # type: ignore[misc]
-    """YAML as JSON knows it: a time stays the text it was."""
+    """A YAML loader that leaves timestamps as strings."""
 
 
 _YamlLoader.yaml_implicit_resolvers = {

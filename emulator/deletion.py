@@ -1,6 +1,4 @@
-"""delete and deletecollection: preconditions, finalizers by propagation policy, grace periods, and
-the end.
-"""
+"""delete and deletecollection: preconditions, propagation policies and grace periods."""
 
 from __future__ import annotations
 
@@ -29,7 +27,7 @@ ORPHAN = "orphan"
 
 
 class Deletion:
-    """The verbs that end objects."""
+    """The deleting verbs."""
 
     def __init__(self, state: State, reads: Reads) -> None:
         self._state = state
@@ -38,9 +36,9 @@ class Deletion:
     def delete(
         self, caller: Caller, target: Target, options: DeleteOptions, *, judged: bool = True
     ) -> Outcome:
-        """Delete one object: a Status when it is gone, the object when something still holds it.
+        """Delete an object; return a Status, or the object while it is terminating.
 
-        `judged` says whether admission hears of it; an eviction was judged as what it is.
+        An eviction has passed admission already and sets `judged` to False.
         """
         _check_policy(options)
         warnings: dict[str, None] = {}  # each once, in order
@@ -51,13 +49,13 @@ class Deletion:
     def delete_collection(
         self, caller: Caller, target: Target, chosen: ListOptions, options: DeleteOptions
     ) -> ListResult:
-        """Delete one by one what a selection matches; return it as it was before."""
+        """Delete the selected objects and return their previous state."""
         _check_policy(options)
         found = self._reads.list(target, chosen)
         for object_ in found.items:
             metadata = object_["metadata"]
             one = replace(target, name=metadata["name"], namespace=metadata.get("namespace", ""))
-            # Admission hears of each object, without its name, as the real server does it.
+            # As on a real server, admission is called for each object, without its name.
             review = self._review(caller, replace(one, name=""), options)
             try:
                 self._ended(one, options, review)
@@ -85,7 +83,7 @@ class Deletion:
         options: DeleteOptions,
         warn: Callable[[str], None] = lambda _: None,
     ) -> Review:
-        """Return the question to admission about the deletion of an object."""
+        """Return a function that runs validating admission on a deletion."""
         admission = self._state.admission
         if admission is None:
             return _unheard
@@ -119,7 +117,7 @@ class Deletion:
     def _removed(self, kind: Kind, stored: Json, marked: Json, review: Review) -> Json | None:
         store, key = self._state.store, collection_of(kind.resource)
         if kind.resource.kind == "Pod":
-            # A Pod is seen to die before it is gone, and its end is judged once more.
+            # A Pod gets a MODIFIED event and a second admission call before it is removed.
             put = store.put(key, marked, stored)
             if put is None:
                 return None

@@ -1,11 +1,8 @@
-"""What a node's disks say, without needing a disk of that size.
+"""A node's emulated filesystems, of any size.
 
-A node has one filesystem for kubelet and the cache unless a second one is placed under a folder of
-it. Sizes are free to choose; what is taken is the bytes that really lie in the cache, plus other
-data that a test sets with `fill`. So a collection that removes trees really lowers the usage. Syncs
-reach the real disk and are written down in order; a test can make them fail.
-
-`EmulatedDisk` satisfies the implementation's port of the same name structurally.
+A node has one filesystem unless `place` adds another. Usage is the real size of the cache plus
+other data set with `fill`, so removing trees lowers it. Syncs reach the real disk, are logged in
+order, and can be made to fail. `EmulatedDisk` structurally matches the product's disk port.
 """
 
 from __future__ import annotations
@@ -21,7 +18,7 @@ DEFAULT_SIZE_BYTES = 100 * 2**30
 
 @dataclass(frozen=True, slots=True)
 class EmulatedUsage:
-    """A filesystem's size and what is taken of it."""
+    """A filesystem's size and usage."""
 
     total_bytes: int
     used_bytes: int
@@ -29,7 +26,7 @@ class EmulatedUsage:
 
 @dataclass(slots=True)
 class _Filesystem:
-    """A filesystem that begins at `root`; `other_bytes` is what does not lie in the cache."""
+    """A filesystem mounted at `root`; `other_bytes` is its usage outside the cache."""
 
     root: Path
     device: str
@@ -47,7 +44,7 @@ class _Failure:
 
 @dataclass(frozen=True, slots=True)
 class Sync:
-    """One sync that was asked for: `sync_file` or `sync_directory`, of what, with what luck."""
+    """One call of `sync_file` or `sync_directory`."""
 
     operation: str
     path: Path
@@ -55,7 +52,7 @@ class Sync:
 
 
 def unchanged(error: OSError) -> Exception:
-    """Return the error itself: what the emulator raises when nobody asks for another class."""
+    """The default `translate`: raise the OSError itself."""
     return error
 
 
@@ -86,7 +83,7 @@ class EmulatedDisk:
         self._failures: list[_Failure] = []
         self._lock = threading.Lock()
 
-    # what the port asks
+    # the port
 
     def usage(self, path: Path) -> EmulatedUsage:
         """Return the usage of the filesystem that holds a path."""
@@ -110,10 +107,10 @@ class EmulatedDisk:
         """Make a directory's entries durable on the real disk."""
         self._sync("sync_directory", path, os.O_RDONLY | os.O_DIRECTORY)
 
-    # what a test sets; `path` chooses a filesystem, the cache's unless told otherwise
+    # for tests; `path` selects a filesystem, by default the cache's
 
     def fill(self, percent: float, path: Path | None = None) -> None:
-        """Let other data take so much that the filesystem's usage is `percent` of its size now.
+        """Add other data until the filesystem's usage is `percent` of its size.
 
         Raises:
             ValueError: when the cache already takes more.
@@ -133,7 +130,7 @@ class EmulatedDisk:
             self._holding(path or self._cache_root).total_bytes = total_bytes
 
     def place(self, root: Path, device: str, total_bytes: int = DEFAULT_SIZE_BYTES) -> None:
-        """Let a filesystem of its own begin at a folder."""
+        """Add a separate filesystem at a folder."""
         with self._lock:
             self._filesystems.append(_Filesystem(root, device, total_bytes))
 
@@ -145,8 +142,7 @@ class EmulatedDisk:
         below: Path = Path("/"),
         times: int | None = None,
     ) -> None:
-        """Let `usage`, `sync_file` or `sync_directory` fail below a folder, so many times or until
-        `heal`.
+        """Fail `usage`, `sync_file` or `sync_directory` below a folder, `times` or until `heal`.
 
         Raises:
             ValueError: for another operation.
@@ -159,12 +155,12 @@ class EmulatedDisk:
             self._failures.append(_Failure(operation, error_number, below, times))
 
     def heal(self) -> None:
-        """Forget every failure that was asked for."""
+        """Remove all injected failures."""
         with self._lock:
             self._failures.clear()
 
     def _holding(self, path: Path) -> _Filesystem:
-        """Return the filesystem that begins nearest above a path; the first for any other path."""
+        """Return the filesystem that contains a path, by default the first."""
         above = [f for f in self._filesystems if path.absolute().is_relative_to(f.root)]
         return max(above, key=lambda f: len(f.root.parts), default=self._filesystems[0])
 
@@ -197,7 +193,7 @@ class EmulatedDisk:
             self.syncs.append(sync)
 
     def _planned(self, operation: str, path: Path) -> OSError | None:
-        """Return the failure that a test asked for, and count it."""
+        """Return the injected failure for an operation, and count it."""
         with self._lock:
             for failure in self._failures:
                 if failure.operation == operation and path.absolute().is_relative_to(failure.below):
@@ -211,9 +207,7 @@ class EmulatedDisk:
 
 
 def _taken_bytes(path: Path) -> tuple[int, int]:
-    """Return a file's inode and what it takes: its size, or its blocks while sparse; 0 when it has
-    gone.
-    """
+    """Return a file's inode and usage: its size, less if it is sparse, 0 if it is gone."""
     try:
         facts = path.lstat()
     except OSError:

@@ -1,8 +1,6 @@
-"""What the API server says no with: Status objects, worded as the real server words them.
+"""Status errors, worded like the real server's.
 
-One exception carries them all; `api_server` turns it into an HTTP answer, `client` lets it
-through. The names in a Status differ by case: NotFound, AlreadyExists and Conflict name the
-plural resource, Invalid names the kind.
+NotFound, AlreadyExists and Conflict name the plural resource, Invalid names the kind.
 """
 
 from __future__ import annotations
@@ -23,10 +21,8 @@ INCOMPLETE = (
 class ApiError(Exception):
     """A Status with status Failure.
 
-    Args:
-        status: the Status object. retry_after_seconds: for the Retry-After header, 0 for none.
-        warnings: warnings that came up before the failure. plain: the server answers the text
-        `404 page not found` instead of the Status: nothing is served there.
+    `retry_after_seconds` becomes the Retry-After header. With `plain` the server sends the text
+    `404 page not found` instead of the Status.
     """
 
     def __init__(
@@ -45,7 +41,6 @@ class ApiError(Exception):
 
     @property
     def code(self) -> int:
-        """Return the HTTP status."""
         return int(self.status.get("code", 500))
 
     @property
@@ -55,13 +50,12 @@ class ApiError(Exception):
 
     @property
     def message(self) -> str:
-        """Return the sentence."""
         return str(self.status.get("message", ""))
 
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """One thing that is wrong with an object: the field, the reason, and what is said of it."""
+    """One field error."""
 
     field: str
     reason: str
@@ -82,17 +76,14 @@ def shown(value: Any) -> str:
 
 
 def required(field: str, detail: str = "") -> Cause:
-    """A field that must be there is not."""
     return Cause(field, "FieldValueRequired", "Required value" + (f": {detail}" if detail else ""))
 
 
 def invalid_value(field: str, value: Any, detail: str) -> Cause:
-    """A field has a value that it cannot have."""
     return Cause(field, "FieldValueInvalid", f"Invalid value: {shown(value)}: {detail}")
 
 
 def not_supported(field: str, value: Any, allowed: Sequence[str]) -> Cause:
-    """A field has a value outside its list."""
     listed = ", ".join(shown(one) for one in allowed)
     return Cause(
         field,
@@ -102,17 +93,14 @@ def not_supported(field: str, value: Any, allowed: Sequence[str]) -> Cause:
 
 
 def type_invalid(field: str, kind: str, detail: str) -> Cause:
-    """A field has another JSON type than its schema says."""
     return Cause(field, "FieldValueTypeInvalid", f"Invalid value: {shown(kind)}: {detail}")
 
 
 def refused_field(field: str, detail: str) -> Cause:
-    """A field may not be set or changed."""
     return Cause(field, "FieldValueForbidden", f"Forbidden: {detail}")
 
 
 def duplicate(field: str, value: Any) -> Cause:
-    """A list that is a set or a map repeats a key."""
     return Cause(field, "FieldValueDuplicate", f"Duplicate value: {shown(value)}")
 
 
@@ -163,14 +151,14 @@ def already_exists(resource: Resource, name: str) -> ApiError:
 
 
 def conflict(group: str, kind: str, name: str, text: str) -> ApiError:
-    """409: the write does not fit. `kind` is a plural, or a Kind for preconditions."""
+    """409: a conflict. `kind` is a plural, or a Kind for preconditions."""
     qualified = f"{kind}.{group}" if group else kind
     message = f"Operation cannot be fulfilled on {qualified} {shown(name)}: {text}"
     return failure(409, "Conflict", message, details_of(group, kind, name))
 
 
 def modified(resource: Resource, name: str) -> ApiError:
-    """409: the object moved on since the caller read it."""
+    """409: the resourceVersion is stale."""
     text = (
         "the object has been modified; please apply your changes to the latest version and try "
         "again"
@@ -179,7 +167,7 @@ def modified(resource: Resource, name: str) -> ApiError:
 
 
 def invalid(group: str, kind: str, name: str, causes: Sequence[Cause]) -> ApiError:
-    """422: the object is wrong, and here is everything that is wrong with it."""
+    """422: validation failed."""
     sentences = list(dict.fromkeys(cause.sentence() for cause in causes))
     listed = sentences[0] if len(sentences) == 1 else "[" + ", ".join(sentences) + "]"
     qualified = f"{kind}.{group}" if group else kind
@@ -193,7 +181,7 @@ def bad_request(message: str) -> ApiError:
 
 
 def forbidden(resource: Resource, name: str, text: str, causes: Sequence[Json] = ()) -> ApiError:
-    """403 by admission: the caller may do such things, but not this one."""
+    """403 from admission."""
     details = details_of(resource.group, resource.plural, name)
     if causes:
         details["causes"] = list(causes)
@@ -202,7 +190,7 @@ def forbidden(resource: Resource, name: str, text: str, causes: Sequence[Json] =
 
 
 def access_denied(access: Access, reason: str = "") -> ApiError:
-    """403 by authorization, in the sentence that names user, verb, resource and scope."""
+    """403 from authorization."""
     user = f"User {shown(access.caller.name)} cannot {access.verb}"
     tail = f": {reason}" if reason else ""
     if access.path:
@@ -234,17 +222,17 @@ def not_allowed(resource: Resource, verb: str) -> ApiError:
 
 
 def not_emulated(what: str) -> ApiError:
-    """501: a real server has this, the emulator has not."""
+    """501: a feature of the real server that is not emulated."""
     return failure(501, "NotImplemented", f"the emulator does not implement {what}", {})
 
 
 def expired(message: str) -> ApiError:
-    """410: the version asked for is no longer kept."""
+    """410: the resourceVersion has been compacted."""
     return failure(410, "Expired", message)
 
 
 def version_ahead(asked: int, current: int) -> ApiError:
-    """504: the version asked for has not come within the server's patience."""
+    """504: the resourceVersion is in the future."""
     cause = {"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}
     message = f"Timeout: Too large resource version: {asked}, current: {current}"
     error = failure(504, "Timeout", message, {"causes": [cause], "retryAfterSeconds": 1})

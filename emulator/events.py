@@ -1,9 +1,8 @@
-"""Events as Kubernetes' own components record them: counted, aggregated and limited.
+"""An event recorder with client-go's deduplication, aggregation and rate limit.
 
-The same event again raises the count of the first one. Ten events about one object that differ
-only in their message become one that says "combined from similar events" and shows the latest.
-And one source may write 25 events about one object, then one every five minutes: what is more is
-dropped. All three decide how a long series of changing progress messages looks in a cluster.
+A repeated event increments the count of the first. Ten events about one object that differ only in
+their message are combined into one. A source may write 25 events per object, then one every five
+minutes. This decides how a series of progress messages looks in a cluster.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ Key = tuple[str, ...]
 
 @dataclass(slots=True)
 class _Similar:
-    """Messages of events that are alike but for the message, while they keep coming."""
+    """The recent messages of events that are otherwise equal."""
 
     messages: list[str] = field(default_factory=list)
     latest: float = float("-inf")
@@ -36,7 +35,7 @@ class _Similar:
 
 @dataclass(slots=True)
 class _Allowance:
-    """How many more events one source may write about one object."""
+    """The token bucket of one source and object."""
 
     left: float
     since: float
@@ -46,7 +45,7 @@ class Recorder:
     """Writes one component's events."""
 
     def __init__(self, client: Client, clock: Clock, component: str, host: str = "") -> None:
-        """Write as a component, on a host if it has one."""
+        """`component` and `host` are the source of the events."""
         self._client = client
         self._clock = clock
         self._source = {"component": component, **({"host": host} if host else {})}
@@ -57,15 +56,13 @@ class Recorder:
         self._allowances: dict[str, _Allowance] = {}
 
     def normal(self, obj: Json, reason: str, message: str, field_path: str = "") -> None:
-        """Record that something went as it should."""
         self._record("Normal", self._reference(obj, field_path), reason, message)
 
     def warning(self, obj: Json, reason: str, message: str, field_path: str = "") -> None:
-        """Record that something went wrong."""
         self._record("Warning", self._reference(obj, field_path), reason, message)
 
     def _reference(self, obj: Json, field_path: str) -> Json:
-        """Return what an event says about its object; one about a Node gives its name as uid."""
+        """Return an event's involvedObject."""
         metadata = obj["metadata"]
         parts = {
             "apiVersion": obj.get("apiVersion", "v1"),
@@ -97,7 +94,7 @@ class Recorder:
                 else:
                     self._written[key] = self._write(kind, about, reason, message)
             except ApiError:
-                # The namespace is going, or the server does not answer: an event is not worth more.
+                # Events are best effort; the namespace may be terminating.
                 self._written.pop(key, None)
 
     def _combined(self, alike: Key, message: str, now: float) -> tuple[Key, str]:

@@ -1,8 +1,4 @@
-"""Removes the folders that a cluster leaves behind, whoever runs it.
-
-A published model's folders are read-only, and only root removes what lies in such a folder as it
-is.
-"""
+"""Removes a cluster's folder without root, although published trees are read-only."""
 
 from __future__ import annotations
 

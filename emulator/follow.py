@@ -1,4 +1,4 @@
-"""Follows objects as a controller does: list, watch, and both again at a break."""
+"""An informer (list, watch, relist) and a base class for controllers that use it."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ from emulator.contracts import Clock, Json, ListOptions, Target, copied
 
 
 class Follower:
-    """Tells, on its own thread, what happens to the objects of one kind.
+    """Calls `seen` with the event type and the object, on its own thread.
 
-    `seen` gets ADDED, MODIFIED or DELETED and the object. After a break it gets what changed
-    meanwhile, too: objects that are gone as DELETED in their last known state.
+    After a relist it reports the differences, deleted objects in their last known state.
     """
 
     def __init__(
@@ -28,7 +27,6 @@ class Follower:
         namespace: str = "",
         fields: str = "",
     ) -> None:
-        """Follow a kind, as apiVersion and kind; `start` begins."""
         self._client = client
         self._kind = kind
         self._seen = seen
@@ -42,12 +40,12 @@ class Follower:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self, before: Callable[[Mapping[str, Json]], None] | None = None) -> None:
-        """Begin; `before` gets the first list by uid before any of it is told."""
+        """Start; `before` gets the first list, by uid, ahead of any event."""
         self._before = before
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop telling, and wait for the thread."""
+        """Stop and join the thread."""
         with self._lock:
             self._stopped = True
             watch = self._watch
@@ -63,7 +61,7 @@ class Follower:
                 self._tell(kind, obj)
 
     def _open(self) -> Watch | None:
-        """List, tell what is new, and open a watch from there; None when stopped."""
+        """List, report the differences and open a watch; return None when stopped."""
         api_version, kind = self._kind
         target = Target(self._client.api.resource_of(api_version, kind), self._namespace)
         page = self._client.api.list(target, ListOptions(field_selector=self._fields))
@@ -79,7 +77,7 @@ class Follower:
             return self._watch
 
     def _compare(self, found: Mapping[str, Json]) -> None:
-        """Tell what differs between what is known and a complete list."""
+        """Report the differences between the cache and a full list."""
         if self._before is not None:
             self._before(found)
             self._before = None
@@ -102,10 +100,10 @@ class Follower:
 
 
 class FollowingController(ABC):
-    """Acts, on a thread of its own, when something it follows has changed or its time has come."""
+    """Reconciles on its own thread after informer events and at requested times."""
 
     def __init__(self, clock: Clock, name: str, *followers: Follower) -> None:
-        """`start` begins. Followers call `_wake`, and whoever calls it holds `_condition`."""
+        """Event handlers call `_wake` while holding `_condition`."""
         self._clock = clock
         self._condition = threading.Condition()
         self._news = self._stopped = False
@@ -113,13 +111,11 @@ class FollowingController(ABC):
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
-        """Begin to act."""
         for follower in self._followers:
             follower.start()
         self._thread.start()
 
     def stop(self) -> None:
-        """Act no more."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()
@@ -144,4 +140,4 @@ class FollowingController(ABC):
 
     @abstractmethod
     def _act(self) -> float | None:
-        """Do what is to be done now; return when to look again though nothing changes."""
+        """Reconcile; return the monotonic time of the next resync, if any."""

@@ -1,4 +1,4 @@
-"""What a GPU node looks like to the API: labels and resources that its add-ons would put there."""
+"""The labels and resources that add-ons put on a GPU node."""
 
 from __future__ import annotations
 

@@ -34,7 +34,6 @@ class Headers:
         return list(self._values.get(name.lower(), ()))
 
     def items(self) -> Iterator[tuple[str, str]]:
-        """Yield the fields as they came."""
         return iter(self._pairs)
 
     def __contains__(self, name: str) -> bool:
@@ -68,7 +67,6 @@ class FileSlice:
     length: int
 
     def close(self) -> None:
-        """Close the file."""
         self.file.close()
 
 
@@ -77,7 +75,7 @@ Body: TypeAlias = bytes | Iterator[bytes] | FileSlice | Callable[[socket.socket]
 
 @dataclass(slots=True)
 class Response:
-    """An answer.
+    """An HTTP response.
 
     An iterator is sent in chunks, or as it is when the headers name a Content-Length. It may raise
     ConnectionResetError or ConnectionAbortedError to break the connection off, with a reset or
@@ -140,7 +138,7 @@ def _exactly(reader: BinaryIO, size: int) -> bytes:
 
 
 def send_response(connection: socket.socket, request: Request, response: Response) -> Iterator[int]:
-    """Send an answer; yield the size of each piece of its body that has left."""
+    """Send a response; yield the size of each piece of the body once it is sent."""
     body, fields = response.body, list(response.headers)
     if callable(body):
         body(connection)

@@ -1,4 +1,4 @@
-"""A small threaded HTTP/1.1 server, plain or TLS, for clients that mean well.
+"""A small threaded HTTP/1.1 server, plain or TLS, for trusted clients: it has no limits.
 
 Each connection has a thread, on which its TLS handshake happens too. The API server, the hubs, the
 proxy and the control endpoint stand on it.
@@ -143,7 +143,7 @@ class Server:
             connection.close()
 
     def _answer(self, connection: socket.socket, request: Request) -> bool:
-        """Answer one request; return whether the connection lives on."""
+        """Handle one request; return whether to keep the connection."""
         try:
             response = self._handler(request)
         except Exception:  # noqa: BLE001 - a handler's fault is an answer, never a dead thread

@@ -1,16 +1,12 @@
-"""Mount tables of emulated nodes: one that is only a table, and the kernel's own in a private
-namespace.
+"""A node's mount table: emulated, or the kernel's in a private mount namespace.
 
-The emulated table needs no rights: a bind is a line in it, the target stays an empty folder on the
-real disk, and whoever wants to see through the mount (`cluster.Node.read_file`) asks the table
-where it leads. Like the kernel's it stacks, it outlives the process that mounted, and it knows
-nothing of who mounted.
+The emulated table needs no privileges. A target stays an empty folder, and `Node.read_file`
+resolves it through the table. Like the kernel's, its mounts stack and outlive the plugin.
 
-The kernel's table is for root. Before the first bind the calling thread leaves for a mount
-namespace of its own, which threads it starts inherit and which vanishes with the process: nothing
-is left behind on the machine.
+The kernel's table needs root. The calling thread enters a new mount namespace, which its later
+threads inherit and which ends with the process.
 
-Both satisfy the implementation's port of the same name structurally.
+Both structurally match the product's mount port.
 """
 
 from __future__ import annotations
@@ -33,7 +29,7 @@ Translate = Callable[[OSError], Exception]
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """One line of a mount table: where it is, which part of which device it shows, and how."""
+    """One entry of a mount table."""
 
     target: Path
     root: str
@@ -45,7 +41,6 @@ class MountTable:
     """The mount table of one node, kept in memory."""
 
     def __init__(self, disk: EmulatedDisk, *, translate: Translate = unchanged) -> None:
-        """Start with nothing mounted; `translate` turns an OSError into what the user expects."""
         self._disk = disk
         self._translate = translate
         self._mounts: list[Mount] = []
@@ -62,7 +57,6 @@ class MountTable:
         self.bind(source, target, read_only=True)
 
     def bind(self, source: Path, target: Path, *, read_only: bool) -> None:
-        """Bind a folder at another one."""
         try:
             self._may_fail()
             for folder in (source, target):
@@ -107,8 +101,7 @@ class NodeKernelMounts:
     """The kernel's mounts below one node's folder. Linux and root only."""
 
     def __init__(self, root: Path, *, translate: Translate = unchanged) -> None:
-        """Look at mounts below `root`, and enter a private mount namespace if the caller is not in
-        one.
+        """Track the mounts below `root`, entering a private mount namespace if needed.
 
         Raises:
             PermissionError: without the right to mount.
@@ -147,7 +140,6 @@ class NodeKernelMounts:
                 raise self._translate(error) from error
 
     def seen_at(self, target: Path) -> Mount | None:
-        """Return the topmost mount on a target."""
         return topmost(self.table(), target.resolve())
 
 

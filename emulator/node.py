@@ -1,7 +1,6 @@
-"""One emulated machine: its folders, its disk, its mounts, its kubelet, and a look into its Pods.
+"""An emulated node: folders, disk, mounts and kubelet.
 
-Everything a node has lies in one private folder. Unix sockets, whose paths the kernel limits to 107
-bytes, lie in it too: a name that makes them longer is refused at once.
+Its unix sockets are in its folder, so a name that makes their paths exceed 107 bytes is rejected.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ ALLOCATABLE = {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "900Gi", "po
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """What a new node is to be like."""
+    """The options of `Cluster.add_node`."""
 
     allocatable: Mapping[str, str] = field(default_factory=dict)  # on top of cpu, memory and Pods
     disk_bytes: int = DEFAULT_SIZE_BYTES
@@ -41,10 +40,9 @@ class NodeOptions:
 
 
 class PodMount:
-    """What a container sees where one of its CSI volumes is mounted."""
+    """A container's view of a mounted CSI volume."""
 
     def __init__(self, folder: Path, *, read_only: bool) -> None:
-        """Look at a folder of the real disk, as through a mount of it."""
         self._folder = folder
         self._read_only = read_only
 
@@ -86,11 +84,7 @@ class Node:
         disk: EmulatedDisk,
         mounts: MountTable | NodeKernelMounts,
     ) -> None:
-        """Make the node's folders; `start_kubelet` brings it to life.
-
-        Raises:
-            ValueError: the folder's path is so long that sockets in it cannot be.
-        """
+        """Create the node's folders. Raises ValueError if its socket paths would be too long."""
         self.name = facts.name
         self.address = facts.address
         self.kubelet_dir = folder / "kubelet"
@@ -116,7 +110,6 @@ class Node:
 
     @property
     def plugins_registry(self) -> Path:
-        """Return the folder in which kubelet looks for registration sockets."""
         return self.kubelet_dir / "plugins_registry"
 
     @property
@@ -129,7 +122,7 @@ class Node:
         return self._kubelet.configz() if self._kubelet is not None else None
 
     def start_kubelet(self) -> None:
-        """Start kubelet, unless it runs; a machine that was taken away is back with it."""
+        """Start kubelet unless it is running; this also brings back a removed node."""
         self.removed = False
         if self._kubelet is None:
             machine = Machine(
@@ -173,7 +166,7 @@ class Node:
         self._deadlines.shorten(method, seconds, times)
 
     def remove(self) -> None:
-        """Take the machine away: kubelet ends and the Node object is deleted."""
+        """Stop kubelet and delete the Node object."""
         self.stop_kubelet()
         self.removed = True
         administrator = Client(self._client.api)

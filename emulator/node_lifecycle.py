@@ -1,4 +1,4 @@
-"""What becomes of nodes that fall silent, and of the Pods on them.
+"""The node lifecycle controller, taint eviction and Pod garbage collection.
 
 A ready node loses the taint it began with. A node whose Lease has not been renewed for forty
 seconds, four heartbeats, becomes Unknown, gets the unreachable taints, and its Pods stop being
@@ -99,7 +99,7 @@ class NodeLifecycle(FollowingController):
         return min((t for t in times if t is not None), default=None)
 
     def _look_after(self, node: Json, pods: list[Json], nodes: dict[str, Json]) -> float | None:
-        """Bring a node's taints, and its Pods, up to its state; return when to look again."""
+        """Reconcile a node's taints and Pods; return when to check again."""
         name = node["metadata"]["name"]
         there = [
             p for p in pods if p["spec"].get("nodeName") == name and not predicates.finished(p)
@@ -119,7 +119,7 @@ class NodeLifecycle(FollowingController):
         return min(times, default=None)
 
     def _lose(self, node: Json, pods: list[Json]) -> None:
-        """Write down that nothing is known of a node any more."""
+        """Set a node's conditions to Unknown and its Pods to not ready."""
         now = time(self._clock.now())
 
         def unknown(current: Json) -> None:
@@ -146,7 +146,7 @@ class NodeLifecycle(FollowingController):
             self._node_events.warning(pod, "NodeNotReady", "Node is not ready")
 
     def _taint(self, node: Json, wanted: list[tuple[str, str]]) -> None:
-        """Let a node have exactly these of our taints, and all of other people's."""
+        """Set the not-ready and unreachable taints, keeping all others."""
         taints = node["spec"].get("taints") or []
         kept = [t for t in taints if t["key"] not in _OURS or (t["key"], t["effect"]) in wanted]
         have = {(t["key"], t["effect"]) for t in kept}
@@ -194,7 +194,7 @@ class NodeLifecycle(FollowingController):
         return None
 
     def _collect(self, pod: Json, nodes: dict[str, Json]) -> float | None:
-        """Delete a Pod for good whose node is gone for a while; return when that will be."""
+        """Force-delete a Pod whose node has been missing long enough, or return when to."""
         uid, name = pod["metadata"]["uid"], pod["spec"].get("nodeName")
         if not name or name in nodes:
             self._missing.pop(uid, None)
@@ -239,10 +239,7 @@ class NodeLifecycle(FollowingController):
                 raise
 
     def _edit(self, obj: Json, change: Callable[[Json], None], *, status: bool) -> None:
-        """Edit an object, unless it is gone.
-
-        What was written is known at once, so that nothing is done twice before the watch tells.
-        """
+        """Update an object if it exists, and cache the result ahead of the watch event."""
         metadata, part = obj["metadata"], "status" if status else ""
         place = {"namespace": metadata.get("namespace", ""), "subresource": part}
         try:

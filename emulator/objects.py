@@ -1,9 +1,8 @@
-"""The store: what etcd and the watch cache are to a real server.
+"""The object store, in place of etcd and the watch cache.
 
-Every write takes the next version of one counter. A stored object is never changed again;
-whoever reads gets the very dict, so reads cost nothing. Writers compare and swap: they say which
-dict they started from. Each collection keeps its last changes, out of which watches are served,
-older lists are rebuilt, and whose end is the 410.
+Every write increments one resourceVersion. Stored objects are immutable and shared with readers;
+writers compare and swap. Each collection keeps its recent changes to serve watches and older lists;
+anything before them is 410.
 """
 
 from __future__ import annotations
@@ -76,7 +75,7 @@ class Change:
         self.events: dict[tuple[str, str], Event] = {}
 
     def departed(self) -> Json:
-        """Return what a watch that loses the object shows: the state before, at this version."""
+        """Return the object of a DELETED event: the previous state, at this version."""
         if self.type == "DELETED" or self.previous is None:
             return self.object
         return versioned(self.previous, self.version)
@@ -121,11 +120,11 @@ class ObjectCollection:
         self._listeners: dict[Interest, list[Listener]] = {}
 
     def listen(self, interest: Interest, listener: Listener) -> None:
-        """Tell a listener of changes; only of those that its interest meets before or after."""
+        """Subscribe to the changes whose old or new state matches `interest`."""
         self._listeners.setdefault(interest, []).append(listener)
 
     def unlisten(self, interest: Interest, listener: Listener) -> None:
-        """Tell a listener no more; one that is not told is no error."""
+        """Unsubscribe. Idempotent."""
         told = self._listeners.get(interest, [])
         if listener in told:
             told.remove(listener)
@@ -134,11 +133,10 @@ class ObjectCollection:
 
     @property
     def listener_count(self) -> int:
-        """Return how many listen."""
         return sum(map(len, self._listeners.values()))
 
     def note(self, change: Change) -> None:
-        """Keep a change and tell the listeners."""
+        """Record a change and notify the listeners."""
         self.moved = True
         self.changes.append(change)
         if len(self.changes) > self.history:
@@ -189,13 +187,13 @@ class ObjectStore:
         self._collections: dict[CollectionKey, ObjectCollection] = {}
 
     def open(self, key: CollectionKey) -> None:
-        """Begin a collection; one that is there stays as it is."""
+        """Create a collection unless it exists."""
         with self.lock:
             if key not in self._collections:
                 self._collections[key] = ObjectCollection(key, self.version, self._history)
 
     def drop(self, key: CollectionKey) -> None:
-        """End a collection; its listeners hear None."""
+        """Remove a collection; its listeners get None."""
         with self.lock:
             collection = self._collections.pop(key, None)
             if collection is not None:
@@ -206,7 +204,6 @@ class ObjectStore:
         return self._collections.get(key)
 
     def get(self, key: CollectionKey, namespace: str, name: str) -> Json | None:
-        """Return a stored object."""
         collection = self._collections.get(key)
         return collection.objects.get(f"{namespace}/{name}") if collection else None
 
@@ -257,7 +254,7 @@ class ObjectStore:
             return gone
 
     def rewrite(self, key: CollectionKey, change: Callable[[Json], Json]) -> None:
-        """Show every object of a collection otherwise, at the version it has: nobody wrote."""
+        """Transform all objects of a collection without new versions or events."""
         with self.lock:
             collection = self._collections.get(key)
             if collection is not None:
@@ -266,14 +263,14 @@ class ObjectStore:
                 }
 
     def compact(self) -> None:
-        """Forget every change: whoever is not up to date gets 410 Expired."""
+        """Drop the history: older resourceVersions get 410 Expired."""
         with self.lock:
             for collection in self._collections.values():
                 collection.changes.clear()
                 collection.oldest = self.version
 
     def begin_anew(self) -> None:
-        """Take every collection for one at rest, as a server does that has just started."""
+        """Mark all collections as unwritten, as after a server restart."""
         with self.lock:
             for collection in self._collections.values():
                 collection.moved = False

@@ -1,10 +1,7 @@
-"""Nodes that are objects alone: no machine, no kubelet, no thread; thousands of them cost little.
+"""Fake nodes: API objects without a kubelet or a thread, for tests with thousands of nodes.
 
-    cluster.paper_nodes.add("node-17", labels={"pool": "a"}, drivers=["model.csi.gpustack.ai"])
-
-Each has the Node, the CSINode and the Lease that its kubelet would have written, and its configz
-answers through the API server's node proxy. Nothing mounts on it. Its Lease is renewed when `renew`
-is called; a node whose Lease is not, is lost after forty seconds like any other.
+Each has a Node, a CSINode and a Lease, and serves configz through the node proxy. It mounts
+nothing. Without `renew` it becomes unreachable after forty seconds, like any node.
 """
 
 from __future__ import annotations
@@ -20,10 +17,9 @@ from emulator.node import ALLOCATABLE
 
 
 class PaperNode:
-    """One of them."""
+    """One fake node."""
 
     def __init__(self, objects: NodeObjects, address: str) -> None:
-        """Write nothing yet."""
         self.address = address
         self.objects = objects
 
@@ -33,17 +29,16 @@ class PaperNode:
 
 
 class PaperNodes:
-    """The paper nodes of one cluster, by name."""
+    """The fake nodes of one cluster, by name."""
 
     def __init__(self, api: Api, clock: Clock, version: str) -> None:
-        """Begin with none. `version` is kubelet's, such as v1.30.0."""
+        """`version` is kubelet's, such as v1.30.0."""
         self._api = api
         self._clock = clock
         self._version = version
         self._nodes: dict[str, PaperNode] = {}
 
     def get(self, name: str) -> PaperNode | None:
-        """Return a node, or None."""
         return self._nodes.get(name)
 
     def add(

@@ -1,4 +1,4 @@
-"""What a cluster looks like at one moment, for a person whose test has failed.
+"""A text summary of a cluster's state, for the output of a failed test.
 
     2026-01-01T00:01:00Z, version 214: 1 csidrivers, 2 nodes, 1 pods
     node node-1 Ready 127.20.1.1, drivers model.csi.example.io
@@ -31,7 +31,7 @@ _HUB_LINES = 60
 def lines(
     client: Client, nodes: Iterable[Node], hubs: Iterable[Hub], rules: Iterable[RequestRule]
 ) -> Iterator[str]:
-    """Yield the lines of a cluster's picture; `client` acts as its administrator."""
+    """Yield the summary's lines; `client` must be an administrator."""
     store = client.api.store
     counts = {
         resource.plural: len(store.all(resource.collection)) for resource in client.api.resources()

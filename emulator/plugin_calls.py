@@ -21,7 +21,7 @@ _ANSWERS: Final = {
 
 
 def method(channel: grpc.Channel, path: str) -> Any:
-    """Return what calls a method over a channel."""
+    """Return the stub of a method."""
     return channel.unary_unary(
         path,
         request_serializer=lambda request: request.SerializeToString(),

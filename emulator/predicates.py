@@ -36,7 +36,7 @@ def why_not(pod: Json, node: Json, pods_there: Sequence[Json]) -> list[str]:
 
 
 def selected(pod: Json, node: Json) -> bool:
-    """Say whether a Pod's node selector and required node affinity admit a node."""
+    """Return whether a Pod's node selector and required node affinity admit a node."""
     labels = node["metadata"].get("labels") or {}
     selector = pod["spec"].get("nodeSelector") or {}
     if any(labels.get(key) != value for key, value in selector.items()):
@@ -63,7 +63,7 @@ def toleration(pod: Json, taint: Json) -> Json | None:
 
 
 def unsupported(pod: Json) -> str:
-    """Name a demand of a Pod that this scheduler does not judge; empty when there is none."""
+    """Return the field of a scheduling constraint that is not emulated, or ""."""
     spec = pod["spec"]
     affinity = spec.get("affinity") or {}
     for kind in ("podAffinity", "podAntiAffinity"):
@@ -119,7 +119,7 @@ def requests(pod: Json) -> dict[str, Decimal]:
 
 
 def finished(pod: Json) -> bool:
-    """Say whether a Pod has ended and holds nothing of its node any more."""
+    """Return whether a Pod has ended and holds nothing of its node any more."""
     return pod.get("status", {}).get("phase") in {"Succeeded", "Failed"}
 
 
@@ -167,7 +167,7 @@ def _term(term: Json, node: Json) -> bool:
 
 
 def holds(expression: Json, facts: Mapping[str, str]) -> bool:
-    """Say whether labels, or fields, are as an expression of a selector wants them."""
+    """Return whether labels, or fields, are as an expression of a selector wants them."""
     value = facts.get(expression["key"])
     values = expression.get("values") or ()
     operator = expression["operator"]

@@ -23,7 +23,6 @@ _KNOWN = {"kubernetes", "nodes", "manual_clock", "seed"}
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Make the mark known."""
     text = (
         f"{_MARK}(kubernetes='1.30', nodes=1, manual_clock=False, seed=None): what the cluster of "
         "the `cluster` fixture is like"
@@ -33,7 +32,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
-    """Show what the cluster looks like below a test of it that has failed."""
+    """Add the cluster's dump to the report of a failed test."""
     report = yield
     found = getattr(item, "funcargs", {}).get("cluster")
     if report.when == "call" and report.failed and isinstance(found, Cluster):

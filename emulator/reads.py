@@ -40,14 +40,14 @@ _TOKEN_VERSION = "meta.k8s.io/v1"  # noqa: S105 - a format's name
 
 @dataclass(frozen=True, slots=True)
 class _ListStart:
-    """Where a list begins: at which version (None: now, whatever that is) and from which key on."""
+    """The resourceVersion (None: latest) and the key that a list starts at."""
 
     version: int | None
     start: str = ""
 
 
 class Reads:
-    """The reading verbs but watch."""
+    """The get and list verbs."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -199,7 +199,6 @@ def check_list_options(options: ListOptions, *, watch: bool) -> None:
 
 
 def list_options_fault(faults: Sequence[Cause]) -> ApiError:
-    """Return the 422 for list or watch parameters."""
     return invalid("meta.k8s.io", "ListOptions", "", faults)
 
 

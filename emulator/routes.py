@@ -1,4 +1,4 @@
-"""What a request's path says: which resource, which object, which verb, or a path outside them."""
+"""Parses a request line into resource, name and verb."""
 
 from __future__ import annotations
 

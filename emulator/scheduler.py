@@ -1,9 +1,7 @@
-"""Binds Pods to nodes.
+"""The scheduler: binds each pending Pod to the fitting node with the fewest Pods.
 
-Every Pod without a node is weighed against every node by `predicates`; of those that fit, the one
-with the fewest Pods takes it, the first by name among equals. A Pod that fits nowhere gets the
-condition and the event of the real scheduler, and is weighed again whenever a node, or a Pod that
-takes up room, changes.
+Ties go by name. An unschedulable Pod gets the real scheduler's condition and event, and is retried
+when a node or a Pod changes.
 """
 
 from __future__ import annotations
@@ -85,7 +83,7 @@ class Scheduler(FollowingController):
             self._client.bind(metadata["namespace"], metadata["name"], node)
         except ApiError:
             return  # it went, or somebody else was faster; what is true now comes by the watch
-        # The watch will tell the same; until then nobody else may be given this room.
+        # Count the Pod against the node before the watch event arrives.
         pod["spec"]["nodeName"] = node
         text = f"Successfully assigned {metadata['namespace']}/{metadata['name']} to {node}"
         self._recorder.normal(pod, "Scheduled", text)
@@ -113,7 +111,7 @@ class Scheduler(FollowingController):
 
 
 def _waits(pod: Json) -> bool:
-    """Say whether a Pod is ours to place, and not placed yet."""
+    """Return whether a Pod is ours to place, and not placed yet."""
     spec = pod["spec"]
     return (
         not spec.get("nodeName")

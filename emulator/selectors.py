@@ -1,7 +1,4 @@
-"""Label and field selectors: read once, matched often.
-
-The errors are the server's, word for word: people recognise them.
-"""
+"""Label and field selectors, with the real server's error messages."""
 
 from __future__ import annotations
 
@@ -32,7 +29,7 @@ class Selection:
         return bool(self.labels or self.fields)
 
     def matches(self, object_: Json, fields: Mapping[str, str] | None = None) -> bool:
-        """Say whether an object is selected; `fields`, if known, are its selectable ones."""
+        """Return whether an object is selected; `fields`, if known, are its selectable ones."""
         labels = object_["metadata"].get("labels") or {}
         if not all(test(labels) for test in self.labels):
             return False
@@ -44,7 +41,7 @@ class Selection:
 
     @property
     def interest(self) -> Interest:
-        """Return the one field value without which nothing is selected, if it is a common one."""
+        """Return the indexed field value that the selector requires, if any."""
         wanted = ((name, value) for name, value, equal in self.fields if equal)
         return next((one for one in wanted if one[0] in SELECTED_BY), EVERYTHING)
 
@@ -86,7 +83,7 @@ def label_tests(text: str) -> list[Test]:
 
 
 class _Labels:
-    """Reads requirements off a row of words and symbols."""
+    """The label selector parser."""
 
     def __init__(self, text: str) -> None:
         self._words = _TOKEN.findall(text)
@@ -101,7 +98,6 @@ class _Labels:
         return word
 
     def requirements(self) -> list[Test]:
-        """Return one test for each requirement."""
         tests: list[Test] = []
         if not self._words:
             return tests

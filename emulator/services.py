@@ -1,10 +1,8 @@
-"""Where a Service leads, and the TLS call to the program behind it.
+"""Resolves Services and connects to them with TLS, for webhooks and extension servers.
 
-The API server itself calls two kinds of program: webhooks, and the servers of aggregated APIs. Both
-name a Service. It is looked up like the cluster's own network would: a route that was registered
-for it, an ExternalName, or the first address of its Endpoints. The certificate must be valid for
-`NAME.NAMESPACE.svc` in either case. What goes wrong is worded as a Go program words it, because
-that is what people read in conditions and messages.
+A Service resolves to its route, its ExternalName, or the first address of its Endpoints. The
+certificate must be valid for `NAME.NAMESPACE.svc`. Errors are worded like Go's, because they appear
+in conditions and messages.
 """
 
 from __future__ import annotations
@@ -32,11 +30,11 @@ HOP_BY_HOP = frozenset(
 
 
 class ServiceFault(Exception):
-    """A Service that leads nowhere; the text says why."""
+    """A Service cannot be resolved."""
 
 
 class Routes(MutableMapping[tuple[str, str], tuple[str, int]]):
-    """What stands in for Services: (namespace, name) to (host, port). Tells who listens."""
+    """Replaces the endpoints of Services: (namespace, name) to (host, port)."""
 
     def __init__(self) -> None:
         """Start empty; `listeners` are called after each change, on the thread that made it."""
@@ -112,7 +110,7 @@ def connect(
     """Return an open TLS connection, to be closed by the caller. Raises OSError."""
     connection = http.client.HTTPConnection(address.server_name, address.port)
     plain = socket.create_connection((address.host, address.port), timeout_seconds)
-    # A body follows its head at once, instead of waiting until the other end has acknowledged that.
+    # Send the body without waiting for the ACK of the headers.
     plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     try:
         connection.sock = trust.wrap_socket(plain, server_hostname=address.server_name)

@@ -1,4 +1,4 @@
-"""What the verbs share: the clock, the store, the kinds, access and admission."""
+"""The state that all verbs share: clock, store, kinds, authorizer and admission."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ _ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 
 
 class State:
-    """One server's state. It has no behaviour of its own beyond looking things up."""
+    """One API server's state."""
 
     def __init__(self, clock: Clock, seed: int | None = None) -> None:
-        """`seed` is one of uids and generated names, for a test that wants them always the same."""
+        """`seed` makes uids and generated names reproducible."""
         # Names and uids need no secrecy, and a test may want the same ones twice.
         self._random = random.Random()  # noqa: S311
         self._seed = seed
@@ -56,7 +56,7 @@ class State:
             self.store.open(collection_of(kind.resource))
 
     def authorize(self, access: Access) -> None:
-        """Ask the authorizer. Raises ApiError 403 in the server's own sentence when it says no."""
+        """Raise ApiError 403 unless the request is authorized."""
         for listener in self.listeners:
             listener(access)
         if self.authorizer is None:
@@ -83,11 +83,7 @@ class State:
         return "".join(self._draw(f"suffix {of}").choices(_ALPHABET, k=5))
 
     def _draw(self, what: str) -> random.Random:
-        """Return where to draw from.
-
-        With a seed, threads that do things at the same moment must not take each other's numbers,
-        so each subject has numbers of its own.
-        """
+        """Return a generator; with a seed, one per subject, so thread order does not matter."""
         if self._seed is None:
             return self._random
         with self.store.lock:
@@ -95,7 +91,6 @@ class State:
             return random.Random(f"{self._seed} {what} {self._draws[what]}")  # noqa: S311 - no secret
 
     def lookup(self, key: CollectionKey, namespace: str, name: str) -> Json | None:
-        """Return a stored object, or None."""
         return self.store.get(key, namespace, name)
 
     def stored(self, target: Target) -> Json:

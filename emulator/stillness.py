@@ -1,10 +1,9 @@
-"""When a process has come to rest, judged from outside its threads.
+"""Detects that all other threads of the process are idle.
 
-A thread is at rest when it is not runnable and has burnt no CPU time since the look before. Work
-that one thread hands to another, through a socket for instance, shows at any instant: the kernel
-marks the receiver runnable before the sender goes on. Only a thread that waits for the
-interpreter's lock does not show, and whoever looks lets go of that lock; such a thread then shows
-by the CPU time it burns.
+A thread is idle when it is not runnable and has used no CPU time since the previous check. A
+handover, for example through a socket, is always visible, because the kernel marks the receiver
+runnable before the sender continues. A thread that waits for the GIL is not runnable, but the check
+releases the GIL and then sees its CPU time.
 """
 
 from __future__ import annotations
@@ -40,15 +39,10 @@ def wait_for_rest(
     calm_seconds: float = 0.0,
     asleep: Callable[[], Collection[int]] = frozenset,
 ) -> bool:
-    """Wait, in real time, until nothing is busy and no other thread of the process runs.
+    """Wait in real time until `busy` is false and no other thread runs; return False on timeout.
 
-    Args:
-        busy: what the caller knows to be busy, asked before and after each look at the process.
-        calm_seconds: how long all must stay like this.
-        asleep: gives the native identifiers of threads that need no look, as `busy` knows of them.
-
-    Returns:
-        Whether it came to that within the caller's patience.
+    The process must stay idle for `calm_seconds`. `asleep` returns the native ids of threads that
+    `busy` already covers.
     """
     give_up = time.monotonic() + patience_seconds
     pause = _PAUSE_SECONDS
@@ -73,7 +67,7 @@ def step_aside() -> None:
 
 
 def _at_rest(busy: Callable[[], bool], asleep: Callable[[], Collection[int]], burnt: float) -> bool:
-    """Say whether nothing is busy, runs or wants to run, nor has since others had burnt so much."""
+    """Return whether nothing is busy or runnable and the CPU time has not grown."""
     return (
         _burnt_by_others() - burnt < _NOISE_SECONDS
         and not busy()
@@ -89,10 +83,7 @@ def _burnt_by_others() -> float:
 
 
 def runnable(tasks: str, *, but: Collection[int] = frozenset()) -> bool:
-    """Look in a process's folder of threads for one that runs or wants to, and is none of `but`.
-
-    Without /proc, believe there is none.
-    """
+    """Return whether a /proc task folder has a runnable thread outside `but`; False without it."""
     try:
         with os.scandir(tasks) as found:
             others = [task.path for task in found if int(task.name) not in but]

@@ -1,6 +1,4 @@
-"""Subresources with a shape of their own: scale, Pod binding, namespace finalize is an ordinary
-update.
-"""
+"""The scale, binding and eviction subresources."""
 
 from __future__ import annotations
 
@@ -30,11 +28,7 @@ _POSTED = frozenset((("pods", "binding"), ("pods", "eviction")))
 
 
 def check_verb(state: State, target: Target, verb: str) -> None:
-    """Refuse subresources that are not there, and verbs they do not have.
-
-    Raises:
-        ApiError: 404; 405; 501 for what a real server has and this one has not.
-    """
+    """Raise ApiError 404, 405 or 501 for a subresource or verb that is not served."""
     if not target.subresource:
         return
     resource, verbs = target.resource, _verbs(state, target)
@@ -70,13 +64,11 @@ class Scales:
         self._writes = writes
 
     def serves(self, target: Target) -> bool:
-        """Say whether a target is the scale of an object that has one."""
         return target.subresource == "scale" and bool(
             scale_paths(self._state.kind(target.resource))
         )
 
     def get(self, target: Target) -> Json:
-        """Return the scale of an object. Raises ApiError 404."""
         kind = self._state.kind(target.resource)
         return _scale(kind, kind.convert(self._state.stored(target)))
 
@@ -140,7 +132,7 @@ def _scale(kind: Kind, object_: Json) -> Json:
 
 
 class PodPosts:
-    """What is POSTed to a Pod: a binding to a node, or an eviction from it."""
+    """The binding and eviction subresources of Pods."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
@@ -191,7 +183,7 @@ class PodPosts:
     def _judge(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions, *, tracked: bool
     ) -> None:
-        """Let admission see what is POSTed, as a create of its own kind."""
+        """Run admission on the posted object, as a create."""
         self._state.stored(target)
         write = Write(caller, target, self._state.kind(target.resource), options, [])
         metadata = {**body.get("metadata", {}), "name": target.name, "namespace": target.namespace}

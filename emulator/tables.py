@@ -1,6 +1,4 @@
-"""Other shapes of an answer: Table, PartialObjectMetadata, lists, and which of them a client
-accepts.
-"""
+"""Content negotiation, and Table, PartialObjectMetadata and List responses."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ _SHAPES = ("Table", "PartialObjectMetadata", "PartialObjectMetadataList")
 
 @dataclass(frozen=True, slots=True)
 class AnswerForm:
-    """What a client gets: a media type, and a shape ("" for the object itself)."""
+    """The negotiated media type and conversion ("" for none)."""
 
     media: str = JSON
     shape: str = ""
@@ -45,7 +43,6 @@ def accepted(header: str | None) -> AnswerForm:
 
 
 def not_acceptable() -> Exception:
-    """Return the 406 that lists what is served."""
     listed = ", ".join((JSON, YAML, PROTOBUF))
     return failure(406, "NotAcceptable", f"only the following media types are accepted: {listed}")
 
@@ -59,7 +56,7 @@ def listed(resource: Resource, result: ListResult) -> Json:
         metadata["remainingItemCount"] = result.remaining
     items: Sequence[Json] = result.items
     if not resource.custom:
-        # Items of a built-in kind go without what the list says already.
+        # Items of built-in lists omit kind and apiVersion.
         items = [{k: v for k, v in one.items() if k not in ("kind", "apiVersion")} for one in items]
     return {
         "kind": resource.list_kind or f"{resource.kind}List",
@@ -70,12 +67,10 @@ def listed(resource: Resource, result: ListResult) -> Json:
 
 
 def partial(object_: Json) -> Json:
-    """Return the PartialObjectMetadata of an object."""
     return {"kind": "PartialObjectMetadata", "apiVersion": META, "metadata": object_["metadata"]}
 
 
 def partial_list(result: ListResult) -> Json:
-    """Return a page as a PartialObjectMetadataList."""
     return {
         "kind": "PartialObjectMetadataList",
         "apiVersion": META,
@@ -120,11 +115,9 @@ class Tabulator:
         }
 
     def page(self, result: ListResult) -> Json:
-        """Return a page as a Table."""
         return self.table(_page_metadata(result), result.items)
 
     def one(self, object_: Json, *, heading: bool = True) -> Json:
-        """Return one object as a Table."""
         version = object_["metadata"].get("resourceVersion")
         return self.table(
             {"resourceVersion": version} if version else {}, [object_], heading=heading

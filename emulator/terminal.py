@@ -1,4 +1,4 @@
-"""What commands of the emulator and of the suite say on a terminal: one line, without surprises."""
+"""Argument parsing and one-line errors for the commands of the emulator and the suite."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ _LONGEST_LINE: Final = 1000
 
 
 class Parser(argparse.ArgumentParser):
-    """An argument parser that complains in one line and takes no abbreviated flag."""
+    """An argument parser with one-line errors and no abbreviated flags."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **{"allow_abbrev": False} | options)
 
     def error(self, message: str) -> NoReturn:
-        """Say what is wrong and end with status 2."""
+        """Print the error and exit with status 2."""
         self.exit(2, f"{self.prog}: {one_line(message)}; see --help\n")
 
 
@@ -33,7 +33,7 @@ def whole_number(least: int, most: int) -> Callable[[str], int]:
 
 
 def plain(text: str) -> str:
-    """Return a text for one line: what does not print is escaped, all letters stay."""
+    """Escape unprintable characters."""
     return "".join(
         character if character.isprintable() else character.encode("unicode_escape").decode("ascii")
         for character in text
@@ -41,7 +41,7 @@ def plain(text: str) -> str:
 
 
 def one_line(message: str) -> str:
-    """Return a complaint as one plain line, its middle cut if it is huge."""
+    """Return a message as one printable line, shortened in the middle if it is huge."""
     text = plain(message)
     half = _LONGEST_LINE // 2
     return text if len(text) <= _LONGEST_LINE else f"{text[:half]} […] {text[-half:]}"

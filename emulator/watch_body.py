@@ -1,4 +1,4 @@
-"""A watch as the body of an HTTP answer: one line an event, until one side ends it."""
+"""A watch as a streaming HTTP body."""
 
 from __future__ import annotations
 
@@ -35,5 +35,4 @@ class WatchBody:
         return self._encode(event.type, shown)
 
     def close(self) -> None:
-        """End the watch."""
         self._stream.close()

@@ -1,9 +1,7 @@
-"""watch: events from the collection's changes, bookmarks, the streaming list, and the ends of a
-watch.
+"""Watches: events, bookmarks, streaming lists and timeouts.
 
-A watch listens under the store's lock and does no more there than to sort the change into its
-own queue; its reader encodes and sends. The encoded line is kept with the change, so a hundred
-watches encode it once.
+Under the store's lock a watch only enqueues the change; its reader encodes it. The encoded line is
+cached on the change and shared by all watches.
 """
 
 from __future__ import annotations
@@ -54,7 +52,7 @@ class ServerWatch:
             self._open(version)
 
     def _open(self, version: int) -> None:
-        """Fill the queue with what is past, and listen for what comes. Holds the store's lock."""
+        """Enqueue past events and subscribe. The caller holds the store's lock."""
         store = self._state.store
         collection = store.collection(collection_of(self._target.resource))
         if collection is None:
@@ -86,7 +84,7 @@ class ServerWatch:
                 self._queue.append(Event("ADDED", object_))
 
     def _hear(self, change: Change | None) -> None:
-        """Take a change in; called under the store's lock. None means the collection is gone."""
+        """Handle a change under the store's lock. None means the collection is gone."""
         with self._wake:
             if change is None:
                 self._over = True
@@ -163,13 +161,13 @@ class ServerWatch:
             return self._bookmark({})
 
     def _speaks(self) -> bool:
-        """Say whether there are bookmarks of this collection; an old server knows none at rest."""
+        """Return whether bookmarks are sent; up to 1.32 only after the resource's first write."""
         if self._state.bookmarks_at_rest:
             return True
         return self._collection is not None and self._collection.moved
 
     def close(self) -> None:
-        """End the watch; safe from any thread, and twice."""
+        """End the watch. Thread-safe and idempotent."""
         with self._state.store.lock:
             if self._collection is not None:
                 self._collection.unlisten(self._interest, self._hear)
@@ -180,7 +178,7 @@ class ServerWatch:
 
 
 def _selected(chosen: Selection, kind: Kind, change: Change) -> tuple[bool, bool]:
-    """Say whether the state after a change, and the state before it, are selected."""
+    """Return whether the state after a change, and the state before it, are selected."""
     api_version = kind.resource.api_version
     fields = change.fields.get(api_version)
     if fields is None:

@@ -1,6 +1,4 @@
-"""The stations of a write: patch, managed fields, mutation, validation. `writes` sends objects
-through.
-"""
+"""The steps of a write: patch, managed fields, mutation and validation."""
 
 from __future__ import annotations
 
@@ -25,7 +23,7 @@ APPLY = "application/apply-patch+yaml"
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """One write on its way: who, where, with which options, and the warnings it has collected."""
+    """One write request and the warnings that it has collected."""
 
     caller: Caller
     target: Target
@@ -39,13 +37,13 @@ class Write:
 
 
 class WriteSteps:
-    """What a write passes between decoding and the store."""
+    """The steps between decoding and storage."""
 
     def __init__(self, state: State) -> None:
         self._state = state
 
     def patched(self, write: Write, patch: Patch, current: Json | None) -> Json:
-        """Return what a patch makes of the current object. Raises ApiError."""
+        """Return the patched object. Raises ApiError."""
         patcher = self._state.patcher
         if write.applied:
             return patcher.apply(write.target, patch, current, self.field_write(write))
@@ -54,7 +52,6 @@ class WriteSteps:
         return patcher.patch(write.target, patch, current, write.kind.schema)
 
     def field_write(self, write: Write) -> FieldWrite:
-        """Return who writes, when and how."""
         return FieldWrite(
             manager=write.options.field_manager or write.caller.manager,
             operation="Apply" if write.applied else "Update",
@@ -103,7 +100,7 @@ class WriteSteps:
             admission.validate(self.attributes(write, old, object_), write.warnings.append)
 
     def attributes(self, write: Write, old: Json | None, object_: Json | None) -> Attributes:
-        """Return what admission judges of a write."""
+        """Return the admission attributes of a write."""
         name = (object_ or old or {"metadata": {}})["metadata"].get("name", "")
         kind = "CreateOptions" if write.operation == "CREATE" else "UpdateOptions"
         return Attributes(
@@ -117,7 +114,7 @@ class WriteSteps:
         )
 
     def complain(self, write: Write, complaints: list[str]) -> None:
-        """Warn of what strict decoding found, or refuse it. Raises ApiError 400."""
+        """Warn of strict decoding errors, or raise ApiError 400, by fieldValidation."""
         if not complaints or write.options.field_validation == "Ignore":
             return
         if write.options.field_validation == "Strict":
@@ -131,7 +128,7 @@ class WriteSteps:
 
 
 def carry_metadata(metadata: Json, old: Json) -> None:
-    """Keep in an update what only the server writes."""
+    """Preserve the server-owned metadata in an update."""
     for part in ("uid", "creationTimestamp"):
         metadata.setdefault(part, old[part])
     for part in ("generation", "deletionTimestamp", "deletionGracePeriodSeconds", "generateName"):

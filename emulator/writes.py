@@ -1,4 +1,4 @@
-"""create, update and patch: one way for every write, through the stations that `api` lists."""
+"""create, update and patch, in the steps that `api` lists."""
 
 from __future__ import annotations
 
@@ -43,14 +43,13 @@ _PLAIN = WriteOptions()
 
 
 class Writes:
-    """The writing verbs but delete."""
+    """The create, update and patch verbs."""
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._stations = WriteSteps(state)
 
     def create(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
-        """Create an object. Raises ApiError."""
         write = Write(caller, target, self._state.kind(target.resource), options, [])
         object_, complaints = write.kind.decode(body)
         self._stations.complain(write, [*options.complaints, *complaints])
@@ -58,7 +57,6 @@ class Writes:
         return self._creation(write, object_)
 
     def update(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
-        """Replace an object or its status. Raises ApiError."""
         kind = self._state.kind(target.resource)
         write = Write(caller, target, kind, options, [], "UPDATE")
         object_, complaints = kind.decode(body)
@@ -180,7 +178,7 @@ class Writes:
         return kind.convert(stored)
 
     def _check_namespace(self, write: Write, name: str) -> None:
-        """Refuse what would be created in a namespace that is not there, or on its way out."""
+        """Reject a create in a missing or terminating namespace."""
         target = write.target
         if not target.resource.namespaced:
             return
@@ -207,7 +205,7 @@ class Writes:
     def _updated(
         self, write: Write, stored: Json, object_: Json, *, replaces: bool = False
     ) -> Json | None:
-        """Take a private, decoded object all the way; None when another write came first."""
+        """Validate and store a decoded copy; return None when another write came first."""
         kind, target = write.kind, write.target
         old = kind.convert(stored)
         kind.fill(object_)
@@ -229,7 +227,7 @@ class Writes:
         object_["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"]
         key = collection_of(write.target.resource)
         if object_["metadata"].get("deletionTimestamp") and kind.released(object_):
-            # The last thing that held a deleted object is gone: the update is its end.
+            # The update removed the last finalizer of a terminating object.
             if not write.options.dry_run and store.remove(key, stored) is None:
                 return None
             return object_
@@ -243,7 +241,7 @@ class Writes:
 
 
 def _place(target: Target, object_: Json) -> None:
-    """Bring name and namespace of a body and of its URL together. Raises ApiError 400."""
+    """Check the body's name and namespace against the URL and fill them in. Raises ApiError."""
     metadata = object_["metadata"]
     namespace = metadata.get("namespace", "")
     if namespace and namespace != target.namespace:
@@ -292,7 +290,7 @@ def _check_version(kind: Kind, target: Target, given: Json, old: Json) -> None:
 
 
 def _same(old: Json, new: Json) -> bool:
-    """Say whether a write changes nothing; times in managedFields alone are no change."""
+    """Return whether a write changes nothing; times in managedFields alone are no change."""
     if old == new:
         return True
     if not _equal_but_metadata(old, new):

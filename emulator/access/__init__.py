@@ -1,12 +1,4 @@
-"""Who is asking, and may they: authentication, tokens, reviews and RBAC of the emulated API server.
-
-`Security` is the room's face. It is built before the API over the same state:
-
-    state = State(clock)
-    security = Security(state)
-    api = Api(state)
-    security.install(api)
-"""
+"""Authentication, tokens, access reviews and RBAC. `Security` puts them together."""
 
 from emulator.access.security import Security, SecurityOptions
 

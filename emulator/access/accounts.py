@@ -1,8 +1,7 @@
-"""Service account tokens: what goes into one, and what still has to be true when it comes back.
+"""Issues and verifies service account tokens.
 
-A token names its account and, when bound, a Pod, Secret or Node by uid. It is good while all of
-them exist with those uids: deleting a Pod ends its tokens. The real server caches for some seconds;
-here it ends at once.
+A token names its account and, when bound, a Pod, Secret or Node by uid. It is valid while those
+objects exist. A real server caches the result for some seconds; this one does not.
 """
 
 from __future__ import annotations
@@ -24,19 +23,18 @@ _EXTRA = "authentication.kubernetes.io/"
 
 @dataclass(frozen=True, slots=True)
 class BoundObject:
-    """Something a token is bound to."""
+    """An object that a token is bound to."""
 
     name: str
     uid: str
 
     def to_claim(self) -> Json:
-        """Return the reference as a claim."""
         return {"name": self.name, "uid": self.uid}
 
 
 @dataclass(frozen=True, slots=True)
 class TokenRequest:
-    """What a new token shall say. `bound` goes by claim name: pod, node, secret."""
+    """The content of a new token. `bound` is keyed by claim name: pod, node, secret."""
 
     namespace: str
     account: BoundObject
@@ -47,17 +45,16 @@ class TokenRequest:
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """A token that holds: whose it is, and which of the asked audiences it is for."""
+    """A valid token's user, and the requested audiences that it matches."""
 
     caller: Caller
     audiences: tuple[str, ...]
 
 
 class ServiceAccounts:
-    """Issues tokens and judges them."""
+    """Issues and verifies tokens."""
 
     def __init__(self, signer: Signer, state: State, features: Features) -> None:
-        """Accounts, Pods, Secrets and Nodes are read from `state`."""
         self._signer, self._features = signer, features
         self._clock, self._objects = state.clock, state.store
 
@@ -83,7 +80,7 @@ class ServiceAccounts:
         return self._signer.sign(claims), float(now + grant.seconds)
 
     def judge(self, token: str, audiences: Sequence[str]) -> Accepted:
-        """Return whose token this is. Raises TokenFault when it does not hold for any audience."""
+        """Return the token's user. Raises TokenFault unless it is valid for an audience."""
         claims = self._signer.claims(token)
         now = self._clock.now()
         if now >= claims["exp"]:

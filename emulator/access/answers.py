@@ -1,4 +1,4 @@
-"""What the virtual resources of this room share: cleaning a body, and the metadata of an answer."""
+"""Helpers for the responses of resources that are not stored: reviews and token requests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from emulator.timestamps import time
 
 
 def cleaned(value: Any) -> Any:
-    """Return a copy without what the server's own encoding leaves out: nulls and empty values."""
+    """Return a copy without nulls and empty values, like Go's omitempty."""
     if isinstance(value, dict):
         items = {key: cleaned(item) for key, item in value.items()}
         return {key: item for key, item in items.items() if item not in (None, "", {}, [])}
@@ -40,14 +40,13 @@ def user_info(caller: Caller) -> Json:
 
 
 class Stamp:
-    """Writes managedFields into answers that are never stored; the real server does so too."""
+    """Adds managedFields to responses that are not stored, as the real server does."""
 
     def __init__(self, patcher: FieldPatcher, clock: Clock) -> None:
         self._patcher, self._clock = patcher, clock
 
     @property
     def now(self) -> float:
-        """Return the time, in seconds since the epoch."""
         return self._clock.now()
 
     def track(
@@ -58,7 +57,7 @@ class Stamp:
         options: WriteOptions,
         subresource: str = "",
     ) -> None:
-        """Note in `body`, in place, who sent which of its fields."""
+        """Set the managedFields of `body` in place."""
         manager = options.field_manager or caller.manager
         write = FieldWrite(manager, "Update", time(self.now), subresource)
         self._patcher.track(Target(resource, subresource=subresource), None, body, write)

@@ -1,7 +1,7 @@
-"""From an HTTP request to a caller: bearer tokens, client certificates, nobody, and impersonation.
+"""Authenticates HTTP requests: bearer tokens, client certificates and impersonation.
 
-A credential that is there must hold: a bad token is 401, also where anonymous would be let in. A
-request without any is system:anonymous.
+An invalid token is 401 even where anonymous access is allowed. A request without credentials is
+system:anonymous.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ _AUTHENTICATION = "authentication.k8s.io"
 
 
 class Credentials:
-    """Who a credential belongs to: users with a fixed token, and service accounts."""
+    """Maps static tokens and service account tokens to users."""
 
     def __init__(self, accounts: ServiceAccounts, audiences: Sequence[str]) -> None:
-        """`audiences` are the API server's own: what a token must be for to be used against it."""
+        """`audiences` are the API server's own."""
         self._accounts = accounts
         self.audiences = tuple(audiences)
         self._lock = threading.Lock()
@@ -46,17 +46,17 @@ class Credentials:
         self._revoked: set[str] = set()
 
     def revoke(self, token: str) -> None:
-        """Let a token hold no longer, as if its time had come."""
+        """Treat a token as expired from now on."""
         with self._lock:
             self._revoked.add(token)
 
     def add(self, token: str, caller: Caller) -> None:
-        """Let a token stand for a user; one it stood for before is replaced."""
+        """Register a static token."""
         with self._lock:
             self._users[token] = caller
 
     def judge(self, token: str, audiences: Sequence[str] = ()) -> Accepted:
-        """Return whose token this is; no audiences means the API server's. Raises TokenFault."""
+        """Return the token's user; `audiences` defaults to the server's. Raises TokenFault."""
         with self._lock:
             user = self._users.get(token)
             revoked = token in self._revoked
@@ -127,10 +127,7 @@ class RequestAuthenticator:
     def _impersonation_denied(
         self, caller: Caller, access: Access, reason: str, request: Request
     ) -> ApiError:
-        """Return the refusal: newer servers name the verb that the impersonated user was meant for.
-
-        They try the right to impersonate for this one verb last, so that is what they report.
-        """
+        """Return the 403. Since 1.36 it names the per-verb permission, which is checked last."""
         if not self._features.constrained_impersonation:
             return access_denied(access, reason)
         route = parse(request.method, request.path, request.query)
@@ -159,7 +156,7 @@ def _impersonated_extra(headers: Headers) -> dict[str, tuple[str, ...]]:
 
 
 def _impersonations(caller: Caller, wanted: Caller) -> list[Access]:
-    """Return what a caller must be allowed to do to become someone else."""
+    """Return the permissions that a caller needs to impersonate `wanted`."""
     account = wanted.name.removeprefix(PREFIX)
     if account != wanted.name:
         namespace, colon, name = account.partition(":")

@@ -1,9 +1,4 @@
-"""The roles and bindings that every cluster starts with, as far as clients and people lean on them.
-
-What anonymous and authenticated users may look at, and the roles for people: cluster-admin, admin,
-edit, view, of which the last three gather what other ClusterRoles offer them by label. Roles of
-controllers that are not emulated are left out.
-"""
+"""The default ClusterRoles and bindings, without those of controllers."""
 
 from __future__ import annotations
 

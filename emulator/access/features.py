@@ -1,7 +1,4 @@
-"""What differs between Kubernetes versions: identity, and the bookmarks of watches.
-
-Each property names the change and the first version that has it on by default.
-"""
+"""Behaviour that depends on the Kubernetes version, by the release that enables it by default."""
 
 from __future__ import annotations
 
@@ -16,17 +13,13 @@ _VERSION: Final = re.compile(r"v?1\.([0-9]{1,3})(?:\.[0-9]{1,3})?")
 
 @dataclass(frozen=True, slots=True)
 class Features:
-    """The minor version that a cluster plays, as questions about it."""
+    """The features of one minor version."""
 
     minor: int
 
     @classmethod
     def of(cls, kubernetes: str) -> Features:
-        """Read a version such as "1.30" or "v1.36.2".
-
-        Raises:
-            ValueError: it is none, or none that can be played.
-        """
+        """Parse a version such as "1.30" or "v1.36.2". Raises ValueError if it is unsupported."""
         match = _VERSION.fullmatch(kubernetes)
         if match is None or not OLDEST_MINOR <= int(match[1]) <= NEWEST_MINOR:
             raise ValueError(
@@ -37,27 +30,27 @@ class Features:
 
     @property
     def token_names_node(self) -> bool:
-        """Say whether the token of a Pod carries the node the Pod runs on."""
+        """Return whether the token of a Pod carries the node the Pod runs on."""
         return self.minor >= 30
 
     @property
     def token_has_id(self) -> bool:
-        """Say whether a token has an id of its own, shown as the credential id."""
+        """Return whether a token has an id of its own, shown as the credential id."""
         return self.minor >= 30
 
     @property
     def token_binds_node(self) -> bool:
-        """Say whether a token can be bound to a Node."""
+        """Return whether a token can be bound to a Node."""
         return self.minor >= 31
 
     @property
     def certificate_has_id(self) -> bool:
-        """Say whether a client certificate's fingerprint is shown as the credential id."""
+        """Return whether a client certificate's fingerprint is shown as the credential id."""
         return self.minor >= 32
 
     @property
     def bookmarks_at_rest(self) -> bool:
-        """Say whether a kind that has not changed since the server began gets bookmarks too."""
+        """Return whether a resource without writes since the server's start gets bookmarks."""
         return self.minor >= 33
 
     @property
@@ -67,6 +60,6 @@ class Features:
 
 
 def full_version(kubernetes: str) -> str:
-    """Return what a kubelet of a version says of itself: 1.30 is v1.30.0."""
+    """Expand a version: 1.30 becomes v1.30.0."""
     version = kubernetes.removeprefix("v")
     return f"v{version}" if version.count(".") > 1 else f"v{version}.0"

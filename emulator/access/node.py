@@ -1,9 +1,8 @@
-"""What node identities may do: the Node authorizer, in front of RBAC.
+"""The Node authorizer, which runs before RBAC.
 
-A kubelet is `system:node:NAME` in the group system:nodes. It may read what the Pods on its node
-refer to, write its own Node, CSINode and Lease, and little else. The graph of a real API server is
-computed here when it is asked for, from the Pods that are bound to the node. What a node may write
-in detail is admission's part (`restriction`).
+A kubelet (`system:node:NAME` in the group system:nodes) may read the objects that its Pods refer to
+and write its own Node, CSINode and Lease. The reference graph is computed per request.
+`admission.restriction` limits the content of the writes.
 """
 
 from __future__ import annotations
@@ -38,14 +37,12 @@ _RULES = (
 
 
 class NodeAuthorizer:
-    """Decides for node identities, and leaves everyone else, and every no, to RBAC."""
+    """Authorizes kubelets; other users and denied requests go on to RBAC."""
 
     def __init__(self, objects: ObjectStore, rbac: Rbac) -> None:
-        """`rbac` has the last word."""
         self._objects, self._rbac = objects, rbac
 
     def decide(self, access: Access) -> Decision:
-        """Answer one question; never raises."""
         node = node_name(access.caller)
         own = self._decide(node, access) if node else Decision(allowed=False)
         if own.allowed:

@@ -1,8 +1,7 @@
-"""Role based access control, evaluated on the Role and binding objects that are stored.
+"""RBAC over the stored roles and bindings.
 
-A ClusterRole with an aggregation rule has the rules of every ClusterRole its selectors match:
-computed when asked, where a real cluster has a controller that writes them down. Privilege
-escalation checks are not emulated.
+Aggregated ClusterRoles are resolved per request instead of by a controller. Privilege escalation
+checks are not emulated.
 """
 
 from __future__ import annotations
@@ -20,9 +19,7 @@ MASTERS = "system:masters"
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """One rule that applies to a caller, and through which binding. `fault` is set when its role is
-    missing.
-    """
+    """A rule that applies to a caller and its binding; `fault` is set if the role is missing."""
 
     rule: Json
     because: str
@@ -30,13 +27,13 @@ class Granted:
 
 
 class Rbac:
-    """Answers from stored roles and bindings."""
+    """The RBAC authorizer."""
 
     def __init__(self, objects: ObjectStore) -> None:
         self._objects = objects
 
     def decide(self, access: Access) -> Decision:
-        """Answer one question; the reason names the binding that allows, or a missing role."""
+        """Authorize a request; the reason names the allowing binding or a missing role."""
         if MASTERS in access.caller.groups:
             return Decision(allowed=True)
         faults: list[str] = []
@@ -51,9 +48,7 @@ class Rbac:
         return Decision(allowed=False, reason=f"RBAC: {listed}")
 
     def granted(self, caller: Caller, namespace: str) -> Iterator[Granted]:
-        """Yield every rule that applies to a caller: cluster-wide ones, then those of the
-        namespace.
-        """
+        """Yield the caller's cluster-wide rules, then those of the namespace."""
         for binding in self._objects.all((GROUP, "clusterrolebindings")):
             yield from self._through(binding, caller, "ClusterRoleBinding", "")
         if namespace:
@@ -98,7 +93,7 @@ class Rbac:
 
 
 def covers(rule: Json, access: Access) -> bool:
-    """Say whether a rule allows what is asked."""
+    """Return whether a rule allows a request."""
     if not _has(rule.get("verbs"), access.verb):
         return False
     if access.path:

@@ -1,7 +1,6 @@
-"""Reviews: who is this token, who am I, and may they?
+"""TokenReview, SubjectAccessReview and their relatives.
 
-Each is a create that stores nothing. A well-formed question is answered 201, also when the answer
-is no.
+Each is a create that stores nothing and returns 201, even when access is denied.
 """
 
 from __future__ import annotations
@@ -34,12 +33,12 @@ class Reviews:
     def __init__(
         self, credentials: Credentials, authorizer: Authorizer, rbac: Rbac, stamp: Stamp
     ) -> None:
-        """`rbac` lists a caller's rules; `authorizer` decides, and may know more."""
+        """`rbac` lists a caller's rules; `authorizer` also covers node identities."""
         self._credentials, self._authorizer = credentials, authorizer
         self._rbac, self._stamp = rbac, stamp
 
     def virtuals(self) -> dict[tuple[str, str], Virtual]:
-        """Return the answering function of each resource, by (group, plural)."""
+        """Return the handler of each resource, by (group, plural)."""
         return {
             (AUTHENTICATION, "tokenreviews"): self.token,
             (AUTHENTICATION, "selfsubjectreviews"): self.self_subject,
@@ -50,7 +49,7 @@ class Reviews:
         }
 
     def token(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
-        """TokenReview: whose token is it, and for which of the audiences?"""
+        """Handle a TokenReview."""
         review = self._decoded(caller, target, body, options)
         spec = review["spec"]
         if not spec.get("token"):
@@ -73,7 +72,7 @@ class Reviews:
     def self_subject(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """SelfSubjectReview: who does the server think I am?"""
+        """Handle a SelfSubjectReview."""
         return Outcome(
             {
                 "kind": "SelfSubjectReview",
@@ -87,7 +86,7 @@ class Reviews:
     def subject_access(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """SubjectAccessReview and its local form: may that user do this?"""
+        """Handle a SubjectAccessReview or LocalSubjectAccessReview."""
         review = self._decoded(caller, target, body, options)
         spec = review["spec"]
         causes = _attribute_causes(spec)
@@ -111,7 +110,7 @@ class Reviews:
     def self_subject_access(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """SelfSubjectAccessReview: may I do this?"""
+        """Handle a SelfSubjectAccessReview."""
         review = self._decoded(caller, target, body, options)
         causes = _attribute_causes(review["spec"])
         if causes:
@@ -122,7 +121,7 @@ class Reviews:
     def self_subject_rules(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """SelfSubjectRulesReview: what may I do in a namespace?"""
+        """Handle a SelfSubjectRulesReview."""
         namespace = ((body.get("spec") or {}).get("namespace")) or ""
         if not namespace:
             raise bad_request("no namespace on request")
@@ -165,7 +164,7 @@ class Reviews:
 
 
 def _attribute_causes(spec: Json) -> list[Cause]:
-    """Return what is wrong with a question: it asks about a resource or about a path, not both."""
+    """Validate that a review has exactly one of resource and non-resource attributes."""
     resource, path = spec.get("resourceAttributes"), spec.get("nonResourceAttributes")
     if resource and path:
         detail = "cannot be specified in combination with resourceAttributes"

@@ -1,6 +1,4 @@
-"""The access room put together: one object that a cluster makes, hands to its API server, and asks
-for tokens.
-"""
+"""Wires authentication, authorization, tokens and reviews into one API server."""
 
 from __future__ import annotations
 
@@ -47,7 +45,7 @@ class Security:
     """Authentication, authorization, tokens and reviews of one cluster. Thread-safe."""
 
     def __init__(self, state: State, options: SecurityOptions = SecurityOptions()) -> None:
-        """Judge the requests of a state from now on."""
+        """Install the authorizer in `state`; call this before the `Api` is constructed."""
         self.features = Features.of(options.kubernetes)
         self.signer = Signer(options.issuer)
         self.audiences = (options.issuer,)
@@ -60,7 +58,7 @@ class Security:
         self._state = state
 
     def install(self, api: Api) -> None:
-        """Answer the reviews of an API over the same state, and create the first roles."""
+        """Register the review and token handlers and create the default roles."""
         reviews = Reviews(self.credentials, self.authorizer, self.rbac, self._stamp)
         for (group, plural), virtual in reviews.virtuals().items():
             api.register(api.resource(group, "v1", plural), "", virtual)
@@ -79,7 +77,7 @@ class Security:
             api.create(ADMIN, Target(resource, "", document["metadata"]["name"]), document)
 
     def add_user(self, name: str, *groups: str) -> str:
-        """Return a new token that stands for a user until the cluster ends."""
+        """Return a new static token for a user."""
         token = secrets.token_urlsafe(32)
         self.credentials.add(token, Caller(name, (*groups, AUTHENTICATED)))
         return token

@@ -1,6 +1,4 @@
-"""serviceaccounts/token: issues a token, bound or not, as kubelet, kubectl and controllers ask for
-it.
-"""
+"""The serviceaccounts/token subresource."""
 
 from __future__ import annotations
 
@@ -42,7 +40,7 @@ _BINDABLE = {
 
 
 class TokenRequests:
-    """The `contracts.Virtual` of serviceaccounts/token."""
+    """Handles TokenRequests."""
 
     def __init__(
         self,
@@ -53,14 +51,13 @@ class TokenRequests:
         features: Features,
         admission: Admission | None = None,
     ) -> None:
-        """`audiences` are those of a token whose request names none."""
+        """`audiences` is the default for requests that name none."""
         self._accounts, self._objects, self._stamp = accounts, objects, stamp
         self._audiences, self._features, self._admission = audiences, features, admission
 
     def __call__(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """Return the TokenRequest with its token. Raises ApiError 400, 404, 409 or 422."""
         request = self._decoded(body, caller, options)
         account = self._account(target)
         metadata = request["metadata"]

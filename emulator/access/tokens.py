@@ -1,7 +1,4 @@
-"""Signed tokens: RS256 JSON web tokens, as the API server signs them for service accounts.
-
-One key per signer, made at the first token: a cluster that signs none starts without it.
-"""
+"""RS256 JSON web tokens for service accounts. The key is generated on first use."""
 
 from __future__ import annotations
 
@@ -22,10 +19,9 @@ _MOST_CHECKED = 4096
 
 
 class TokenFault(Exception):
-    """A token is not accepted. `reason` is empty when it is not even one of ours."""
+    """A token is rejected. `reason`, as in a TokenReview, is empty for a foreign token."""
 
     def __init__(self, reason: str = "") -> None:
-        """Keep the reason, worded as TokenReview shows it."""
         super().__init__(reason)
         self.reason = reason
 
@@ -34,7 +30,7 @@ class Signer:
     """Signs and checks tokens of one issuer. Thread-safe."""
 
     def __init__(self, issuer: str) -> None:
-        """`issuer` is the `iss` of every token; one with another issuer is not ours."""
+        """Tokens of any other issuer are rejected."""
         self.issuer = issuer
         self._lock = threading.Lock()
         self._made: rsa.RSAPrivateKey | None = None
@@ -49,10 +45,10 @@ class Signer:
         return f"{signed}.{_encode(signature)}"
 
     def claims(self, token: str) -> Json:
-        """Return the claims of a token whose signature holds. Raises TokenFault.
+        """Verify the signature and return the claims. Raises TokenFault.
 
-        Times and audiences are for the caller to judge. A signature that held once holds for ever,
-        so it is checked once: clients send the same token with every request.
+        The caller checks times and audiences. Results are cached, because clients send the same
+        token with every request.
         """
         with self._lock:
             known = self._checked.get(token)
@@ -78,7 +74,6 @@ class Signer:
         return claims
 
     def key_set(self) -> Json:
-        """Return the public key as a JSON web key set."""
         public = self._key().public_key()
         modulus = public.public_numbers().n
         return {
@@ -102,7 +97,7 @@ class Signer:
 
 
 def unverified_claims(token: str) -> Json:
-    """Return what a token says of itself. Raises TokenFault when it is no token at all."""
+    """Decode a token's claims. Raises TokenFault if it is not a JWT."""
     parts = token.split(".")
     if len(parts) != 3:
         raise TokenFault

@@ -1,8 +1,4 @@
-"""Admission beyond the kinds' own rules: webhooks, policies, and what node identities may write.
-
-`webhooks.Webhooks`, `policies.Policies` and `restriction.NodeRestriction` are
-`contracts.Admission` steps; `chain.AdmissionChain` runs several.
-"""
+"""Admission plugins: webhooks, ValidatingAdmissionPolicies and NodeRestriction."""
 
 from emulator.admission.chain import AdmissionChain
 from emulator.admission.policies import Policies

@@ -1,6 +1,4 @@
-"""The HTTPS call to a webhook: where it is, whom to trust, how long to wait, and what its answer
-means. A webhook names a URL, or a Service, which `services` finds.
-"""
+"""The HTTPS call to a webhook, by URL or by Service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Several admission steps as one."""
+"""Runs several admission plugins in order."""
 
 from __future__ import annotations
 
@@ -9,14 +9,13 @@ from emulator.contracts import Admission, Attributes, Json
 
 
 class AdmissionChain:
-    """Runs steps in order; the first that refuses ends it."""
+    """Each plugin sees the mutations of the earlier ones; the first rejection wins."""
 
     def __init__(self, *steps: Admission) -> None:
-        """`steps` see what the ones before them made of the object."""
         self._steps = steps
 
     def mutate(self, attributes: Attributes, warn: Callable[[str], None]) -> Json | None:
-        """Return what the steps made of the object, None when none changed it."""
+        """Return the mutated object, None if it is unchanged."""
         result: Json | None = None
         for step in self._steps:
             changed = step.mutate(attributes, warn)
@@ -26,6 +25,5 @@ class AdmissionChain:
         return result
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
-        """Refuse the write when a step does."""
         for step in self._steps:
             step.validate(attributes, warn)

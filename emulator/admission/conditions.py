@@ -1,4 +1,4 @@
-"""matchConditions: expressions that must hold before a webhook is asked."""
+"""The matchConditions of webhooks and policies."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ def fault(expression: str) -> str:
 
 
 def hold(match: Match, attributes: Attributes) -> bool:
-    """Say whether every condition of a webhook is true.
+    """Return whether all conditions are true.
 
-    A false one decides, whatever the others do. Otherwise an expression that fails refuses the
-    write, or leaves the webhook out when its failures are ignored. Raises ApiError 403.
+    One false condition decides. Otherwise an evaluation error raises ApiError 403, or skips the
+    webhook if its failurePolicy is Ignore.
     """
     conditions = match.webhook.get("matchConditions") or ()
     if not conditions:

@@ -1,4 +1,4 @@
-"""What is wrong with a webhook configuration beyond its form: names, addresses, expressions."""
+"""Validates the names, URLs and expressions of webhook configurations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _DESIRED = "desired format: https://host[/path]"
 
 
 def refusal(attributes: Attributes) -> ApiError | None:
-    """Return the 422 of a configuration that cannot work, None for a sound one or another kind."""
+    """Return the 422 for an invalid webhook configuration, else None."""
     resource = attributes.target.resource
     if resource.group != GROUP or resource.plural not in _PLURALS or attributes.object is None:
         return None

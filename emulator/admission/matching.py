@@ -1,4 +1,4 @@
-"""Does a webhook want to see this write? Rules, selectors and match policy."""
+"""Selects the webhooks for a request by their rules, selectors and matchPolicy."""
 
 from __future__ import annotations
 
@@ -25,16 +25,14 @@ _EXEMPT = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """A webhook that wants to see a write, and the version of the resource it wants it in."""
+    """A matching webhook and the version of the resource that it is sent."""
 
     webhook: Json
     resource: Resource
 
 
 def matching(configurations: Iterable[Json], attributes: Attributes, state: State) -> list[Match]:
-    """Return the webhooks that a write is shown to: configurations by name, webhooks in their
-    order.
-    """
+    """Return the matching webhooks, ordered by the name of their configuration."""
     resource = attributes.target.resource
     if resource.group == GROUP and resource.plural in _EXEMPT:
         return []
@@ -52,9 +50,7 @@ def matching(configurations: Iterable[Json], attributes: Attributes, state: Stat
 
 
 def _wanted_version(webhook: Json, attributes: Attributes, state: State) -> Resource | None:
-    """Return the resource as the rules name it: its own version, or another one that means the
-    same.
-    """
+    """Return the version of the resource that the rules match, exact or equivalent."""
     own = attributes.target.resource
     rules = webhook.get("rules") or ()
     if any(_rule_matches(rule, attributes, own) for rule in rules):
@@ -123,7 +119,7 @@ def _labels(document: Json | None) -> dict[str, str]:
 
 
 def selects(selector: Json, labels: dict[str, str]) -> bool:
-    """Say whether a label selector object matches labels."""
+    """Return whether a label selector object matches labels."""
     return (selector.get("matchLabels") or {}).items() <= labels.items() and all(
         predicates.holds(one, labels) for one in selector.get("matchExpressions") or ()
     )

@@ -1,8 +1,7 @@
-"""ValidatingAdmissionPolicies: expressions that the API server itself holds writes against.
+"""ValidatingAdmissionPolicies, read from the store on every write.
 
-Policies and bindings are read from the store at each write. What a policy can name and this server
-does not evaluate (parameters, the authorizer) is refused when the policy is written. An audit
-action has no effect, because there is no audit log.
+A policy that uses parameters or the authorizer is rejected when it is written. The Audit action has
+no effect, because there is no audit log.
 """
 
 from __future__ import annotations
@@ -40,7 +39,6 @@ class Policies:
         self._state = state
 
     def mutate(self, attributes: Attributes, warn: Callable[[str], None]) -> Json | None:
-        """Change nothing."""
         return None
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
@@ -57,7 +55,7 @@ class Policies:
                 self._judge(policy, binding, (match, attributes), warn)
 
     def _match(self, policy: Json, binding: Json, attributes: Attributes) -> Match | None:
-        """Return how a policy and its binding want to see a write; None when they do not."""
+        """Return the match if both the policy and its binding select the request."""
         spec = policy["spec"]
         constraints = spec.get("matchConstraints") or {}
         narrowed = {"matchPolicy": "Equivalent", **(binding["spec"].get("matchResources") or {})}
@@ -126,7 +124,7 @@ class Policies:
         return scope
 
     def _fault(self, policy: Json, validation: Json, scope: dict[str, Any]) -> str | None:
-        """Return what a validation says against a write, None when it holds."""
+        """Return the message of a failed validation, None if it passes."""
         expression = validation["expression"]
         try:
             if _compiled(expression).eval(scope) is True:
@@ -146,7 +144,7 @@ class Policies:
         return message or f"failed expression: {expression.strip()}"
 
     def _check_policy(self, attributes: Attributes) -> None:
-        """Refuse a policy that names what is not evaluated here, or does not compile."""
+        """Reject a policy that uses unsupported features or does not compile."""
         policy, resource = attributes.object, attributes.target.resource
         if resource.collection != _POLICIES or policy is None or attributes.target.subresource:
             return
@@ -164,7 +162,7 @@ class Policies:
 
 
 def _uncompiled(spec: Json) -> Iterator[tuple[str, str]]:
-    """Yield each expression that does not compile: its field, and what is wrong with it."""
+    """Yield the field and the error of each expression that does not compile."""
     parts = (
         ("variables", "expression"),
         ("validations", "expression"),

@@ -1,8 +1,4 @@
-"""NodeRestriction: a kubelet writes only what belongs to its own node.
-
-The Node authorizer lets a node identity write Nodes, Pods, CSINodes, Leases and token requests;
-this step looks at which one. Everyone else passes.
-"""
+"""The NodeRestriction plugin: a kubelet may only write objects of its own node."""
 
 from __future__ import annotations
 
@@ -33,14 +29,12 @@ _KUBELET_PREFIXES = ("kubelet.kubernetes.io/", "node.kubernetes.io/")
 
 
 class NodeRestriction:
-    """The `contracts.Admission` of node identities."""
+    """Rejects in the mutating phase, as the real plugin does."""
 
     def __init__(self, store: ObjectStore) -> None:
-        """Pods and CSIDrivers are read from `store`."""
         self._store = store
 
     def mutate(self, attributes: Attributes, warn: Callable[[str], None]) -> Json | None:
-        """Change nothing, but refuse as early as the real plugin does. Raises ApiError 403."""
         node = node_name(attributes.caller)
         if not node:
             return None
@@ -57,7 +51,7 @@ class NodeRestriction:
         return None
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
-        """Judge a deletion, which `mutate` does not see. Raises ApiError 403."""
+        """Check deletions, which `mutate` does not see. Raises ApiError 403."""
         if attributes.operation == "DELETE":
             self.mutate(attributes, warn)
 

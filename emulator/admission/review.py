@@ -1,4 +1,4 @@
-"""AdmissionReview: what a webhook is sent, and what its answer means."""
+"""Builds AdmissionReview requests and parses the responses."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ _API_VERSION = "admission.k8s.io/v1"
 
 
 class ReviewFault(Exception):
-    """A webhook could not be asked, or did not answer as it must; the text is the server's."""
+    """A webhook call failed or returned an invalid response."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """An answer that is well formed. `patch` is a JSON patch, or None."""
+    """A valid webhook response. `patch` is a JSON patch, or None."""
 
     allowed: bool
     status: Json | None = None
@@ -60,7 +60,7 @@ def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
 
 
 def verdict(answer: Any, uid: str, *, mutating: bool) -> Verdict:
-    """Read a webhook's answer. Raises ReviewFault for one that breaks the protocol."""
+    """Parse a webhook's response. Raises ReviewFault if it violates the protocol."""
     response = answer.get("response") if isinstance(answer, dict) else None
     if not isinstance(response, dict):
         raise _invalid("webhook response was absent")
@@ -122,7 +122,7 @@ def _quoted(text: Any) -> str:
 
 
 def _kind(content: Json | None, resource: Resource) -> Json:
-    """Return the kind of what is written: a subresource may be written as a kind of its own."""
+    """Return the kind of the request body; that of a subresource may differ from its parent's."""
     version, kind = resource.api_version, resource.kind
     if content is not None:
         version, kind = content.get("apiVersion", version), content.get("kind", kind)

@@ -1,9 +1,7 @@
-"""Mutating and validating webhooks, called as the API server calls them.
+"""Calls mutating and validating webhooks.
 
-Configurations are read from the store at each write. Webhooks are asked one after the other; a real
-server asks validating ones at the same time, which shows only in how long several slow ones take.
-Time-outs run in real time, on the sockets: a webhook is another program, whatever clock the cluster
-has.
+Configurations are read from the store on every write. Validating webhooks are called in sequence,
+where a real server calls them in parallel. Timeouts use real time, whatever clock the cluster has.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ _VALIDATING = (GROUP, "validatingwebhookconfigurations")
 
 
 class Webhooks:
-    """The `contracts.Admission` that asks webhooks."""
+    """The `contracts.Admission` that calls webhooks."""
 
     def __init__(self, state: State) -> None:
         """`routes` stand in for Services: (namespace, name) to (host, port)."""
@@ -56,7 +54,7 @@ class Webhooks:
         return None if attributes.object is before else attributes.object
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
-        """Ask every validating webhook; raise the first refusal as an ApiError.
+        """Call every validating webhook and raise the first denial as an ApiError.
 
         A webhook configuration itself is never shown to webhooks; it is checked here instead.
         """
@@ -91,7 +89,7 @@ class Webhooks:
     def _ask(
         self, match: Match, attributes: Attributes, warn: Callable[[str], None], *, mutating: bool
     ) -> Verdict | None:
-        """Return a webhook's verdict, None when it is not asked or its failure is ignored."""
+        """Return a webhook's response, None if it is skipped or its failure is ignored."""
         name = str(match.webhook["name"])
         try:
             if not hold(match, attributes):

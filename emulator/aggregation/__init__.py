@@ -1,7 +1,4 @@
-"""APIs of other servers behind this one: APIServices, their conditions, and requests passed on.
-
-`Aggregation` is the whole; a `ControlPlane` puts one before its own resources.
-"""
+"""The aggregation layer: APIServices, their availability, and proxying to their servers."""
 
 from emulator.aggregation.aggregation import Aggregation
 

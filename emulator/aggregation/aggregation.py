@@ -1,6 +1,4 @@
-"""The aggregator: which requests belong to another server, how they are passed on, and what that
-server adds to discovery and OpenAPI.
-"""
+"""Proxies requests to extension API servers and adds them to discovery and OpenAPI."""
 
 from __future__ import annotations
 
@@ -39,14 +37,13 @@ class Aggregation:
         self._availability = Availability(client, clock, (self._backends, self._local), routes)
 
     def start(self) -> None:
-        """Publish who the front proxy is, and begin to look after APIServices."""
+        """Publish the front proxy's ConfigMap and start the availability controller."""
         for document in self._proxy.objects():
             self._client.create(document)
         self._local.install()
         self._availability.start()
 
     def stop(self) -> None:
-        """End."""
         self._availability.stop()
 
     def _services(self) -> Iterator[tuple[Json, bool]]:
@@ -56,7 +53,7 @@ class Aggregation:
                 yield found, _available(found)
 
     def remote_versions(self) -> Iterator[RemoteVersion]:
-        """Yield what other servers serve, reachable or not."""
+        """Yield the group versions of extension servers, available or not."""
         for found, available in self._services():
             spec = found["spec"]
             resources = self._availability.served(found["metadata"]["name"])
@@ -69,7 +66,7 @@ class Aggregation:
             )
 
     def forward(self, caller: Caller, request: Request, audit_id: str) -> Response | None:
-        """Return another server's answer, or None when no APIService claims the path."""
+        """Proxy a request; return None if no APIService claims the path."""
         path = request.path
         if path.startswith(_OPENAPI):
             path = "/" + path.removeprefix("/openapi/v3/")

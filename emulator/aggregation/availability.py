@@ -1,8 +1,7 @@
-"""Which APIServices can be reached: the controller of their Available condition.
+"""The controller of the Available condition of APIServices.
 
-It looks when an APIService, its Service or that Service's endpoints change, every third heartbeat
-anyway, and sooner again after a failure. Besides, it keeps what the reachable servers serve, for
-discovery.
+It checks an APIService when it, its Service or the Endpoints change, every third heartbeat, and
+with backoff after a failure. It also caches each server's resources for discovery.
 """
 
 from __future__ import annotations
@@ -51,7 +50,6 @@ class Availability:
         self._thread = threading.Thread(target=self._run, name="apiservices", daemon=True)
 
     def start(self) -> None:
-        """Begin to look."""
         self._store.taps.append(self._hear)
         self._routes.listeners.append(lambda service: self._look_behind(*service))
         for definition in self._store.all(DEFINITIONS):
@@ -59,7 +57,6 @@ class Availability:
         self._thread.start()
 
     def stop(self) -> None:
-        """End, and wait for the thread."""
         with self._wake:
             self._stopped = True
             self._wake.notify_all()
@@ -67,11 +64,11 @@ class Availability:
             self._thread.join()
 
     def served(self, name: str) -> list[Json]:
-        """Return the resources that the server behind an APIService named when last asked."""
+        """Return the resources from an APIService's last successful check."""
         return self._served.get(name, [])
 
     def _hear(self, change: Change) -> None:
-        """Note what a change concerns; called under the store's lock."""
+        """Enqueue the APIServices that a change affects; runs under the store's lock."""
         if change.collection not in _WATCHED:
             return
         metadata = change.object["metadata"]
@@ -136,7 +133,7 @@ class Availability:
         return None
 
     def _check(self, name: str) -> bool:
-        """Look at one APIService and write what is found; say whether it can be reached."""
+        """Update an APIService's condition; return False if the check should be retried."""
         found = self._store.get(API_SERVICES, "", name)
         if found is None or not self._is_remote(name):
             self._local.keep(name)
@@ -173,7 +170,7 @@ class Availability:
         return "Passed", "all checks passed"
 
     def _network_fault(self, spec: Json) -> tuple[str, str] | None:
-        """Return what is wrong between the APIService and its endpoints, None when nothing is."""
+        """Return reason and message if the Service, its port or its endpoints are missing."""
         namespace, name = spec["service"]["namespace"], spec["service"]["name"]
         what = f'service/{name} in "{namespace}"'
         service = self._store.get(("", "services"), namespace, name)
@@ -216,7 +213,7 @@ def _service_of(api_service: Json) -> tuple[str, str] | None:
 
 
 def _ready(endpoints: Json | None, port_name: str) -> bool:
-    """Say whether endpoints have an address for a port."""
+    """Return whether endpoints have an address for a port."""
     for subset in (endpoints or {}).get("subsets") or ():
         names = {port.get("name", "") for port in subset.get("ports") or ()}
         if subset.get("addresses") and port_name in names:

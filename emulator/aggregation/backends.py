@@ -1,7 +1,6 @@
-"""Calls to the server behind an APIService, with the front proxy's certificate.
+"""Calls extension API servers with the front proxy's client certificate.
 
-The answer to a request that is passed on is streamed when its length is not known: a watch is then
-one without the front knowing what a watch is.
+A response of unknown length is streamed, so watches need no special case.
 """
 
 from __future__ import annotations
@@ -36,12 +35,12 @@ _OWN = frozenset(("audit-id", "content-length", "date"))
 
 
 class BackendFault(Exception):
-    """The server behind an APIService did not answer; the text says why, in a Go client's words."""
+    """An extension server did not respond; the message is worded like Go's."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outgoing:
-    """A request to be sent to a server behind the front."""
+    """A request to an extension server."""
 
     method: str
     target: str
@@ -51,14 +50,13 @@ class Outgoing:
 
 @dataclass(frozen=True, slots=True)
 class _Opened:
-    """An answer whose head has come."""
+    """A response whose headers have arrived."""
 
     connection: http.client.HTTPConnection
     response: http.client.HTTPResponse
     socket: socket.socket  # the connection forgets it when the server says it will close
 
     def close(self) -> None:
-        """Close everything; twice is no error."""
         self.response.close()
         self.connection.close()
 
@@ -72,7 +70,6 @@ class Backends:
         self._trust: dict[str | None, ssl.SSLContext] = {}
 
     def address(self, spec: Json) -> Address:
-        """Return where the server is. Raises ServiceFault."""
         service = spec["service"]
         namespace, name = service["namespace"], service["name"]
         host, port = resolve(
@@ -81,11 +78,7 @@ class Backends:
         return Address(host, port, server_name(namespace, name))
 
     def ask(self, spec: Json, path: str, caller: Caller = CHECKER) -> tuple[int, bytes]:
-        """Return status and body of a request without one, as the aggregator itself or another.
-
-        Raises:
-            BackendFault: no answer. ServiceFault: nothing to ask.
-        """
+        """GET a path; return status and body. Raises BackendFault or ServiceFault."""
         address = self.address(spec)
         headers = (("Accept", "application/json"), *self._proxy.headers(caller))
         outgoing = Outgoing("GET", path, (("Host", f"{address.host}:{address.port}"), *headers))
@@ -97,7 +90,7 @@ class Backends:
             raise BackendFault(f'Get "{url}": {reason(fault, address)}') from None
 
     def send(self, spec: Json, address: Address, outgoing: Outgoing) -> Response:
-        """Return the server's answer to a request. Raises BackendFault."""
+        """Proxy a request. Raises BackendFault."""
         try:
             opened = self._exchange(spec, address, outgoing, FORWARD_SECONDS)
         except FAILURES as fault:
@@ -131,7 +124,7 @@ class Backends:
             raise
 
     def _trusting(self, spec: Json) -> ssl.SSLContext:
-        """Return the TLS context for a server: its caBundle, the system's CAs, or anyone."""
+        """Return the cached TLS context for an APIService's caBundle or insecureSkipTLSVerify."""
         key = None if spec.get("insecureSkipTLSVerify") else str(spec.get("caBundle") or "")
         with self._lock:
             if key not in self._trust:
@@ -140,7 +133,7 @@ class Backends:
 
 
 def passed_on(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Return the headers that mean something beyond this connection, the length apart."""
+    """Drop hop-by-hop headers and those that this server sets itself."""
     return [pair for pair in headers if pair[0].lower() not in HOP_BY_HOP | _OWN]
 
 
@@ -156,7 +149,7 @@ def _context(bundle: str | None, proxy: FrontProxy) -> ssl.SSLContext:
 
 
 class StreamedBody:
-    """An answer of unknown length, as it comes; `close` ends it from any thread, and twice."""
+    """A response body of unknown length; `close` is thread-safe and idempotent."""
 
     def __init__(self, opened: _Opened) -> None:
         self._opened = opened
@@ -178,7 +171,7 @@ class StreamedBody:
             return piece
 
     def close(self) -> None:
-        """End the stream: a read under way comes back."""
+        """End the stream and unblock a pending read."""
         with suppress(OSError):  # it has ended by itself
             self._opened.socket.shutdown(socket.SHUT_RDWR)
         with self._reading:

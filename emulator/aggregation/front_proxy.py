@@ -1,8 +1,7 @@
-"""Who the API server is to the servers behind it, and how it tells them who asked.
+"""The API server's identity towards extension servers.
 
-A server behind the aggregator believes the X-Remote-* headers of a request because it came with a
-client certificate of the request-header CA. CA, names and header names are public in the ConfigMap
-`kube-system/extension-apiserver-authentication`.
+They trust the X-Remote-* headers of requests with a client certificate of the request-header CA,
+which the ConfigMap `kube-system/extension-apiserver-authentication` publishes.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ class FrontProxy:
         self._tells_uid = features.minor >= 33
 
     def headers(self, caller: Caller) -> Iterator[tuple[str, str]]:
-        """Yield the headers that say who asks."""
+        """Yield the X-Remote-* headers of a caller."""
         yield "X-Remote-User", caller.name
         if self._tells_uid and caller.uid:
             yield "X-Remote-Uid", caller.uid
@@ -86,7 +85,7 @@ class FrontProxy:
 
 
 def names_somebody(header: str) -> bool:
-    """Say whether a header claims an identity, and so never passes the front from outside."""
+    """Return whether a header carries an identity; a client's is never forwarded."""
     lower = header.lower()
     return lower == "authorization" or lower.startswith((_REMOTE, "impersonate-"))
 

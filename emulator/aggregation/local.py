@@ -1,8 +1,4 @@
-"""APIServices of what this server serves itself: one for each group and version, kept by the
-server.
-
-They are there for people and tools that list them, and say where a group stands among the others.
-"""
+"""The automatically managed APIServices of built-in groups and CRDs."""
 
 from __future__ import annotations
 
@@ -17,7 +13,7 @@ _MANAGED = "kube-aggregator.kubernetes.io/automanaged"
 
 
 class LocalServices:
-    """Writes the APIServices of what is served here."""
+    """Creates and deletes local APIServices."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -32,7 +28,7 @@ class LocalServices:
                 self._create(group, version, "onstart", (priority, 15 if group else 1))
 
     def concerned(self, definition: Json) -> list[str]:
-        """Return the names of the APIServices that a definition concerns."""
+        """Return the names of the APIServices of a CRD."""
         spec = definition["spec"]
         return [f"{one['name']}.{spec['group']}" for one in spec["versions"]]
 
@@ -48,7 +44,7 @@ class LocalServices:
             self._client.delete("apiregistration.k8s.io/v1", "APIService", name)
 
     def _declared(self, group: str, version: str) -> bool:
-        """Say whether a definition that is established serves this version."""
+        """Return whether a definition that is established serves this version."""
         return any(
             one["spec"]["group"] == group
             and condition_of(one, "Established")["status"] == "True"

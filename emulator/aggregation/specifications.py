@@ -1,9 +1,7 @@
-"""OpenAPI of the servers behind this one, as it stands in this server's own documents.
+"""Merges the OpenAPI documents of extension servers into this server's.
 
-A group version's document is passed on to its server, as who asked. Its entry in the index of
-version 3, and its part of the one document of version 2, are that server's as well: a real
-aggregator fetches both about once a minute, this one whenever a client asks, and both go on with
-what they heard last when a server fails. A server that has no OpenAPI is not listed.
+A real aggregator fetches the v3 index and the v2 document about once a minute, this one on every
+request. Both keep the last good response when a server fails.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ _DEFINITIONS = "#/definitions/"
 
 
 class Specifications:
-    """What other servers say of their APIs. Thread-safe."""
+    """The OpenAPI documents of extension servers. Thread-safe."""
 
     def __init__(
         self, backends: Backends, services: Callable[[], Iterable[tuple[Json, bool]]]
@@ -47,15 +45,12 @@ class Specifications:
         return found
 
     def wait(self) -> None:
-        """Return when no server is being asked for its index.
-
-        A real aggregator holds a lock meanwhile, and every document of version 3 waits for it.
-        """
+        """Block while an index is being fetched, as a real aggregator's lock does."""
         with self._asking:
             pass
 
     def add_to(self, swagger: Json) -> None:
-        """Add what the other servers say to a document of version 2."""
+        """Merge the extension servers' v2 documents into `swagger`."""
         merge(swagger, self._swaggers())
 
     def _swaggers(self) -> Iterator[Json]:
@@ -82,7 +77,7 @@ class Specifications:
                 yield service["spec"], answer
 
     def _asked(self, spec: Json, path: str) -> Json | None:
-        """Return what a server answers, None when it gives nothing that could be used."""
+        """Fetch a document; return None on failure."""
         try:
             status, body = self._backends.ask(spec, path, caller=AGGREGATOR)
             found = json.loads(body) if status == 200 else {} if status == 404 else None

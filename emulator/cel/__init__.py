@@ -1,1 +1,1 @@
-"""The part of the Common Expression Language that validation rules are written in."""
+"""The subset of CEL that validation rules and policies use."""

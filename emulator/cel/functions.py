@@ -1,4 +1,4 @@
-"""What operators, functions and macros of the expression language do to plain JSON values."""
+"""CEL's operators, functions and macros on JSON values."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ Eval = Callable[[Scope], Any]
 
 
 class EvaluationError(Exception):
-    """An expression met a value that it cannot work with: no such key, no such overload."""
+    """A runtime error, such as a missing key or overload."""
 
 
 def truth(value: Any) -> bool:
-    """Return a boolean, or fail: nothing else is true or false."""
+    """Return a boolean; any other type is an error."""
     if not isinstance(value, bool):
         raise EvaluationError("no such overload")
     return value
@@ -48,7 +48,7 @@ def _shortcut(left: Eval, right: Eval, decides: bool) -> Eval:  # noqa: FBT001 -
         try:
             first = truth(left(scope))
         except EvaluationError:
-            # The other side may decide alone, whatever the order.
+            # CEL's logical operators are commutative: the other operand can absorb the error.
             if truth(right(scope)) == decides:
                 return decides
             raise

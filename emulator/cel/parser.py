@@ -1,4 +1,4 @@
-"""The part of the Common Expression Language that validation rules are written in.
+"""Compiles a subset of CEL to Python closures.
 
 Literals, all operators, field and index access, `has`, the comprehension macros and the common
 functions over strings, lists and maps. An expression that uses more is refused when it is
@@ -51,7 +51,7 @@ _LEVELS = (("||",), ("&&",), ("==", "!=", "<", "<=", ">", ">=", "in"), ("+", "-"
 
 
 class CompileError(ValueError):
-    """An expression cannot be compiled; the text is what a CRD's author would see."""
+    """A compile error, worded like the real server's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ class _CelParser:
         self.advance()
 
     def fail(self, message: str, at: int | None = None) -> None:
-        """Raise with the place, as the compiler of the real server prints it."""
+        """Raise a CompileError that points at a column."""
         column = self.start if at is None else at
         dots = "." * column
         raise CompileError(
@@ -104,7 +104,6 @@ class _CelParser:
         )
 
     def advance(self) -> None:
-        """Move to the next token."""
         rest = self.source[self.position :]
         if not rest.strip():
             self.start, self.kind, self.text = len(self.source), "end", "<EOF>"
@@ -127,14 +126,14 @@ class _CelParser:
             )
 
     def take(self, text: str) -> bool:
-        """Step over an operator if it is next."""
+        """Consume an operator if it is next."""
         if self.kind == "op" and self.text == text:
             self.advance()
             return True
         return False
 
     def expect(self, text: str) -> None:
-        """Step over an operator that must be next."""
+        """Consume an operator, or fail."""
         if not self.take(text):
             self.fail(f"Syntax error: mismatched input '{self.text}' expecting '{text}'")
 

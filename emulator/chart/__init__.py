@@ -1,5 +1,4 @@
-"""A Helm chart rendered without Helm: the declared subset that our own chart needs, and a clear no
-to the rest.
+"""Renders a subset of Helm's template language without Helm, and rejects the rest.
 
 `render` reads Chart.yaml, values.yaml, crds/ and templates/ of a chart folder and returns the
 objects in the order in which Helm installs them. It has no lookups into a cluster, no sub-charts,
@@ -128,7 +127,7 @@ def _documents(name: str, text: str) -> Iterator[Json]:
 
 @lru_cache(maxsize=256)
 def _pickled(text: str) -> bytes:
-    """Return the documents of a text, for a copy each time: tests install one chart very often."""
+    """Parse YAML once and pickle it, so that each of many installs gets a cheap copy."""
     return pickle.dumps(list(yaml.load_all(text, LOADER)))
 
 
@@ -144,11 +143,7 @@ def _content(chart: Path, name: str) -> str:
 
 
 def _is_later(obj: Json) -> bool:
-    """Say whether Helm makes an object when a release ends, and not with the others.
-
-    Raises:
-        ChartError: it is a hook of the installation, which this renderer does not run.
-    """
+    """Return whether an object is a delete hook. Raises ChartError for any other hook."""
     hooks = (obj.get("metadata", {}).get("annotations") or {}).get("helm.sh/hook", "")
     if set(hooks.split(",")) - {"", "pre-delete", "post-delete"}:
         raise ChartError(

@@ -1,4 +1,4 @@
-"""What goes wrong with a chart."""
+"""The chart renderer's exception."""
 
 from __future__ import annotations
 
@@ -7,6 +7,6 @@ class ChartError(Exception):
     """A chart cannot be rendered here; the message says where and what is wrong."""
 
     def __init__(self, message: str, *, place: str = "") -> None:
-        """Say what is wrong and, as soon as it is known, at which template and line."""
+        """`place` is the template and line, where known."""
         super().__init__(f"{place}: {message}" if place else message)
         self.place = place

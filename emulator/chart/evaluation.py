@@ -1,4 +1,4 @@
-"""Templates become text: the tree walked over values."""
+"""Evaluates parsed templates."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from emulator.chart.syntax import (
 
 @dataclass(slots=True)
 class _Scope:
-    """What the dot and the variables are at one place; `$` is the dot of the whole template."""
+    """The dot and the variables of one block; `$` is the dot of the whole template."""
 
     dot: Value
     variables: dict[str, Value] = field(default_factory=dict)
@@ -42,7 +42,6 @@ class Renderer:
     """Renders templates that may include one another by name."""
 
     def __init__(self, defines: Mapping[str, Sequence[Node]]) -> None:
-        """Know every named template of a chart."""
         self._defines = defines
         self._depth = 0
 

@@ -1,8 +1,4 @@
-"""The functions that templates may call, as Helm defines them.
-
-Each takes Python values (None, bool, int, float, str, list, dict) and returns one. What Helm offers
-beyond them is refused by name when a template is rendered.
-"""
+"""Template functions, as Helm defines them. Any other function is an error."""
 
 from __future__ import annotations
 
@@ -35,7 +31,7 @@ def printed(value: Value) -> str:
 
 
 def holds(value: Value) -> bool:
-    """Say whether a value counts as something: not nil, false, zero or empty."""
+    """Return whether a value counts as something: not nil, false, zero or empty."""
     return bool(value)
 
 
@@ -118,7 +114,7 @@ def _trunc(length: int, text: str) -> str:
 
 
 def _merged(into: dict[str, Value], *others: Mapping[str, Value]) -> dict[str, Value]:
-    """Give a map what others have and it lacks, at any depth; earlier ones win."""
+    """Deep-merge other maps into the first; existing values win."""
     for other in others:
         for key, value in other.items():
             if isinstance(into.get(key), dict) and isinstance(value, Mapping):

@@ -1,4 +1,4 @@
-"""Templates as text, tokens and a tree.
+"""The template lexer and parser.
 
 The language is the declared subset of Go's templates: text, output, variables, `if`, `with`,
 `range`, `define`, `template` and comments, with pipelines of literals, fields, variables,
@@ -53,7 +53,7 @@ class Text:
 
 @dataclass(frozen=True, slots=True)
 class Output:
-    """The value of an expression, printed; with a variable, kept instead."""
+    """Prints an expression, or assigns it to a variable."""
 
     expression: Expression
     line: int
@@ -63,7 +63,7 @@ class Output:
 
 @dataclass(slots=True)
 class Block:
-    """`if`, `with` or `range`: what follows when its expression has something, and when not."""
+    """An `if`, `with` or `range` block with its `else` branch."""
 
     keyword: str
     expression: Expression

@@ -1,4 +1,4 @@
-"""The values of a chart: what a command line lays over them, and whether they fit its schema."""
+"""Chart values: files, `--set` overrides and schema validation."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LOADER = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 
 
 def given(files: Iterable[Path], settings: Iterable[str]) -> Json:
-    """Return the values of YAML files, each laid over the one before, and of KEY=VALUE over them.
+    """Merge YAML files in order, then KEY=VALUE settings.
 
     Args:
         settings: such as `worker.replicas=2`; the value is YAML, so `a.b=[1, 2]` is a list.
@@ -51,7 +51,7 @@ def mapping(path: Path) -> Json:
 
 
 def laid_over(base: Json, over: Mapping[str, Value]) -> Json:
-    """Return a map with another laid over it, map by map; None takes a key away."""
+    """Deep-merge `over` into a copy of `base`; None removes a key."""
     result = dict(base)
     for key, value in over.items():
         if value is None:
@@ -64,11 +64,7 @@ def laid_over(base: Json, over: Mapping[str, Value]) -> Json:
 
 
 def check(chart: Path, values: Mapping[str, Value]) -> None:
-    """Hold values against the chart's values.schema.json, if it has one, as Helm does.
-
-    Raises:
-        ChartError: the first place that does not fit, and why.
-    """
+    """Validate values against values.schema.json, if there is one. Raises ChartError."""
     path = chart / "values.schema.json"
     if not path.exists():
         return

@@ -1,4 +1,4 @@
-"""Breaking a running cluster by hand: commands as text, and the endpoint that takes them."""
+"""Fault injection into a running cluster: text commands and their HTTP endpoint."""
 
 from emulator.control.commands import run, usage
 from emulator.control.endpoint import Endpoint

@@ -1,4 +1,4 @@
-"""What the commands do that no single fault stands for."""
+"""Implementations of commands. The first line of each docstring is its help text."""
 
 from __future__ import annotations
 
@@ -34,22 +34,22 @@ def _number(error: str) -> int:
 
 
 def expired_url() -> wrong_answers.Status:
-    """A signed URL that has run out, as the content host says it."""
+    """The content host's response to an expired signed URL."""
     return wrong_answers.EXPIRED_URL
 
 
 def masked_digests() -> wrong_answers.Rewrite:
-    """A listing as a gated repository shows it to strangers: LFS digests starred out."""
+    """A listing with masked LFS digests, as a gated repository shows it without access."""
     return wrong_answers.Rewrite(wrong_answers.mask_digests)
 
 
 def show(cluster: Cluster) -> str:
-    """Say what the cluster looks like now."""
+    """Print the cluster's state."""
     return "\n" + cluster.dump().rstrip()
 
 
 def route_service(cluster: Cluster, namespace: str, name: str, target: str) -> None:
-    """Let a Service's webhooks and APIServices be answered by the program at host:port."""
+    """Route a Service's webhooks and APIServices to host:port."""
     cluster.webhooks.routes[namespace, name] = address(target)
 
 
@@ -63,7 +63,7 @@ def address(text: str) -> tuple[str, int]:
 
 
 def clear(cluster: Cluster) -> None:
-    """Take every fault of requests, watches, Services, hubs and disks away."""
+    """Remove all faults of requests, watches, Services, hubs and disks."""
     cluster.faults.clear()
     for hub in cluster.hubs:
         hub.faults.clear()
@@ -72,7 +72,7 @@ def clear(cluster: Cluster) -> None:
 
 
 def release(cluster: Cluster) -> None:
-    """Let everything that is held up now go on."""
+    """Resume all delayed and stalled requests."""
     cluster.faults.release()
     for hub in cluster.hubs:
         hub.faults.release()
@@ -92,7 +92,7 @@ def fail_mount(cluster: Cluster, node: str, error: str) -> None:
 
 
 def open_relay(cluster: Cluster, name: str, target: str) -> str:
-    """Open a link to host:port that can be cut; the answer names the address to use instead."""
+    """Open a TCP relay to host:port and print its address."""
     return ":".join(map(str, cluster.add_relay(name, address(target)).address))
 
 

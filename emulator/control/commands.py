@@ -1,7 +1,7 @@
 """Faults as text: `api.refuse code=503 verb=update times=3`, `node.flicker node=node-1`.
 
-A command is a name and parameters. What it can take is read off the fault or the function behind
-it, so this list and the Python API cannot drift apart.
+Parameters and help come from the dataclass or function behind each command, so the commands cannot
+drift from the Python API.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ _SETTABLE = ("int", "float", "str", "bool", "bytes")
 
 @dataclass(frozen=True, slots=True)
 class _Command:
-    """One command: its parameters (name to type), and what does it."""
+    """One command: its parameters (name to type), help text and implementation."""
 
     parameters: Mapping[str, str]
     required: frozenset[str]
@@ -71,7 +71,7 @@ class _Command:
 
 
 def run(cluster: Cluster, text: str) -> str:
-    """Do what one command says; return a line about it.
+    """Run one command and return its output line.
 
     Raises:
         CommandError: there is no such command, or a parameter does not fit.
@@ -126,7 +126,7 @@ def _summary(documented: object) -> str:
 
 
 def _parameters(kind: Any) -> tuple[dict[str, str], frozenset[str]]:
-    """Return what of a fault can be said as text, and what has to be."""
+    """Return the fields of a fault that text can set, and the required ones."""
     if not hasattr(kind, "__dataclass_fields__"):
         return {}, frozenset()
     settable = {

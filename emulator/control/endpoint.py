@@ -1,4 +1,4 @@
-"""The control endpoint: an HTTP server on loopback that takes commands from whoever has its token.
+"""The control endpoint: an HTTP server on loopback, protected by a bearer token.
 
 GET  /        the commands
 GET  /faults  the rules for API requests, and how often each has struck
@@ -31,16 +31,13 @@ class Endpoint:
 
     @property
     def url(self) -> str:
-        """Return where it listens."""
         return self._server.url
 
     def start(self) -> Self:
-        """Listen."""
         self._server.start()
         return self
 
     def stop(self) -> None:
-        """Listen no more."""
         self._server.stop(drain_seconds=1.0)
 
     def write(self, path: Path) -> None:

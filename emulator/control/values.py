@@ -1,4 +1,4 @@
-"""Parameters of commands: from the text that somebody wrote to the value that a fault takes."""
+"""Converts the parameters of commands from text."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, 
 
 
 class CommandError(Exception):
-    """A command cannot be done; the text says what would do."""
+    """An invalid or failed command; the message says how to correct it."""
 
 
 def convert(what: str, text: str, type_: str) -> int | float | str | bool | bytes | Path:

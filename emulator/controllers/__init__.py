@@ -1,3 +1,1 @@
-"""The controllers that a bare API server needs to keep its own promises: garbage, namespaces,
-definitions.
-"""
+"""The garbage collector and the namespace and CRD controllers."""

@@ -1,8 +1,6 @@
-"""The controller of CustomResourceDefinitions: names, establishment, and the end of a whole
-resource.
+"""The CRD controller: accepts names, establishes a CRD, and finalizes it.
 
-Establishing is not left to the background thread: it happens right after the write that asks for
-it, so that whoever creates a definition can use it at once.
+A CRD is established synchronously, so that its creator can use it at once.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ _IN_PROGRESS = ("InstanceDeletionInProgress", "CustomResource deletion is in pro
 
 
 class DefinitionController:
-    """Controller of definitions."""
+    """Establishes and finalizes CRDs."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
@@ -64,7 +62,7 @@ class DefinitionController:
             self._serve(name)
 
     def _serve(self, name: str) -> None:
-        """Serve a definition as it stands, unless its end came first."""
+        """Serve the stored CRD, unless it has been deleted meanwhile."""
         with self._state.store.lock:
             definition = self._state.store.get(_COLLECTION, "", name)
             if definition is not None:
@@ -137,7 +135,7 @@ class DefinitionController:
         self._serve(name)
 
     def hear(self, change: Change) -> None:
-        """Note definitions that are being deleted, and instances of such that are gone."""
+        """Enqueue terminating CRDs and the CRDs of deleted objects."""
         if change.collection == _COLLECTION:
             if change.type != "DELETED" and CLEANUP in change.object["metadata"].get(
                 "finalizers", ()
@@ -147,7 +145,7 @@ class DefinitionController:
             self.work.add(f"{change.collection[1]}.{change.collection[0]}")
 
     def look(self, name: str) -> None:
-        """Delete the instances of a definition that goes, and let it go when none is left."""
+        """Delete the objects of a terminating CRD, then remove its finalizer."""
         definition = self._state.store.get(_COLLECTION, "", name)
         if definition is not None and CLEANUP in definition["metadata"].get("finalizers", ()):
             self._clean(name, definition)

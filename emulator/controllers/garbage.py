@@ -1,9 +1,4 @@
-"""The garbage collector: dependents follow their owners, in the background, in the foreground, or
-not at all.
-
-It keeps a graph of who names whom as owner, by uid, and looks again at every object that a
-change could concern.
-"""
+"""The garbage collector: background, foreground and orphan deletion by owner references."""
 
 from __future__ import annotations
 
@@ -29,7 +24,7 @@ Place = tuple[tuple[str, str], str, str]  # collection, namespace, name
 
 @dataclass(frozen=True, slots=True)
 class _Owners:
-    """An object's owners, sorted: there and staying, gone, or waiting for this object to go."""
+    """An object's owners by state: existing, missing, or in foreground deletion."""
 
     solid: int
     dangling: tuple[str, ...]
@@ -38,7 +33,7 @@ class _Owners:
 
 
 class GarbageCollector:
-    """Controller of owner references."""
+    """Keeps the owner graph by uid and deletes dependents."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
@@ -47,7 +42,7 @@ class GarbageCollector:
         self.work = Worklist("garbage")  # uids
 
     def hear(self, change: Change) -> None:
-        """Keep the graph, and note whom the change concerns."""
+        """Update the graph and enqueue the affected objects."""
         metadata = change.object["metadata"]
         uid: str = metadata["uid"]
         before = change.previous["metadata"].get("ownerReferences", ()) if change.previous else ()
@@ -69,7 +64,6 @@ class GarbageCollector:
             self.work.extend(sorted(self._dependents.get(uid, ())))
 
     def look(self, uid: str) -> None:
-        """Judge one object by its owners, or by its dependents when it is being deleted."""
         found = self._object(uid)
         if found is not None:
             self._judge(*found)
@@ -152,7 +146,7 @@ class GarbageCollector:
         self._deletion.delete(COLLECTOR, target, options)
 
     def _blocked(self, uid: str) -> bool:
-        """Say whether a dependent that blocks its owner's deletion is still there."""
+        """Return whether a dependent that blocks its owner's deletion is still there."""
         for dependent in self._dependents.get(uid, ()):
             found = self._object(dependent)
             references = found[1]["metadata"].get("ownerReferences", ()) if found else ()
@@ -183,7 +177,7 @@ class GarbageCollector:
         self._writes.modify(COLLECTOR, target, drop)
 
     def _report(self, target: Target, object_: Json, reference: Json) -> None:
-        """Write the event that tells why an object goes whose owner can be seen, elsewhere."""
+        """Record the OwnerRefInvalidNamespace event."""
         metadata, now = object_["metadata"], self._state.now()
         events = self._state.registry.find("", "v1", "events").resource
         owner = (

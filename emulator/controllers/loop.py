@@ -1,8 +1,4 @@
-"""One thread that hears every change and lets the controllers act on it, in order.
-
-The controllers are plain objects that note what a change concerns, and look at it later. All of
-them run on this thread, so they need no locks and what they do happens in one order.
-"""
+"""Runs all controllers on one thread, so that they need no locks and act in a fixed order."""
 
 from __future__ import annotations
 
@@ -25,13 +21,13 @@ class Controller(Protocol):
 
     @property
     def work(self) -> Worklist:
-        """Return what is to be looked at."""
+        """Return the controller's work queue."""
 
     def hear(self, change: Change) -> None:
-        """Note a change; called in order, for every change there is."""
+        """Enqueue the keys that a change affects; called for every change, in order."""
 
     def look(self, key: str) -> None:
-        """Do what one key of the work calls for. Raises ApiError, which puts it off."""
+        """Reconcile one key. An ApiError schedules a retry."""
 
 
 class Loop:
@@ -49,7 +45,6 @@ class Loop:
         state.store.taps.append(self._tap)
 
     def start(self) -> None:
-        """Begin to act."""
         self._thread.start()
 
     def close(self) -> None:
@@ -61,12 +56,12 @@ class Loop:
             self._thread.join()
 
     def idle(self) -> bool:
-        """Say whether every change that calls for something has been acted on."""
+        """Return whether all relevant changes have been reconciled."""
         with self._wake:
             return not self._due and not self._busy
 
     def settle(self) -> None:
-        """Wait until every change so far, and what came of it, has been acted on."""
+        """Wait until all changes, including the controllers' own, have been reconciled."""
         with self._wake:
             wait_until(
                 self._state.clock, self._wake, lambda: self._closed or not (self._due or self._busy)
@@ -98,7 +93,7 @@ class Loop:
                 self._wake.notify_all()
 
     def _await_work(self) -> None:
-        """Wait for a change that matters, or until what was refused may be tried again."""
+        """Wait for a relevant change, or until failed keys are due for a retry."""
         refused = [one.work for one in self._controllers if one.work.refused]
         seconds = RETRY_SECONDS if refused else None
         wait_until(self._state.clock, self._wake, lambda: self._due or self._closed, seconds)
@@ -107,7 +102,7 @@ class Loop:
 
 
 def _matters(change: Change) -> bool:
-    """Say whether a change can call for something: an end, or an owner."""
+    """Return whether a change involves a deletion or an owner reference."""
     metadata = change.object["metadata"]
     return (
         change.type == "DELETED" or "deletionTimestamp" in metadata or "ownerReferences" in metadata

@@ -1,6 +1,4 @@
-"""The namespace controller: what every namespace starts with, and how one is emptied before it
-goes.
-"""
+"""The namespace controller."""
 
 from __future__ import annotations
 
@@ -52,7 +50,7 @@ _CALM = {
 
 
 class NamespaceController:
-    """Controller of namespaces."""
+    """Populates new namespaces and empties terminating ones."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
@@ -72,7 +70,7 @@ class NamespaceController:
             self._writes.create(CONTROLLER, Target(maps, name), body, WriteOptions())
 
     def hear(self, change: Change) -> None:
-        """Note namespaces that terminate, and what leaves them."""
+        """Enqueue a terminating namespace when it or its content changes."""
         if change.collection == ("", "namespaces"):
             if change.type != "DELETED" and change.object["metadata"].get("deletionTimestamp"):
                 self.work.add(change.object["metadata"]["name"])
@@ -104,7 +102,7 @@ class NamespaceController:
             self._writes.modify(CONTROLLER, status, lambda held: _report(held, conditions))
 
     def _conditions(self, name: str) -> list[Json]:
-        """Return what the status says of a namespace that is being emptied."""
+        """Return the conditions of a terminating namespace."""
         left, held = self._left(name)
         troubles = {
             "NamespaceContentRemaining": (
@@ -131,7 +129,7 @@ class NamespaceController:
         return conditions
 
     def _left(self, name: str) -> tuple[str, str]:
-        """Return what is left in a namespace, and which finalizers hold it, in words."""
+        """Describe the remaining resources and finalizers of a namespace."""
         remaining: dict[str, int] = {}
         finalizers: Counter[str] = Counter()
         # Events of both groups are one collection, and count once.
@@ -148,7 +146,7 @@ class NamespaceController:
 
 
 def _report(namespace: Json, conditions: list[Json]) -> None:
-    """Set the conditions; those that say what they said before keep their time."""
+    """Set the conditions; unchanged ones keep their lastTransitionTime."""
     before = {one["type"]: one for one in namespace["status"].get("conditions", ())}
     for condition in conditions:
         known = before.get(condition["type"])

@@ -1,4 +1,4 @@
-"""What a controller has yet to look at: each key once, in order, and again when it was refused."""
+"""A controller's work queue."""
 
 from __future__ import annotations
 
@@ -21,15 +21,13 @@ class Worklist:
         self._refused: dict[str, None] = {}
 
     def add(self, *keys: str) -> None:
-        """Note keys to look at."""
         self._keys.update(dict.fromkeys(keys))
 
     def extend(self, keys: Iterable[str]) -> None:
-        """Note many keys to look at."""
         self._keys.update(dict.fromkeys(keys))
 
     def drain(self, look: Callable[[str], None]) -> None:
-        """Look at every key, also at those that come up meanwhile; keep the refused for later."""
+        """Reconcile until the queue is empty; keep failed keys for a retry."""
         races: Counter[str] = Counter()
         while self._keys:
             key = next(iter(self._keys))
@@ -46,10 +44,10 @@ class Worklist:
 
     @property
     def refused(self) -> bool:
-        """Say whether something was refused, as by a webhook that does not answer."""
+        """Return whether a key has failed, for example on an unreachable webhook."""
         return bool(self._refused)
 
     def revive(self) -> None:
-        """Take up again what was refused."""
+        """Enqueue the failed keys again."""
         self._keys.update(self._refused)
         self._refused.clear()

@@ -1,1 +1,1 @@
-"""What an emulated API server says of itself: discovery, version, health, OpenAPI, token issuer."""
+"""Discovery, version, health, OpenAPI and OIDC endpoints."""

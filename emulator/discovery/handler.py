@@ -1,9 +1,4 @@
-"""What is served, and by whom: discovery, version, health, OpenAPI and the token issuer's public
-side.
-
-`Discovery.handle` answers the paths outside the resources; `api_server` asks it after
-authentication and authorization of the path.
-"""
+"""Serves the non-resource paths: discovery, version, health, OpenAPI and OIDC."""
 
 from __future__ import annotations
 
@@ -29,7 +24,7 @@ from emulator.openapi.documents import Documents
 
 _AGGREGATED = "application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList"
 _OPENAPI_V2_PROTOBUF = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
-# What older clients ask for, and kubectl: no media type may have an `@`, so none is answered.
+# kubectl and older clients send the form with `@`, which is not a valid Content-Type.
 _OPENAPI_V2_PROTOBUF_ASKED = {
     _OPENAPI_V2_PROTOBUF,
     "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
@@ -59,12 +54,12 @@ class _Media:
 
 
 class Discovery:
-    """Answers everything about the server itself. Thread-safe."""
+    """The handler of the non-resource paths. Thread-safe."""
 
     def __init__(
         self, api: Api, info: ServerInfo, keys: Signer, aggregation: Aggregation | None = None
     ) -> None:
-        """`aggregation` says what other servers serve, and how they describe it."""
+        """`address` is the server's host:port; `aggregation` adds the extension servers."""
         self._api, self._info, self._keys, self._aggregation = api, info, keys, aggregation
         self._documents = Documents(api, full_version(info.kubernetes))
         self._lock = threading.Lock()
@@ -72,7 +67,7 @@ class Discovery:
         self._changed = 0
 
     def handle(self, request: Request) -> Response | None:
-        """Return the answer to a GET of a path that is about the server; None for any other."""
+        """Return the response, None for an unknown path."""
         if request.method not in {"GET", "HEAD"}:
             return None
         head, *rest = request.path.strip("/").split("/")
@@ -178,7 +173,7 @@ class Discovery:
         return _cacheable(document.content, "application/json", request, document.hash)
 
     def _dated(self, content: bytes, request: Request) -> Response:
-        """Return content under the time of its last change, or 304 when the client has it."""
+        """Return content with Last-Modified, or 304."""
         with self._lock:
             if content != self._index:
                 # Two changes within a second are a second apart, so that no client misses one.
@@ -244,7 +239,7 @@ def _json(content: Json, media_type: str = "application/json") -> Response:
 
 
 def _cacheable(content: bytes, media_type: str, request: Request, etag: str = "") -> Response:
-    """Return content under an ETag, or 304 when the client has it already."""
+    """Return content with an ETag, or 304."""
     tag = f'"{etag or hashlib.sha512(content).hexdigest().upper()}"'
     headers = [("Cache-Control", "public"), ("Etag", tag), ("Vary", "Accept")]
     if request.headers.get("If-None-Match") == tag:

@@ -55,7 +55,7 @@ _CUSTOM_VERBS = (
     "watch",
 )
 _STORED_AS = {
-    # What a kind was first stored as, where that is not what it is served as.
+    # The storage version of kinds where it differs from the served one.
     ("events.k8s.io", "Event"): "/v1/Event",
     ("apiextensions.k8s.io", "CustomResourceDefinition"): (
         "apiextensions.k8s.io/v1beta1/CustomResourceDefinition"
@@ -64,7 +64,7 @@ _STORED_AS = {
 
 
 def version_rank(version: str) -> tuple[int, int, int, str]:
-    """Return what versions are ordered by: stable before beta before alpha, newer before older.
+    """Return a version's sort key: stable before beta before alpha, newer before older.
 
     A version that is not of the form v1, v1beta1 comes after all that are, by name.
     """

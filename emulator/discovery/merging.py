@@ -1,4 +1,4 @@
-"""One discovery out of two: what this server serves, and what servers behind it do.
+"""Merges local resources and those of extension servers into one discovery.
 
 Built-in groups come in the order in which a real server lists them. The others follow by the
 priority that their APIServices ask for, then by name; versions within a group likewise, then by
@@ -28,7 +28,6 @@ class RemoteVersion:
 
     @property
     def api_version(self) -> str:
-        """Return group and version as objects carry them."""
         return f"{self.group}/{self.version}"
 
 
@@ -42,7 +41,6 @@ class Version:
 
     @property
     def rank(self) -> tuple[int, tuple[int, int, int, str]]:
-        """Return what versions are ordered by."""
         priority = self.remote.priorities[1] if self.remote else _CUSTOM[1]
         return -priority, version_rank(self.name)
 
@@ -83,7 +81,7 @@ class Group:
 
 
 def merged(resources: Iterable[Resource], remotes: Iterable[RemoteVersion] = ()) -> list[Group]:
-    """Return the named groups of what is served here and elsewhere, in the server's order."""
+    """Return the local and remote named groups, in the server's order."""
     versions: dict[tuple[str, str], Version] = {}
     by_version: dict[tuple[str, str], list[Resource]] = {}
     for resource in resources:

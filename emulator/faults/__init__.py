@@ -1,7 +1,7 @@
-"""Breaking a cluster on purpose: its API server, tokens, Services, nodes, and the network between.
+"""Fault injection for the API server, tokens, Services and the network.
 
-`Cluster.faults` has what concerns the cluster; nodes (`node.mounts`, `node.disk`, `node.fail_call`)
-and hubs (`hub.faults`) have their own.
+These are on `Cluster.faults`. Nodes (`node.mounts`, `node.disk`) and hubs (`hub.faults`) have their
+own.
 """
 
 from emulator.faults.effects import Conflict, Delay, Gone, Hangup, Refuse, Silence

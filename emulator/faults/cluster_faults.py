@@ -1,4 +1,4 @@
-"""What can be done to a cluster as a whole: its API server, its history, tokens and Services."""
+"""Cluster-wide faults: the API server, its history, tokens and Services."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class ClusterFaults(RequestFaults):
     # the API server
 
     def stop_api_server(self) -> None:
-        """Refuse connections and break those that are open; what is stored stays."""
+        """Refuse new connections and close open ones; stored objects stay."""
         self._plane.stop_server()
 
     def start_api_server(self) -> None:
@@ -37,7 +37,7 @@ class ClusterFaults(RequestFaults):
         self.start_api_server()
 
     def forget_history(self) -> None:
-        """Keep no past version: whoever is not up to date gets 410 Expired."""
+        """Drop the history: older resourceVersions get 410 Expired."""
         self._plane.api.compact()
 
     # tokens
@@ -53,7 +53,7 @@ class ClusterFaults(RequestFaults):
     # Services
 
     def cut_service(self, namespace: str, name: str) -> None:
-        """Let nothing listen behind a Service: webhooks and APIServices behind it are down.
+        """Refuse connections to a Service: its webhooks and APIServices are down.
 
         Raises:
             LookupError: no route stands for the Service.
@@ -70,7 +70,7 @@ class ClusterFaults(RequestFaults):
         self._routes[service] = deaf.getsockname()
 
     def mend_service(self, namespace: str, name: str) -> None:
-        """Let the program behind a Service be reached again.
+        """Make a cut Service reachable again.
 
         Raises:
             LookupError: it is not cut.
@@ -82,13 +82,13 @@ class ClusterFaults(RequestFaults):
         self._routes[namespace, name] = route
 
     def clear(self) -> None:
-        """Take every fault of requests, watches and Services away."""
+        """Remove all faults of requests, watches and Services."""
         super().clear()
         for service in list(self._cut):
             self.mend_service(*service)
 
     def close(self) -> None:
-        """Let go of everything; the cluster ends."""
+        """Release blocked requests and sockets when the cluster stops."""
         self.gate.shut = False
         super().clear()
         for _, deaf in self._cut.values():

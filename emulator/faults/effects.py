@@ -1,4 +1,4 @@
-"""What can become of a request to the API server."""
+"""Faults of API requests. The first line of each class's docstring is its command's help."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ _REASONS = {
 
 
 class Effect(Protocol):
-    """A way in which a request goes wrong."""
+    """A fault of one request."""
 
     def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
-        """Return what the client gets; `answer` does what it asked for."""
+        """Return the response; `answer` handles the request normally."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,6 @@ class Refuse:
     retry_after: int = 0
 
     def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
-        """Return the Status."""
         reason = self.reason or _REASONS.get(self.code, "")
         response = _refusal(failure(self.code, reason, self.message, {}))
         if self.retry_after:
@@ -64,10 +63,9 @@ class Refuse:
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """A write meets another writer: 409, and nothing is done."""
+    """A write fails with 409 Conflict."""
 
     def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
-        """Return the Status of a write from a version that is not the latest."""
         text = (
             "the object has been modified; please apply your changes to the latest version and "
             "try again"
@@ -77,12 +75,11 @@ class Conflict:
 
 @dataclass(frozen=True, slots=True)
 class Delay:
-    """The request is done later; without seconds: until `release`."""
+    """The request is delayed; without seconds, until `release`."""
 
     seconds: float | None = None
 
     def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
-        """Wait, then do it."""
         gate.wait(self.seconds)
         return answer()
 
@@ -94,7 +91,6 @@ class Hangup:
     done: bool = False
 
     def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
-        """Return nothing at all."""
         if self.done:
             answer()
         return Response(body=lambda _: None)
@@ -102,10 +98,9 @@ class Hangup:
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """The version that a list or watch starts from is no longer kept: 410, as each shows it."""
+    """A list or watch fails with 410 Expired."""
 
     def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
-        """Return the Status, or a watch that consists of it."""
         version = route.parameter("resourceVersion") or "0"
         error = expired(f"too old resource version: {version} ({int(version or 0) + 1})")
         if route.verb == "watch":
@@ -115,15 +110,14 @@ class Gone:
 
 @dataclass(frozen=True, slots=True)
 class Silence:
-    """A watch that opens, stays open, and tells nothing."""
+    """A watch stays open and sends no events."""
 
     def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
-        """Return a body that only its client, or a release of the faults, ends."""
         return Response(200, [_JSON], _Silent(gate), live=True)
 
 
 class _Silent:
-    """A body without a byte."""
+    """An empty body that blocks until it is closed or the faults are released."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate

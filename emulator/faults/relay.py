@@ -1,4 +1,4 @@
-"""The network between two programs, as a TCP relay that can be cut, held up, and mended.
+"""A TCP relay that can be cut, paused and restored.
 
     with Relay(("127.0.0.1", peer.port)) as relay:
         ...                      # give relay.address to the client in the peer's place
@@ -22,9 +22,9 @@ _RESET = struct.pack("ii", 1, 0)
 
 
 class Relay:
-    """Passes connections on to one address, from `start` to `stop`. Thread-safe.
+    """Forwards connections to one address. Thread-safe.
 
-    `connections` counts those that came, `passed_bytes` what went to clients.
+    `connections` counts accepted connections, `passed_bytes` the bytes sent to clients.
     """
 
     def __init__(self, target: tuple[str, int], *, host: str = "127.0.0.1", port: int = 0) -> None:
@@ -44,7 +44,6 @@ class Relay:
 
     @property
     def address(self) -> tuple[str, int]:
-        """Return where clients connect to."""
         return self._host, self._port
 
     def start(self) -> Self:
@@ -58,7 +57,7 @@ class Relay:
         return self
 
     def stop(self) -> None:
-        """Break every connection and listen no more."""
+        """Reset all connections and stop listening."""
         with self._changed:
             self._stopped = True
             self._changed.notify_all()
@@ -79,12 +78,12 @@ class Relay:
             self._break_lines()
 
     def hold(self) -> None:
-        """Let nothing through, while connections stay open: packets are lost."""
+        """Forward nothing while connections stay open, as if packets were lost."""
         with self._changed:
             self._held = True
 
     def mend(self) -> None:
-        """Let everything through again; what was held up goes on."""
+        """Undo a cut or a hold."""
         with self._changed:
             self._down = self._held = False
             self._allowance = None
@@ -130,7 +129,7 @@ class Relay:
                 self._lines.pop(line, None)
 
     def _may_pass(self, line: _RelayedConnection, piece: tuple[socket.socket, bytes]) -> bool:
-        """Wait while the network is held up; say whether the piece passes whole."""
+        """Block while the relay is held; return whether the whole piece may be sent."""
         with self._changed:
             while self._held and not self._stopped and not line.broken:
                 self._changed.wait()
@@ -164,7 +163,7 @@ class Relay:
 
 
 class _RelayedConnection:
-    """One connection through the relay: both its ends."""
+    """The two sockets of one relayed connection."""
 
     def __init__(self, client: socket.socket) -> None:
         self.client = client
@@ -173,7 +172,6 @@ class _RelayedConnection:
         self._wake, self._woken = socket.socketpair()
 
     def connect(self, target: tuple[str, int]) -> None:
-        """Connect to the other end. Raises OSError."""
         self._server = socket.create_connection(target, _CONNECT_SECONDS)
         self._server.settimeout(None)
         for end in (self.client, self._server):  # what came in goes out, without delay
@@ -189,14 +187,14 @@ class _RelayedConnection:
         return (server if source is self.client else self.client, data) if data else None
 
     def send(self, piece: tuple[socket.socket, bytes]) -> None:
-        """Send a piece on, as far as the line holds. Raises OSError."""
+        """Send a piece unless the connection is stopped. Raises OSError."""
         end, left = piece[0], memoryview(piece[1])
         while left and self._ready((end, select.POLLOUT)) is not None:
             with suppress(BlockingIOError):
                 left = left[end.send(left, socket.MSG_DONTWAIT) :]
 
     def _ready(self, *wanted: tuple[socket.socket, int]) -> socket.socket | None:
-        """Wait for one of the ends; return it, or None when the line is broken."""
+        """Wait for a socket and return it; None if the connection is stopped."""
         poll = select.poll()
         poll.register(self._woken, select.POLLIN)
         for end, event in wanted:
@@ -214,7 +212,7 @@ class _RelayedConnection:
             self._wake.send(b"x")
 
     def close(self) -> None:
-        """Close both ends, with a reset when the line broke."""
+        """Close both sockets; a broken connection is reset."""
         with ExitStack() as stack:
             for end in (self._wake, self._woken, self._server, self.client):
                 if end is not None:

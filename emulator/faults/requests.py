@@ -1,4 +1,4 @@
-"""Which requests to the API server go wrong, how often, and what becomes of open watches.
+"""Rules that inject faults into API requests, and control of open watches.
 
     rule = cluster.faults.add(Conflict(), verb="update", resource="nodemodelstores/status", times=3)
     ...
@@ -28,7 +28,7 @@ WRITES = frozenset(("create", "update", "patch", "delete", "deletecollection"))
 
 @dataclass(eq=False)
 class RequestRule(CountedRule):
-    """A fault and the requests it strikes.
+    """A fault and the requests that it applies to.
 
     `verb` is an API verb, `write` for any that writes, or `*`; the others are patterns. A resource
     is a plural, with its subresource after a slash.
@@ -42,7 +42,6 @@ class RequestRule(CountedRule):
     user: str = "*"
 
     def fits(self, route: Route, who: Callable[[], str]) -> bool:
-        """Say whether the rule is about a request."""
         if self.verb not in {"*", route.verb, "write"}:
             return False
         if self.verb == "write" and route.verb not in WRITES:
@@ -60,41 +59,38 @@ class RequestFaults(FaultRules[RequestRule]):
     """The rules of one API server, and its open watches. Thread-safe."""
 
     def __init__(self, clock: Clock, who: Callable[[Request], str]) -> None:
-        """`who` returns the name of the user that sent a request, "" for one that has no right."""
+        """`who` returns the name of a request's user, "" if authentication fails."""
         super().__init__(clock)
         self._who = who
         self._watches: weakref.WeakSet[_Watched] = weakref.WeakSet()
 
     def add(self, effect: Effect, **selection: Any) -> RequestRule:
-        """Let requests go wrong; see `RequestRule` for what selects them. Returns the rule."""
+        """Add and return a rule; `selection` sets the fields of `RequestRule`."""
         return self.append(RequestRule(effect, **selection))
 
     def clear(self) -> None:
-        """Take all rules away, and let go what they hold up; silenced watches end."""
+        """Remove all rules, release blocked requests and end silenced watches."""
         super().clear()
         for watch in self._open("*"):
             if watch.silenced:
                 watch.end()
 
     def drop_watches(self, resource: str = "*", *, reset: bool = False) -> int:
-        """End the open watches on a resource, with reset by breaking their connections."""
+        """End the open watches on a resource, cleanly or with a connection reset."""
         dropped = self._open(resource)
         for watch in dropped:
             watch.end(reset=reset)
         return len(dropped)
 
     def silence_watches(self, resource: str = "*") -> int:
-        """Let the open watches on a resource tell nothing more, though they stay open.
-
-        That is what a client sees of a connection that died without a word.
-        """
+        """Stop the events of the open watches on a resource, like a silently dead connection."""
         silenced = self._open(resource)
         for watch in silenced:
             watch.silenced = True
         return len(silenced)
 
     def respond(self, request: Request, handle: Callable[[Request], Response]) -> Response:
-        """Return the answer to a request: spoiled by the first rule that fits, or as it is."""
+        """Handle a request, applying the first matching rule."""
         if not self._rules:  # the usual case costs nothing
             response = handle(request)
             return self._kept(response, _route(request)) if response.live else response
@@ -107,7 +103,7 @@ class RequestFaults(FaultRules[RequestRule]):
         return self._kept(response, route) if response.live else response
 
     def _kept(self, response: Response, route: Route) -> Response:
-        """Put a watch under control."""
+        """Track a watch, so that it can be silenced or dropped."""
         watched = _Watched(response.body, route.plural, self.gate)
         with self._lock:
             self._watches.add(watched)
@@ -162,7 +158,7 @@ class _Watched:
         self.close()
 
     def close(self) -> None:
-        """End the watch; safe from any thread, and twice."""
+        """End the watch. Thread-safe and idempotent."""
         self.closed = True
         self._body.close()
         self._gate.wake()

@@ -1,8 +1,4 @@
-"""Model hubs that serve any folder as a repository, and misbehave when told to.
-
-`huggingface` and `modelscope` are the hubs; `faults`, `wrong_answers` and `broken_bodies` make
-them go wrong, `request_log` tells what they were asked, `proxy` is a forward proxy to put between.
-"""
+"""Model hubs that serve any folder as a repository, with fault injection and a forward proxy."""
 
 from emulator.hubs.broken_bodies import BrokenChunks, Close, Flip, Hangup, Overrun, Reset, Stall
 from emulator.hubs.content import Bytes, DiskFile, GeneratedFile

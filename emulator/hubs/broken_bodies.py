@@ -21,12 +21,11 @@ from emulator.hubs.wrong_answers import AnyAnswer
 
 @dataclass(frozen=True)
 class Within:
-    """A fault at one byte of a file; it strikes only answers that carry this byte."""
+    """A fault at one byte of a file; it applies only to responses that contain this byte."""
 
     offset: int = 0
 
     def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether the answer's body holds the byte."""
         holds = reply.start <= self.offset < reply.start + reply.length
         return holds and request.method == "GET" and reply.status in {200, 206}
 
@@ -42,17 +41,16 @@ class Within:
 
 @dataclass(frozen=True)
 class _Spoiled(Within, ABC):
-    """An answer as long as it should be, with something else for a body."""
+    """A response with the correct Content-Length and a damaged body."""
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the answer with its length, and what `body` yields as its body."""
         reply = strike.reply
         headers = [*reply.headers, ("Content-Length", str(reply.length))]
         return Response(reply.status, headers, self.body(reply))
 
     @abstractmethod
     def body(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield the spoiled body."""
+        """Yield the damaged body."""
 
 
 @dataclass(frozen=True)
@@ -62,7 +60,6 @@ class Flip(_Spoiled):
     mask: int = 0xFF
 
     def body(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield everything, one byte of it wrong."""
         yield from self.before(reply)
         rest = self.after(reply)
         piece = next(rest)
@@ -74,16 +71,14 @@ class Reset(_Spoiled):
     """The connection is reset in front of the byte."""
 
     def body(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield the beginning, then break."""
         yield from self.before(reply)
         raise ConnectionResetError
 
 
 class Close(_Spoiled):
-    """The connection is closed in front of the byte, though the length promised more."""
+    """The connection is closed before the byte, short of the Content-Length."""
 
     def body(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield the beginning, then end the connection."""
         yield from self.before(reply)
         raise ConnectionAbortedError
 
@@ -100,7 +95,6 @@ class Stall(Within):
     seconds: float | None = None
 
     def spoil(self, strike: Strike) -> Response:
-        """Return an answer that stops in its middle."""
         reply = strike.reply
         headers = [*reply.headers, ("Content-Length", str(reply.length))]
         body = _Stalled(self, reply, strike.gate)
@@ -108,7 +102,7 @@ class Stall(Within):
 
 
 class _Stalled:
-    """A body that waits at a gate on its way; closing it from another thread ends the wait."""
+    """A body that blocks at the gate; `close` from another thread unblocks it."""
 
     def __init__(self, stall: Stall, reply: HubReply, gate: Gate) -> None:
         self._gate = gate
@@ -141,7 +135,6 @@ class Overrun(AnyAnswer):
     extra: bytes = b"overrun"
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the answer with bytes behind its end."""
         reply = strike.reply
 
         def send(sock: socket.socket) -> None:
@@ -157,7 +150,6 @@ class BrokenChunks(Within):
     """A body in chunks, in which garbage takes the place of a chunk's size."""
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the answer in chunks that break off."""
         reply = strike.reply
 
         def send(sock: socket.socket) -> None:
@@ -170,10 +162,9 @@ class BrokenChunks(Within):
 
 
 class Hangup(AnyAnswer):
-    """The connection is closed without a word."""
+    """The connection is closed without a response."""
 
     def spoil(self, strike: Strike) -> Response:
-        """Return a takeover that says nothing."""
         return Response(body=lambda _: None)
 
 

@@ -1,7 +1,6 @@
-"""Bytes that a hub serves: held in memory, read from a file, or made up as they are asked for.
+"""File contents: in memory, on disk, or generated.
 
-Digests are computed once and then kept. A made-up file can bring its own, so that one of 60 GB is
-served without anybody hashing it, and a listing can be repeated whose files nobody has.
+Digests are cached. A generated file can be given its digests, so that 60 GB need no hashing.
 """
 
 from __future__ import annotations
@@ -56,11 +55,9 @@ class Bytes(Content):
         self.size_bytes = len(data)
 
     def part(self, start: int, length: int) -> bytes:
-        """Return a part."""
         return self._data[start : start + length]
 
     def pieces(self, start: int, length: int) -> Iterator[bytes]:
-        """Yield a part in pieces."""
         for offset in range(start, start + length, _PIECE_BYTES):
             yield self._data[offset : min(offset + _PIECE_BYTES, start + length)]
 
@@ -115,11 +112,9 @@ class GeneratedFile(Content):
         self.__dict__.update({name: value for name, value in known.items() if value})
 
     def part(self, start: int, length: int) -> Iterator[bytes]:
-        """Return a part as pieces."""
         return self.pieces(start, length)
 
     def pieces(self, start: int, length: int) -> Iterator[bytes]:
-        """Yield a part in pieces."""
         end = start + length
         while start < end:
             size = min(end - start, _PIECE_BYTES)

@@ -1,8 +1,6 @@
-"""The second host: where a hub sends clients for large files.
+"""The hub's CDN, which serves large files by signed URL.
 
-It knows nothing of repositories, tokens or users. Whoever holds a signed URL gets the bytes until
-the signature's time is up, and a credential that a client carries over here is a credential
-leaked: the request log shows it.
+It needs no token. A client that sends one here leaks it, and the request log shows that.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ class ContentHost:
         self._contents: dict[str, Content] = {}
 
     def offer(self, file: CommittedFile) -> str:
-        """Return the signed path and query, without a host, that a file is fetched from now."""
+        """Return a freshly signed path and query for a file."""
         digest = file.content.sha256
         with self._lock:
             self._contents[digest] = file.content
@@ -51,7 +49,6 @@ class ContentHost:
         return f"{path}?Expires={expires}&Signature={signature}&Key-Pair-Id=EMULATOR"
 
     def answer(self, request: Request) -> tuple[HubReply, Subject]:
-        """Answer a request."""
         digest, _, name = request.path.removeprefix(_PREFIX).partition("/")
         subject = Subject(frozenset({"cdn", "bytes"}), unquote(name, errors="replace"))
         return self._reply(request, digest), subject
@@ -71,7 +68,7 @@ class ContentHost:
         return content_reply(content, digest, request)
 
     def _objection(self, request: Request) -> tuple[str, str] | None:
-        """Return code and message of what is wrong with a URL's signature."""
+        """Return the error code and message for an invalid or expired signature."""
         query = parse_qs(request.query)
         expires, signature = query.get("Expires", [""])[0], query.get("Signature", [""])[0]
         if not re.fullmatch(r"[0-9]{1,12}", expires):

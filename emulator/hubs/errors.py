@@ -1,4 +1,4 @@
-"""What a hub says when it cannot serve what it was given."""
+"""The hubs' exception."""
 
 
 class HubError(Exception):

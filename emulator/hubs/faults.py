@@ -1,4 +1,4 @@
-"""Which requests go wrong, and how often.
+"""Rules that inject faults into hub responses.
 
     hub.faults.add(Status(503), at="resolve", path="*.safetensors", times=2)
     hub.faults.add(Flip(offset=70_000_000), path="model-00001*")
@@ -31,18 +31,18 @@ class Strike:
 
 
 class Fault(Protocol):
-    """A way of going wrong."""
+    """A fault of one response."""
 
     def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether this answer can go wrong this way."""
+        """Return whether the fault can apply to this response."""
 
     def spoil(self, strike: Strike) -> Response:
-        """Return what is sent instead."""
+        """Return the faulty response."""
 
 
 @dataclass(eq=False)
 class FaultRule(CountedRule):
-    """A fault and the requests it strikes."""
+    """A fault and the requests that it applies to."""
 
     fault: Fault
     at: str
@@ -50,7 +50,6 @@ class FaultRule(CountedRule):
     method: str
 
     def fits(self, request: Request, subject: Subject, reply: HubReply) -> bool:
-        """Say whether the rule is about a request."""
         return (
             (self.at == "any" or self.at in subject.places)
             and fnmatch.fnmatchcase(subject.path, self.path)
@@ -83,7 +82,7 @@ class Faults(FaultRules[FaultRule]):
         return self.append(FaultRule(fault, at, path, method, times=times, skip=skip))
 
     def respond(self, request: Request, subject: Subject, reply: HubReply) -> Response:
-        """Return a reply as it is sent: spoiled by the first rule that strikes, or as it is."""
+        """Return the response, applying the first matching rule."""
         rule = self.pick(lambda rule: rule.fits(request, subject, reply))
         if rule is None:
             return reply.response()

@@ -18,12 +18,9 @@ _BOOKKEEPING = frozenset({(".git",), (".cache", "huggingface")})
 
 
 def read_folder(folder: Path) -> dict[str, DiskFile]:
-    """Return the files below a folder by their path within it, slashes between segments.
+    """Return the files below a folder by their relative POSIX path.
 
-    Raises:
-        HubError: the folder is missing, unreadable, empty or not a folder, or something in it can
-        be neither
-            read nor served.
+    Raises HubError if the folder is missing or empty, or an entry cannot be served.
     """
     if not folder.exists():
         raise HubError(f"there is no folder {str(folder)!r}")

@@ -1,4 +1,4 @@
-"""What faults of hubs and of the API server share: rules, and a gate that holds answers up."""
+"""Fault rules and the gate that blocks responses, shared by the hubs and the API server."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from emulator.contracts import Clock
 
 
 class Gate:
-    """Holds answers up, while `shut`, until time has passed or a test lets them go on."""
+    """Blocks responses, while `shut`, until a timeout or until a test opens it."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -23,22 +23,22 @@ class Gate:
 
     @property
     def waiting(self) -> int:
-        """How many answers are held up now."""
+        """The number of blocked responses."""
         return self._waiting
 
     @property
     def openings(self) -> int:
-        """How often it was opened: whoever must not miss one compares."""
+        """How often the gate has been opened; compare it to detect a missed opening."""
         return self._opened
 
     def open(self) -> None:
-        """Let everything that waits now go on."""
+        """Release all current waiters."""
         with self._condition:
             self._opened += 1
             self._condition.notify_all()
 
     def wake(self) -> None:
-        """Make every waiting answer look at its `given_up`."""
+        """Make all waiters recheck `given_up`."""
         with self._condition:
             self._condition.notify_all()
 
@@ -60,7 +60,7 @@ class Gate:
 
 @dataclass(eq=False, kw_only=True)
 class CountedRule:
-    """How often a fault strikes: `times` (None: always) after the first `skip`; `hits` counts."""
+    """A rule applies `times` times (None: always) after `skip` matches; `hits` counts them."""
 
     times: int | None = None
     skip: int = 0
@@ -71,7 +71,7 @@ Rule = TypeVar("Rule", bound=CountedRule)
 
 
 class FaultRules(Generic[Rule]):
-    """Rules of which the first that fits decides. Thread-safe."""
+    """An ordered list of rules; the first match wins. Thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self.gate = Gate(clock)
@@ -80,37 +80,34 @@ class FaultRules(Generic[Rule]):
 
     @property
     def waiting(self) -> int:
-        """How many requests are held up now."""
+        """The number of blocked requests."""
         return self.gate.waiting
 
     def rules(self) -> list[Rule]:
-        """Return the rules in order."""
         with self._lock:
             return list(self._rules)
 
     def append(self, rule: Rule) -> Rule:
-        """Add a rule behind the others, and return it."""
         with self._lock:
             self._rules.append(rule)
         return rule
 
     def remove(self, rule: Rule) -> None:
-        """Take a rule away."""
         with self._lock:
             self._rules.remove(rule)
 
     def clear(self) -> None:
-        """Take all rules away and let go what they hold up."""
+        """Remove all rules and release blocked requests."""
         with self._lock:
             self._rules.clear()
         self.release()
 
     def release(self) -> None:
-        """Let everything go on that is held up now."""
+        """Release all blocked requests."""
         self.gate.open()
 
     def pick(self, fits: Callable[[Rule], bool]) -> Rule | None:
-        """Return the rule that strikes now, and count it."""
+        """Return the first matching rule and count the hit."""
         with self._lock:
             for rule in self._rules:
                 if rule.times == 0 or not fits(rule):

@@ -1,8 +1,4 @@
-"""Git's own names for trees, commits and tags: every id a hub shows is the one git would give.
-
-Ids follow from content alone: the same files committed in the same order have the same ids in
-every run.
-"""
+"""Computes the ids of git trees, commits and tags. They are the same in every run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Git's smart HTTP, as far as naming refs: what `git ls-remote` and ref checks read.
+"""The ref advertisement of git's smart HTTP protocol, as `git ls-remote` reads it.
 
 An annotated tag is advertised twice, as the tag's own object and, with `^{}` behind its name, as
 the commit it leads to. No objects are served: a fetch after the advertisement finds nothing.

@@ -1,8 +1,7 @@
-"""What every emulated hub is made of: repositories, users, and two servers.
+"""The base class of the hubs: repositories, users and two servers.
 
-The hub answers questions and hands out small files, and sends clients to a content host for large
-ones, as real hubs do. The two have different addresses, so a client that carries its token along
-is seen. `huggingface` and `modelscope` say which questions there are.
+The hub serves the API and small files and redirects to a content host for large ones. The two have
+different addresses, so a client that forwards its token is noticed.
 """
 
 from __future__ import annotations
@@ -31,16 +30,9 @@ _RANGE_FROM_BYTES = 50_000_000_000
 
 
 class Hub(ABC):
-    """A hub and its content host, from `start` to `stop`.
+    """A hub and its content host, with injected `faults` and a log of `requests`.
 
-    `faults` decides which requests go wrong, `requests` tells what was asked, `content` is the
-    second host.
-
-    Args:
-        clock: times signed URLs, faults and the log; the system's when not given.
-        authority: serves HTTPS with certificates of this authority; plain HTTP without.
-        host: the address of the hub.
-        content_host: the address of the content host; another one, so that clients notice.
+    `clock` times signed URLs, faults and the log. With an `authority` both hosts serve HTTPS.
     """
 
     default_branch = "main"
@@ -78,12 +70,11 @@ class Hub(ABC):
 
     @property
     def content_url(self) -> str:
-        """Return the content host's address."""
         return self._cdn.url
 
     @property
     def ca_pem(self) -> str:
-        """Return what a client has to trust; "" for plain HTTP."""
+        """The CA certificate that clients must trust; "" for plain HTTP."""
         return self._authority.certificate_pem if self._authority else ""
 
     def add_repository(
@@ -116,22 +107,21 @@ class Hub(ABC):
         return repository
 
     def remove_repository(self, name: str) -> None:
-        """Take a repository away; signed URLs of its files still work, as they do."""
+        """Remove a repository; its signed URLs keep working, as on a real hub."""
         with self._lock:
             self._repositories.pop(name, None)
 
     def add_token(self, token: str, user: str) -> None:
-        """Let a token stand for a user."""
         with self._lock:
             self._users[token] = user
 
     def remove_token(self, token: str) -> None:
-        """Make a token one that nobody knows."""
+        """Revoke a token."""
         with self._lock:
             self._users.pop(token, None)
 
     def start(self) -> Self:
-        """Listen, on the ports of the last time if there was one."""
+        """Listen; a restart keeps the ports."""
         with self._turning:
             self.faults.gate.shut = True
             self._cdn.start()
@@ -143,7 +133,7 @@ class Hub(ABC):
         return self
 
     def stop(self) -> None:
-        """Cut what is under way and refuse connections; `start` takes up again."""
+        """Close open connections and refuse new ones."""
         with self._turning:
             self.faults.gate.shut = False
             self.faults.release()
@@ -151,7 +141,7 @@ class Hub(ABC):
             self._cdn.stop(drain_seconds=0.0)
 
     def stop_content_host(self) -> None:
-        """Refuse connections to the content host alone; `start_content_host` takes up again."""
+        """Refuse connections to the content host only."""
         self._cdn.stop(drain_seconds=0.0)
 
     def start_content_host(self) -> None:
@@ -169,11 +159,9 @@ class Hub(ABC):
         """Answer a request to the hub itself."""
 
     def find_repository(self, name: str) -> Repository | None:
-        """Return a repository by its name."""
         return self._repositories.get(name)
 
     def find_user(self, token: str) -> str | None:
-        """Return the user that a token stands for."""
         return self._users.get(token)
 
     def offer(self, file: CommittedFile) -> str:

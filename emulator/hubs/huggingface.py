@@ -1,9 +1,8 @@
-"""A Hugging Face hub on loopback: any folder as a repository, for real clients, with faults on
-demand.
+"""A Hugging Face hub on loopback.
 
-    with HuggingFaceHub() as hub:
-        hub.add_repository("org/model", Path("/models/some-snapshot"))
-        huggingface_hub.snapshot_download("org/model", endpoint=hub.url)
+with HuggingFaceHub() as hub:
+    hub.add_repository("org/model", Path("/models/some-snapshot"))
+    huggingface_hub.snapshot_download("org/model", endpoint=hub.url)
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class _Caller:
-    """Who asks: a user, a stranger without a token, or somebody whose token nobody knows."""
+    """A user, an anonymous client, or a client with an unknown token."""
 
     user: str = ""
     unknown_token: bool = False

@@ -1,4 +1,4 @@
-"""Paths of the Hugging Face hub taken apart, and the hub's form of an error."""
+"""Parses the paths of the Hugging Face hub and formats its errors."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _COMMIT = re.compile(r"[0-9a-f]{40}")
 
 
 class Problem(Exception):
-    """Ends a request with the hub's form of an error."""
+    """An error response of the hub."""
 
     def __init__(self, status: int, code: str, message: str, *, commit: str = "") -> None:
         super().__init__(message)
@@ -37,7 +37,7 @@ class Problem(Exception):
 
 @dataclass(frozen=True, slots=True)
 class HubPath:
-    """What a path asks for; the verb is `info`, `tree` or `resolve`."""
+    """A parsed path; the verb is `info`, `tree` or `resolve`."""
 
     repository: str
     verb: str
@@ -46,11 +46,7 @@ class HubPath:
 
 
 def split(path: str) -> list[str]:
-    """Return a path's segments, each decoded once.
-
-    Raises:
-        Problem: they are not UTF-8.
-    """
+    """Return a path's percent-decoded segments. Raises Problem if they are not UTF-8."""
     try:
         return [unquote(segment, errors="strict") for segment in path.split("/")[1:]]
     except UnicodeDecodeError:
@@ -58,11 +54,7 @@ def split(path: str) -> list[str]:
 
 
 def parse(segments: list[str]) -> HubPath:
-    """Return what a path asks for.
-
-    Raises:
-        Problem: nothing that the hub has.
-    """
+    """Parse a path. Raises Problem 404 for an unknown one."""
     if segments[:3] == RESOLVE_CACHE:
         for size in (2, 1):  # owner and name, or a name alone
             name, rest = "/".join(segments[3 : 3 + size]), segments[3 + size :]

@@ -41,5 +41,4 @@ class ModelScopeHub(Hub):
         )
 
     def answer(self, request: Request) -> tuple[HubReply, Subject]:
-        """Answer a request."""
         return self._api.answer(request)

@@ -40,7 +40,7 @@ LOGIN_REQUIRED = 10010200001
 
 @dataclass(frozen=True, slots=True)
 class ModelScopeQuirks:
-    """What the hub does where clients would rather it did not.
+    """Behaviour of the real hub that clients must work around.
 
     Args:
         listing_entries: where a listing is cut.
@@ -52,7 +52,7 @@ class ModelScopeQuirks:
 
 
 class _Problem(Exception):
-    """Ends a request with an envelope that says no."""
+    """An error response of the hub."""
 
     def __init__(self, status: int, code: int, message: str) -> None:
         super().__init__(message)
@@ -91,7 +91,6 @@ class ModelScopeApi:
         self._habits = habits
 
     def answer(self, request: Request) -> tuple[HubReply, Subject]:
-        """Answer a request."""
         query = {name: values[0] for name, values in parse_qs(request.query).items()}
         path = query.get("FilePath", query.get("Root", ""))
         place, action = self._route(request)
@@ -122,7 +121,7 @@ class ModelScopeApi:
         return "none", _nothing
 
     def _user(self, request: Request) -> str:
-        """Return the caller's user, "" for a stranger."""
+        """Return the request's user, "" if it is anonymous."""
         token = _token(request.headers.get("Authorization"))
         if token is None:
             return ""
@@ -198,7 +197,7 @@ def _nothing(request: Request, query: Mapping[str, str]) -> HubReply:
 
 
 def _token(authorization: str | None) -> str | None:
-    """Return the token of a Bearer or Basic credential, None for a stranger."""
+    """Return the token of a Bearer or Basic credential, None without one."""
     if authorization is None:
         return None
     scheme, _, value = authorization.partition(" ")

@@ -1,4 +1,4 @@
-"""A forward proxy that shows what went through it.
+"""A forward proxy that logs its requests.
 
 It tunnels CONNECT, forwards absolute `http://` targets, and can send names that exist nowhere to
 a local port: with `routes={"huggingface.co:443": ("127.0.0.1", port)}` a client that uses the
@@ -27,7 +27,7 @@ _PIECE_BYTES = 64 * 1024
 
 
 class Proxy:
-    """An HTTP proxy from `start` to `stop`; `requests` tells what it was asked.
+    """An HTTP proxy; `requests` is its log.
 
     In the log a tunnel's path is `host:port`, a forwarded request's its URL without query.
 
@@ -48,11 +48,10 @@ class Proxy:
 
     @property
     def url(self) -> str:
-        """Return the proxy's address as clients are told it."""
         return self._server.url
 
     def start(self) -> Self:
-        """Listen, on the port of the last time if there was one."""
+        """Listen; a restart keeps the port."""
         self._server.start()
         return self
 

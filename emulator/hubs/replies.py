@@ -1,4 +1,4 @@
-"""Answers on their way out, while faults can still get at them.
+"""Hub responses before faults are applied.
 
 A `HubReply` keeps the whole content and the part of it that the body is, instead of bytes, so that
 a fault can tell which bytes of which file it touches, and an untouched reply is sent from the page
@@ -49,7 +49,7 @@ class HubReply:
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """What a request is about, for faults and for the log.
+    """The endpoint and file of a request, which fault rules select by.
 
     `places` are the names that faults aim at: `info`, `tree`, `resolve`, `whoami`, `cdn`, and
     `bytes` for whichever answer carries a file's content. `path` is the file's within its
@@ -61,12 +61,10 @@ class Subject:
 
 
 def bytes_reply(status: int, body: bytes, kind: str) -> HubReply:
-    """Return a reply with a body of a media type."""
     return HubReply(status, [("Content-Type", kind)], Bytes(body), 0, len(body))
 
 
 def text_reply(status: int, text: str, kind: str = "text/plain; charset=utf-8") -> HubReply:
-    """Return a reply with a short text."""
     return bytes_reply(status, text.encode(), kind)
 
 
@@ -78,7 +76,6 @@ def redirect_reply(status: int, location: str) -> HubReply:
 
 
 def json_reply(value: Any, status: int = 200) -> HubReply:
-    """Return a reply with a JSON value."""
     body = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
     return text_reply(status, body, "application/json; charset=utf-8")
 

@@ -1,7 +1,6 @@
-"""Repositories: commits, what refs name, and which files are kept outside git.
+"""Repositories: immutable commits, movable refs and LFS rules.
 
-A commit never changes; a ref may be moved at any time, also between a client's two requests.
-Whoever serves a repository asks `resolve` once per request and works on the commit it got.
+A ref may move between two requests, so a handler calls `resolve` once and uses that commit.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ class LfsRule:
     size_bytes: int = 10 * 1024 * 1024
 
     def covers(self, path: str, size_bytes: int) -> bool:
-        """Say whether a file is kept outside git."""
+        """Return whether a file is kept outside git."""
         name = path.rpartition("/")[2]
         return size_bytes > self.size_bytes or any(
             fnmatch.fnmatchcase(path if "/" in pattern else name, pattern)
@@ -100,7 +99,7 @@ class Commit:
 
 @dataclass(frozen=True, slots=True)
 class Ref:
-    """What a ref names: a commit, through a tag object of its own when it is an annotated tag."""
+    """A ref's commit, and the tag object of an annotated tag."""
 
     commit: str
     tag_object: str = ""
@@ -138,8 +137,7 @@ class Repository:
         self._refs: dict[str, Ref] = {}
 
     def commit(self, files: Files, *, branch: str = "main", title: str = "Upload files") -> str:
-        """Commit files, all there shall be, to a branch, which is made if need be; return the
-        commit's id.
+        """Replace a branch's files, creating the branch if needed; return the commit id.
 
         Raises:
             HubError: the folder cannot be served.

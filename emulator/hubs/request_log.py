@@ -1,8 +1,7 @@
-"""What a hub was asked, by whom with which credential, and how much it gave.
+"""A hub's request log.
 
-Tests read the entries; people read `dump`, which withholds credentials and signatures. The
-entries themselves keep them, because a test must be able to say that a token went to one host and
-not to another: `carries` compares, and nothing prints.
+Entries keep credentials and signatures, so that a test can check with `carries` where a token went.
+`dump` and `repr` omit them.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from emulator.http_server import Headers, Request
 
 @dataclass(slots=True, eq=False)
 class LoggedRequest:
-    """One request and what became of it.
+    """One request and its outcome.
 
     `host` is the server that was asked: `hub`, `cdn` or `proxy`. `path` is percent-decoded. Times
     are the injected clock's, `ended` None while the answer is under way. `in_flight` counts
@@ -47,7 +46,7 @@ class LoggedRequest:
         return "Authorization" in self.headers
 
     def carries(self, secret: str) -> bool:
-        """Say whether a secret stands anywhere in the request's target or headers."""
+        """Return whether a secret stands anywhere in the request's target or headers."""
         values = [value for _, value in self.headers.items()]
         return any(secret in text for text in (self.path, self.query, *values))
 
@@ -81,7 +80,7 @@ class RequestLog:
         self._in_flight = 0
 
     def begin(self, host: str, request: Request, path: str = "") -> LoggedRequest:
-        """Note a request, under another path than its own if one is given; `end` has to follow."""
+        """Log a request, optionally under another path; `end` must follow."""
         path = unquote(path or request.path, errors="replace")
         with self._lock:
             self._in_flight += 1
@@ -98,7 +97,6 @@ class RequestLog:
         return entry
 
     def end(self, entry: LoggedRequest, sent_bytes: int) -> None:
-        """Note that an answer is over."""
         with self._lock:
             self._in_flight -= 1
             entry.sent_bytes += sent_bytes
@@ -132,7 +130,7 @@ class RequestLog:
         return max((entry.in_flight for entry in self.entries(path, host=host)), default=0)
 
     def clear(self) -> None:
-        """Forget what was; requests under way are still counted."""
+        """Drop the entries; `in_flight` is unaffected."""
         with self._lock:
             self._entries.clear()
 

@@ -1,7 +1,4 @@
-"""Faults of whole answers: another status, another page, another range than was asked for.
-
-All of them are honest HTTP, and that makes them dangerous: a client has to look at what it got.
-"""
+"""Faults that are valid HTTP: a wrong status, page, range or length."""
 
 from __future__ import annotations
 
@@ -24,10 +21,9 @@ _PAGE = (
 
 
 class AnyAnswer:
-    """A fault that every answer can have."""
+    """A fault that applies to every response."""
 
     def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether this answer can go wrong this way: always."""
         return True
 
 
@@ -46,7 +42,6 @@ class Status(AnyAnswer):
     headers: Sequence[tuple[str, str]] = ()
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the status."""
         headers = [("Content-Type", "text/plain; charset=utf-8"), *self.headers]
         if isinstance(self.retry_after, datetime):
             headers.append(("Retry-After", format_datetime(self.retry_after, usegmt=True)))
@@ -63,31 +58,28 @@ class HtmlPage(AnyAnswer):
     body: str = _PAGE
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the page."""
         headers = [("Content-Type", "text/html; charset=utf-8")]
         return Response(self.status, headers, self.body.encode())
 
 
 @dataclass(frozen=True)
 class Redirect(AnyAnswer):
-    """A redirect to any place; to itself when none is given, and so in circles."""
+    """A redirect; without a location, a redirect loop."""
 
     location: str = ""
     status: int = 302
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the redirect."""
         return Response(self.status, [("Location", self.location or strike.request.target)])
 
 
 @dataclass(frozen=True)
 class Delay(AnyAnswer):
-    """The right answer, later; without seconds: until `release`."""
+    """The response is delayed; without seconds, until `release`."""
 
     seconds: float | None = None
 
     def spoil(self, strike: Strike) -> Response:
-        """Wait, then return the answer."""
         strike.gate.wait(self.seconds)
         return strike.reply.response()
 
@@ -108,11 +100,9 @@ class IgnoreRange:
     """200 and the whole file, whatever range was asked for."""
 
     def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether the answer is a range."""
         return reply.status == 206
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the whole file."""
         reply = strike.reply
         reply.status, reply.start, reply.length = 200, 0, reply.content.size_bytes
         reply.set_header("Content-Range", "")
@@ -121,7 +111,7 @@ class IgnoreRange:
 
 @dataclass(frozen=True)
 class WrongRange(IgnoreRange):
-    """The bytes that were asked for under a Content-Range that tells other numbers.
+    """The requested bytes with a wrong Content-Range.
 
     Args:
         start_by: added to both ends of the range.
@@ -132,7 +122,6 @@ class WrongRange(IgnoreRange):
     total_by: int = 0
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the answer with other numbers."""
         reply = strike.reply
         start, total = reply.start + self.start_by, reply.content.size_bytes + self.total_by
         reply.set_header("Content-Range", f"bytes {start}-{start + reply.length - 1}/{total}")
@@ -141,12 +130,11 @@ class WrongRange(IgnoreRange):
 
 @dataclass(frozen=True)
 class Resize(AnyAnswer):
-    """A body that is whole HTTP but longer or shorter than it should be; JSON ends midway."""
+    """A correctly framed body that is padded with zeros or truncated."""
 
     by: int
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the answer with zeros added, or bytes missing, at its end."""
         reply = strike.reply
         data = b"".join(reply.content.pieces(reply.start, reply.length))
         data = data + bytes(self.by) if self.by > 0 else data[: max(len(data) + self.by, 0)]
@@ -154,10 +142,9 @@ class Resize(AnyAnswer):
 
 
 class Gzip(AnyAnswer):
-    """The answer compressed, though nobody asked for that."""
+    """The response is gzip-encoded although the client did not accept that."""
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the answer with Content-Encoding gzip."""
         reply = strike.reply
         data = b"".join(reply.content.pieces(reply.start, reply.length))
         headers = [*reply.headers, ("Content-Encoding", "gzip")]
@@ -165,10 +152,9 @@ class Gzip(AnyAnswer):
 
 
 class Unmeasured(AnyAnswer):
-    """The answer in chunks, its length not named."""
+    """The response is chunked, without Content-Length."""
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the answer in chunks."""
         reply = strike.reply
         pieces = reply.content.pieces(reply.start, reply.length)
         return Response(reply.status, list(reply.headers), pieces)
@@ -176,16 +162,14 @@ class Unmeasured(AnyAnswer):
 
 @dataclass(frozen=True)
 class Rewrite(AnyAnswer):
-    """A JSON answer that says something else: what `change` makes of the value."""
+    """A JSON response transformed by `change`."""
 
     change: Callable[[Any], Any]
 
     def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether the answer is JSON."""
         return reply.header("Content-Type").startswith("application/json")
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the changed value."""
         reply = strike.reply
         value = json.loads(b"".join(reply.content.pieces(0, reply.content.size_bytes)))
         data = json.dumps(self.change(value)).encode()
@@ -199,14 +183,13 @@ class NextLink(AnyAnswer):
     url: str
 
     def spoil(self, strike: Strike) -> Response:
-        """Return the page with the other link."""
         link = self.url if "<" in self.url else f'<{self.url}>; rel="next"'
         strike.reply.set_header("Link", link)
         return strike.reply.response()
 
 
 def mask_digests(entries: Any) -> Any:
-    """Return a tree page as a gated repository shows it to strangers: LFS digests starred out."""
+    """Mask the LFS digests of a tree page, as a gated repository does without access."""
     return [
         entry | {"lfs": entry["lfs"] | {"oid": "*" * 64}} if "lfs" in entry else entry
         for entry in entries

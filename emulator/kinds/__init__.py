@@ -1,3 +1,1 @@
-"""What the emulated server knows of each kind: how it is decoded, defaulted, validated, selected
-and tabulated.
-"""
+"""Per-kind strategies: decoding, defaulting, validation, field selectors and columns."""

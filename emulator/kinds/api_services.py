@@ -1,4 +1,4 @@
-"""APIServices: which server serves a group's version, and where it stands among the others."""
+"""The APIService kind."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from emulator.kinds.kind import PrinterColumn
 
 
 class ApiServices(Builtin):
-    """An APIService is named after its version and group; a local one is available at once."""
+    """A local APIService is available from its creation."""
 
     def begin(self, object_: Json) -> None:
         """Reset status; what this server serves itself needs no check."""
@@ -29,7 +29,6 @@ class ApiServices(Builtin):
         object_["status"] = {"conditions": [condition]}
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield a name, priority or trust that does not fit."""
         spec, name = object_.get("spec", {}), object_["metadata"].get("name", "")
         wanted = f"{spec.get('version', '')}.{spec.get('group', '')}"
         if name != wanted:

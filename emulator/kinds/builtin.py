@@ -1,8 +1,4 @@
-"""What all built-in kinds have in common: a class of the type table, a profile, and little else.
-
-A kind with rules of its own is a subclass in the module of its subject (`pods`, `core`,
-`storage`, ...).
-"""
+"""The base class of built-in kinds, driven by the type table and a `Profile`."""
 
 from __future__ import annotations
 
@@ -18,7 +14,7 @@ from emulator.kinds.kind import Kind, PrinterColumn
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """How one built-in kind differs from the plainest."""
+    """The options of one built-in kind."""
 
     generation: bool = False
     unconditional_update: bool = True
@@ -49,7 +45,6 @@ class Builtin(Kind):
 
     @property
     def namer(self) -> Callable[[str], list[str]]:
-        """Return the check of names."""
         return self.profile.namer
 
     def decode(self, body: Json) -> tuple[Json, list[str]]:
@@ -81,26 +76,21 @@ class Builtin(Kind):
         return {**head, **rest}, complaints
 
     def fill(self, object_: Json) -> None:
-        """Apply the defaults of the kind's class and of everything in it."""
         defaults.apply(self.class_name, object_)
 
     def begin(self, object_: Json) -> None:
-        """Reset status to what the profile says, and begin to count generations."""
         super().begin(object_)
         if self.profile.status is not None:
             object_["status"] = dict(self.profile.status)
 
     def selectable(self, object_: Json) -> Mapping[str, str]:
-        """Return the selectable fields and their values."""
         return {name: _text(object_, path) for name, path in self.profile.fields.items()}
 
     @property
     def selectable_names(self) -> frozenset[str]:
-        """Return the names of the selectable fields."""
         return frozenset(self.profile.fields)
 
     def columns(self) -> Sequence[PrinterColumn]:
-        """Return the printer columns."""
         return self._columns
 
 
@@ -121,7 +111,6 @@ class Workload(Builtin):
     """A kind with a Pod template and a selector over it."""
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield a missing or unfitting selector, a changed selector, and an empty template."""
         spec = object_.get("spec", {})
         selector = spec.get("selector")
         labels = spec.get("template", {}).get("metadata", {}).get("labels", {})
@@ -142,15 +131,13 @@ class Workload(Builtin):
 
 
 class DaemonSets(Workload):
-    """DaemonSets carry the counter of an older time in an annotation."""
+    """DaemonSets count template changes in a deprecated annotation."""
 
     def fill(self, object_: Json) -> None:
-        """Begin to count templates."""
         super().fill(object_)
         object_["metadata"].setdefault("annotations", {}).setdefault(_TEMPLATES, "1")
 
     def carry(self, object_: Json, old: Json, subresource: str) -> None:
-        """Count a changed template."""
         super().carry(object_, old, subresource)
         count = int(old["metadata"].get("annotations", {}).get(_TEMPLATES, "1"))
         changed = object_["spec"].get("template") != old["spec"].get("template")
@@ -161,7 +148,6 @@ class RoleBindings(Builtin):
     """A binding's role is for life."""
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield a missing, or changed, role reference."""
         reference = object_.get("roleRef", {})
         if not reference.get("name"):
             yield required("roleRef.name")
@@ -173,7 +159,6 @@ class WebhookConfigurations(Builtin):
     """The configurations of admission webhooks."""
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield what the server insists on for every webhook."""
         for index, webhook in enumerate(object_.get("webhooks", [])):
             field_ = f"webhooks[{index}]"
             if not webhook.get("admissionReviewVersions"):
@@ -193,7 +178,7 @@ class WebhookConfigurations(Builtin):
 
 
 def immutable_data(object_: Json, old: Json | None) -> Iterator[Cause]:
-    """Yield bad keys, too much data, and changes after the seal."""
+    """Validate the keys, size and immutability of a ConfigMap or Secret."""
     for part in ("data", "binaryData"):
         for key in object_.get(part, {}):
             if (

@@ -1,7 +1,4 @@
-"""Every built-in kind that is served, and where its rules are.
-
-A row is one resource; `R` is only a shorter way to write it.
-"""
+"""The table of built-in resources."""
 
 from __future__ import annotations
 
@@ -58,7 +55,7 @@ _USUAL = "create delete deletecollection get list patch update watch"
 
 @dataclass(frozen=True, slots=True)
 class R:
-    """One resource: plural and kind, then what is not usual about it."""
+    """One resource and its non-default options."""
 
     plural: str
     kind: str

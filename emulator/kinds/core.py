@@ -1,4 +1,4 @@
-"""Kinds of the core group that have rules of their own, Pods and Events apart."""
+"""Core kinds with their own strategy, except Pods and Events."""
 
 from __future__ import annotations
 
@@ -18,18 +18,17 @@ _SERVICE_NETWORK = ipaddress.ip_network("10.96.0.0/12")
 
 
 class Namespaces(Builtin):
-    """Namespaces, held by the finalizer that their controller takes away."""
+    """A namespace stays until its controller removes the finalizer in its spec."""
 
     marks_grace = False
 
     def begin(self, object_: Json) -> None:
-        """Mark the namespace as its controller's, and name it by label."""
         super().begin(object_)
         object_["spec"] = {"finalizers": ["kubernetes"]}
         object_["status"] = {"phase": "Active"}
 
     def fill(self, object_: Json) -> None:
-        """Set the label that selectors know a namespace by; spec and status are always there."""
+        """Set the name label and ensure spec and status."""
         super().fill(object_)
         name = object_["metadata"].get("name")
         if name:
@@ -54,7 +53,7 @@ class Namespaces(Builtin):
         return bool(object_["spec"].get("finalizers"))
 
     def released(self, object_: Json) -> bool:
-        """Say whether neither kind of finalizer is left."""
+        """Return whether neither kind of finalizer is left."""
         return super().released(object_) and not object_["spec"].get("finalizers")
 
 
@@ -65,7 +64,6 @@ class Nodes(Builtin):
         """Leave the status as given."""
 
     def fill(self, object_: Json) -> None:
-        """Fill in the parts of status that are always there."""
         super().fill(object_)
         object_.setdefault("spec", {})
         status = object_.setdefault("status", {})
@@ -76,14 +74,13 @@ class Nodes(Builtin):
                 condition.setdefault(moment, None)
 
     def admit(self, object_: Json, given: Admitting) -> None:
-        """Keep Pods off a new node until somebody reports it ready."""
+        """Add the not-ready taint to a new node."""
         taints = object_["spec"].setdefault("taints", [])
         key = "node.kubernetes.io/not-ready"
         if not any(taint.get("key") == key for taint in taints):
             taints.append({"key": key, "effect": "NoSchedule"})
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield taints with an effect that does not exist."""
         for index, taint in enumerate(object_["spec"].get("taints", [])):
             if taint.get("effect") not in ("NoSchedule", "PreferNoSchedule", "NoExecute"):
                 allowed = ("NoSchedule", "NoExecute", "PreferNoSchedule")
@@ -93,24 +90,19 @@ class Nodes(Builtin):
 
 
 class ConfigMaps(Builtin):
-    """ConfigMaps."""
-
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield what is wrong with the data."""
         return immutable_data(object_, old)
 
 
 class Secrets(Builtin):
-    """Secrets: stringData is a way to write data, and never read."""
+    """A Secret's stringData is write-only."""
 
     def fill(self, object_: Json) -> None:
-        """Fold stringData into data."""
         super().fill(object_)
         for key, value in object_.pop("stringData", {}).items():
             object_.setdefault("data", {})[key] = base64.b64encode(value.encode()).decode()
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield what is wrong with the data, and a changed type."""
         yield from immutable_data(object_, old)
         if old is not None and old.get("type") != object_.get("type"):
             yield invalid_value("type", object_.get("type", ""), "field is immutable")
@@ -127,7 +119,6 @@ class Services(Builtin):
     """Services: each gets a cluster address that follows from its name."""
 
     def begin(self, object_: Json) -> None:
-        """Give the service its address and families."""
         super().begin(object_)
         spec = object_.setdefault("spec", {})
         if spec.get("type") == "ExternalName":
@@ -151,7 +142,6 @@ class Services(Builtin):
                 object_["spec"].setdefault(part, old["spec"][part])
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield a service without ports, and a changed address."""
         spec = object_.get("spec", {})
         if (
             not spec.get("ports")

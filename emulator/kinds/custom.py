@@ -77,7 +77,6 @@ class Custom(Kind):
 
     @property
     def schema(self) -> Json | None:
-        """Return the schema of this version."""
         return self._schema
 
     def decode(self, body: Json) -> tuple[Json, list[str]]:
@@ -118,7 +117,6 @@ class Custom(Kind):
             raise invalid(resource.group, body["kind"], name, [cause])
 
     def fill(self, object_: Json) -> None:
-        """Apply the schema's defaults."""
         structural.default(self._schema, object_)
 
     def admit(self, object_: Json, given: Admitting) -> None:
@@ -148,7 +146,7 @@ class Custom(Kind):
         }
 
     def faults(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
-        """Return what is wrong, with the server's habit to say faults of metadata twice."""
+        """Validate; like the real server, report errors of a metadata update twice."""
         found = super().faults(object_, old, subresource)
         if old is not None:
             found += metadata.update(object_["metadata"], old["metadata"])
@@ -162,7 +160,6 @@ class Custom(Kind):
         return [*found, *self._rules.broken(object_, old)]
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield what the schema and the scale subresource find."""
         if subresource == "status":
             declared = self._schema.get("properties", {}).get("status")
             if declared is not None and "status" in object_:
@@ -181,16 +178,13 @@ class Custom(Kind):
         return object_ if shown == object_ else shown
 
     def selectable(self, object_: Json) -> Mapping[str, str]:
-        """Return the CRD's selectable fields and their values."""
         return {name: _selected(path.first(object_)) for name, path in self._fields.items()}
 
     @property
     def selectable_names(self) -> frozenset[str]:
-        """Return the names of the CRD's selectable fields."""
         return frozenset(self._fields)
 
     def columns(self) -> Sequence[PrinterColumn]:
-        """Return the CRD's printer columns after the name."""
         return self._columns
 
     def convert(self, object_: Json) -> Json:

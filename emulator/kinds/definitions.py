@@ -1,7 +1,6 @@
-"""CustomResourceDefinitions as objects: what the server accepts as a CRD, and what its status says.
+"""Validation and status of CustomResourceDefinitions.
 
-What this emulator cannot honour in a CRD is refused here, by name: conversion webhooks, formats
-without a check, JSONPaths and rules outside the emulated part.
+Conversion webhooks and unsupported formats, JSONPaths and CEL rules are rejected by name.
 """
 
 from __future__ import annotations
@@ -24,12 +23,9 @@ _PROTECTED = re.compile(r"(^|\.)(k8s\.io|kubernetes\.io)$")
 
 
 class Definitions(Builtin):
-    """CustomResourceDefinitions."""
-
     marks_grace = False
 
     def fill(self, object_: Json) -> None:
-        """Derive singular and list kind from the kind."""
         super().fill(object_)
         names = object_.setdefault("spec", {}).setdefault("names", {})
         kind = str(names.get("kind", ""))
@@ -48,7 +44,7 @@ class Definitions(Builtin):
         }
 
     def die(self, object_: Json, now: str) -> bool:
-        """Keep the definition until every instance is gone, and say so."""
+        """Add the cleanup finalizer and the Terminating condition."""
         finalizers = object_["metadata"].setdefault("finalizers", [])
         if CLEANUP not in finalizers:
             finalizers.append(CLEANUP)
@@ -58,12 +54,12 @@ class Definitions(Builtin):
     def own_faults(
         self, object_: Json, old: Json | None, subresource: str
     ) -> Iterator[Cause] | Sequence[Cause]:
-        """Yield what is wrong with a definition; a status update is not judged again."""
+        """Validate a CRD, except on status updates."""
         return () if subresource == "status" else _faults(object_)
 
 
 def terminate(object_: Json, now: str, reason: str, message: str) -> None:
-    """Set the Terminating condition of a definition, in place; one that says the same stays."""
+    """Set a CRD's Terminating condition in place, unless its reason is unchanged."""
     status = object_.setdefault("status", {})
     conditions = [one for one in status.get("conditions") or [] if one["type"] != "Terminating"]
     if (

@@ -21,12 +21,10 @@ _TOKEN = re.compile(
 
 
 class UnsupportedPathError(ValueError):
-    """A path outside the part that is read here."""
+    """A JSONPath outside the supported subset."""
 
 
 class Path:
-    """A compiled path."""
-
     def __init__(self, text: str) -> None:
         self.text = text
         self._steps: list[Step] = []

@@ -1,4 +1,4 @@
-"""One kind's rules, as the model asks for them; `Builtin` and `custom.Custom` are its families."""
+"""The strategy interface of a kind; `Builtin` and `Custom` implement it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Lookup = Callable[[tuple[str, str], str, str], Json | None]
 
 @dataclass(frozen=True, slots=True)
 class Admitting:
-    """What a kind's own admission may use: the caller, other objects, and random suffixes."""
+    """The context of built-in admission: the caller, other objects and random suffixes."""
 
     caller: Caller
     lookup: Lookup
@@ -36,7 +36,6 @@ class PrinterColumn:
     priority: int = 0
 
     def to_wire(self) -> Json:
-        """Return the column's definition."""
         return {
             "name": self.name,
             "type": self.type,
@@ -47,7 +46,7 @@ class PrinterColumn:
 
 
 class Kind(abc.ABC):
-    """Rules of one resource. Instances hold no state of objects and are shared by all requests."""
+    """The stateless strategy of one resource, shared by all requests."""
 
     unconditional_update = False  # may a PUT come without resourceVersion?
     returns_deleted = False  # does a delete answer with the object instead of a Status?
@@ -64,34 +63,34 @@ class Kind(abc.ABC):
 
     @property
     def namer(self) -> Callable[[str], list[str]]:
-        """Return the check of names."""
+        """Return the name validator."""
         return metadata.subdomain_faults
 
     @property
     def has_status(self) -> bool:
-        """Say whether status is a subresource."""
+        """Return whether status is a subresource."""
         return "status" in self.resource.subresources
 
     @abc.abstractmethod
     def decode(self, body: Json) -> tuple[Json, list[str]]:
-        """Return a cleaned private copy, and what strict decoding finds. Raises ApiError."""
+        """Return a cleaned copy and the strict decoding errors. Raises ApiError."""
 
     @abc.abstractmethod
     def fill(self, object_: Json) -> None:
         """Apply defaults in place."""
 
     def admit(self, object_: Json, given: Admitting) -> None:  # noqa: B027 - most kinds have none
-        """Do on create what the server's own admission plugins do. Raises ApiError."""
+        """Run the built-in admission plugins on create. Raises ApiError."""
 
     def begin(self, object_: Json) -> None:
-        """Reset on create what the caller may not set: status above all."""
+        """Reset the fields that a create may not set, such as status."""
         if self.has_status:
             object_.pop("status", None)
         if self.counts_generation:
             object_["metadata"]["generation"] = 1
 
     def carry(self, object_: Json, old: Json, subresource: str) -> None:
-        """Reset on update what this way of writing may not change, in place."""
+        """Reset the fields that an update of this subresource may not change, in place."""
         if subresource == "status":
             self.carry_to_status(object_, old)
         elif self.has_status:
@@ -105,24 +104,24 @@ class Kind(abc.ABC):
         _keep(object_["metadata"], old["metadata"], "ownerReferences")
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
-        """Say whether an update changes what generation counts."""
+        """Return whether an update increments metadata.generation."""
         return self.counts_generation and object_.get("spec") != old.get("spec")
 
     def grace_seconds(self, object_: Json, asked: int | None) -> int:
-        """Return how long a deleted object has to end itself; only Pods on a node get any time."""
+        """Return the deletion grace period; only Pods on a node have one."""
         return 0
 
     def die(self, object_: Json, now: str) -> bool:
-        """Mark an object for deletion as its kind does; True when that keeps it."""
+        """Apply the kind's own changes on delete; return True if they delay the removal."""
         return False
 
     def released(self, object_: Json) -> bool:
-        """Say whether nothing keeps an object any more whose deletion has begun."""
+        """Return whether a terminating object can be removed."""
         metadata_ = object_["metadata"]
         return not metadata_.get("finalizers") and not metadata_.get("deletionGracePeriodSeconds")
 
     def faults(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
-        """Return everything that is wrong with an object that is about to be stored."""
+        """Return all validation errors of an object that is about to be stored."""
         found = [*metadata.named(object_["metadata"])]
         if not found and old is None:
             name = object_["metadata"]["name"]
@@ -135,7 +134,7 @@ class Kind(abc.ABC):
     def own_faults(
         self, object_: Json, old: Json | None, subresource: str
     ) -> Iterator[Cause] | Sequence[Cause]:
-        """Yield what is wrong with an object beyond its metadata."""
+        """Yield the validation errors outside metadata."""
         return ()
 
     def warnings(self, object_: Json) -> list[str]:
@@ -148,7 +147,6 @@ class Kind(abc.ABC):
 
     @property
     def selectable_names(self) -> frozenset[str]:
-        """Return the names of those fields."""
         return frozenset()
 
     @abc.abstractmethod

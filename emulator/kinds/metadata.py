@@ -1,6 +1,4 @@
-"""Names, labels, annotations, finalizers and owner references: what every object's metadata must
-satisfy.
-"""
+"""Validates object metadata: names, labels, annotations, finalizers and owner references."""
 
 from __future__ import annotations
 
@@ -51,32 +49,29 @@ _ANNOTATION_BYTES = 256 * 1024
 
 
 def subdomain_faults(name: str) -> list[str]:
-    """Return what is wrong with a DNS subdomain."""
     faults = ["must be no more than 253 characters"] if len(name) > 253 else []
     return faults if re.fullmatch(_SUBDOMAIN, name) else [*faults, SUBDOMAIN_TEXT]
 
 
 def label_faults(name: str) -> list[str]:
-    """Return what is wrong with a DNS label, as namespaces are named."""
     faults = ["must be no more than 63 characters"] if len(name) > 63 else []
     return faults if re.fullmatch(_LABEL, name) else [*faults, LABEL_TEXT]
 
 
 def dns1035_faults(name: str) -> list[str]:
-    """Return what is wrong with a Service's name."""
     faults = ["must be no more than 63 characters"] if len(name) > 63 else []
     return faults if re.fullmatch(r"[a-z]([-a-z0-9]*[a-z0-9])?", name) else [*faults, DNS1035_TEXT]
 
 
 def path_segment_faults(name: str) -> list[str]:
-    """Return what is wrong with a name that has to fit into a URL path."""
+    """Validate a name that must be usable as a URL path segment."""
     if name in (".", ".."):
         return [f"may not be '{name}'"]
     return [f"may not contain '{piece}'" for piece in ("/", "%") if piece in name]
 
 
 def qualified_faults(name: str) -> list[str]:
-    """Return what is wrong with a qualified name: a label key, a finalizer."""
+    """Validate a qualified name, such as a label key or a finalizer."""
     prefix, slash, local = name.rpartition("/")
     faults = []
     if slash:
@@ -92,13 +87,11 @@ def qualified_faults(name: str) -> list[str]:
 
 
 def label_value_faults(value: str) -> list[str]:
-    """Return what is wrong with a label's value."""
     faults = ["must be no more than 63 characters"] if len(value) > 63 else []
     return faults if re.fullmatch(_VALUE, value) else [*faults, _VALUE_TEXT]
 
 
 def labels(found: Json, field: str) -> Iterator[Cause]:
-    """Yield what is wrong with a map of labels."""
     for key, value in found.items():
         for fault in qualified_faults(key):
             yield invalid_value(field, key, fault)
@@ -107,7 +100,7 @@ def labels(found: Json, field: str) -> Iterator[Cause]:
 
 
 def general(metadata: Json) -> Iterator[Cause]:
-    """Yield what is wrong with metadata, its name and namespace apart."""
+    """Validate metadata other than name and namespace."""
     yield from labels(metadata.get("labels", {}), "metadata.labels")
     annotations = metadata.get("annotations", {})
     for key in annotations:
@@ -140,7 +133,7 @@ def _owners(references: list[Json]) -> Iterator[Cause]:
 
 
 def update(metadata: Json, old: Json) -> Iterator[Cause]:
-    """Yield what an update changes that it may not."""
+    """Validate the changes of an update."""
     if old.get("deletionTimestamp"):
         known = old.get("finalizers", [])
         added = [one for one in metadata.get("finalizers", []) if one not in known]
@@ -158,6 +151,6 @@ def update(metadata: Json, old: Json) -> Iterator[Cause]:
 
 
 def named(metadata: Json) -> Iterator[Cause]:
-    """Yield the missing name of an object that has none; generated names are resolved by now."""
+    """Require a name; generateName has been resolved by now."""
     if not metadata.get("name"):
         yield required("metadata.name", "name or generateName is required")

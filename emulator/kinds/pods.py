@@ -1,4 +1,4 @@
-"""Pods: what the server makes of one before a scheduler or a kubelet sees it."""
+"""Defaulting, admission and validation of Pods."""
 
 from __future__ import annotations
 
@@ -30,8 +30,6 @@ _IMMUTABLE = (
 
 
 class Pods(Builtin):
-    """Pods."""
-
     def fill(self, object_: Json) -> None:
         """Apply the defaults that a Pod has and a template has not."""
         super().fill(object_)
@@ -62,7 +60,6 @@ class Pods(Builtin):
         spec.setdefault("preemptionPolicy", "PreemptLowerPriority")
 
     def begin(self, object_: Json) -> None:
-        """Start Pending."""
         super().begin(object_)
         object_["status"] = {"phase": "Pending", "qosClass": _quality(object_["spec"])}
 
@@ -91,7 +88,6 @@ class Pods(Builtin):
         return own if asked is None else max(asked, 0)
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield what is wrong with the spec, and changes of what is for life."""
         spec = object_["spec"]
         if old is None:
             yield from spec_faults(spec, "spec")
@@ -182,7 +178,7 @@ def _quality(spec: Json) -> str:
 
 
 def _sealed(spec: Json) -> Json:
-    """Return what no update may change."""
+    """Return the immutable part of a spec."""
     free = {
         "activeDeadlineSeconds",
         "tolerations",
@@ -214,7 +210,6 @@ def _only_added(before: list[Json], after: list[Json]) -> bool:
 
 
 def spec_faults(spec: Json, field: str) -> Iterator[Cause]:
-    """Yield what is wrong with the spec of a Pod or of a template."""
     names: set[str] = set()
     volumes: set[str] = set()
     for index, volume in enumerate(spec.get("volumes", [])):

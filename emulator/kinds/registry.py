@@ -27,12 +27,10 @@ class KindRegistry:
         )
 
     def kinds(self) -> tuple[Kind, ...]:
-        """Return every kind, built-in ones first."""
         with self._lock:
             return tuple(self._kinds.values())
 
     def serve(self, kind: Kind) -> None:
-        """Begin to serve a kind, or replace its rules."""
         with self._lock:
             self._kinds[_key(kind.resource)] = kind
 

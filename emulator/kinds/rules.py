@@ -1,6 +1,4 @@
-"""Validation rules of a CRD schema (x-kubernetes-validations), compiled once and judged on every
-write.
-"""
+"""CEL validation rules of a CRD schema (x-kubernetes-validations)."""
 
 from __future__ import annotations
 

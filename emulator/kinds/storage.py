@@ -12,14 +12,13 @@ _SEAL = "field is immutable"
 
 
 class CsiDrivers(Builtin):
-    """What a CSI driver can do; only some of it may change."""
+    """CSIDrivers, whose attachRequired and volumeLifecycleModes are immutable."""
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
         """Count the changes that kubelets must notice; there is no generation before the first."""
         return bool(object_["spec"] != old["spec"])
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield modes and policies that do not exist, and changes of what is for life."""
         spec = object_["spec"]
         for mode in spec.get("volumeLifecycleModes", []):
             if mode not in ("Persistent", "Ephemeral"):
@@ -55,10 +54,9 @@ class CsiDrivers(Builtin):
 
 
 class CsiNodes(Builtin):
-    """Which CSI drivers a node has; an entry can come and go, and not change."""
+    """CSINodes, whose driver entries can be added and removed but not changed."""
 
     def fill(self, object_: Json) -> None:
-        """There is always a list of drivers."""
         super().fill(object_)
         spec = object_.setdefault("spec", {})
         spec["drivers"] = spec.get("drivers") or []
@@ -74,7 +72,6 @@ class CsiNodes(Builtin):
         object_["spec"]["drivers"] = object_["spec"]["drivers"] or None
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield entries without a name or node id, repeated ones, and changed ones."""
         names: set[str] = set()
         before = (
             {driver["name"]: driver for driver in old["spec"].get("drivers") or ()}
@@ -109,10 +106,7 @@ def _go_form(driver: Json) -> Json:
 
 
 class Leases(Builtin):
-    """Leases: locks and heartbeats."""
-
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield a duration or a count that cannot be."""
         spec = object_.get("spec", {})
         if spec.get("leaseDurationSeconds", 1) <= 0:
             yield invalid_value(

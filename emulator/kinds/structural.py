@@ -1,7 +1,4 @@
-"""Structural schemas at work on an object: pruning of undeclared fields, and defaulting.
-
-Both change the object in place. `validation` judges what is left.
-"""
+"""Prunes and defaults objects in place by their structural schema."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decoding of built-in kinds: what Go's decoder does to a body before anyone judges it.
+"""Decodes built-in kinds like Go's JSON decoder.
 
 Unknown fields are dropped and complained about, values of a wrong type refuse the whole body,
 times, bytes and quantities are checked and brought to their canonical form, null and empty lists
@@ -64,7 +64,7 @@ def class_of(api_version: str, kind: str) -> str | None:
 
 
 def decode(class_name: str, value: Json) -> tuple[Json, list[str]]:
-    """Return a cleaned copy of a body and what strict decoding complains of.
+    """Return a cleaned copy of a body and the strict decoding errors.
 
     Raises:
         UndecodableError: a value has a type that its field cannot take.

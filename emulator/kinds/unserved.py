@@ -1,7 +1,6 @@
-"""What a real server always has and this one has not: refused by name, with 501.
+"""Standard resources that are not emulated and answer 501.
 
-What a cluster may lack, such as an API that is still in beta, is not here: the usual 404 tells a
-client the truth about it.
+Optional APIs, such as beta ones, are not listed: a real cluster may answer 404 for them too.
 """
 
 from __future__ import annotations

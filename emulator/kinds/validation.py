@@ -1,6 +1,4 @@
-"""Structural schemas as judges: everything that is wrong with an object, in the server's own
-sentences.
-"""
+"""Validates objects against structural schemas, with the real server's messages."""
 
 from __future__ import annotations
 
@@ -22,7 +20,7 @@ Path = tuple[
 
 
 def validate(schema: Json, value: Any, field: str = "") -> list[Cause]:
-    """Return what is wrong; `field` prefixes causes, but not their sentences."""
+    """Return the errors; `field` prefixes their fields but not their messages."""
     return list(_value(schema, value, (field, "")))
 
 

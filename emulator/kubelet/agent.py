@@ -1,8 +1,7 @@
-"""The kubelet of one node: what starts with it, and what stays when it ends.
+"""The kubelet of one node.
 
-It keeps the Node, its Lease and its CSINode, watches the Pods bound to the node, and gives each a
-worker. Ending it is sudden, as a crash: calls under way are cut, Pods and mounts stay as they are,
-and the next one finds them again, on disk and in the runtime.
+It maintains the Node, Lease and CSINode and runs a worker for each Pod of the node. `stop` acts
+like a crash: calls are cancelled, Pods and mounts stay, and the next kubelet recovers them.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _REPORT_EVERY = 30
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """What outlives a kubelet: the node's folder, mounts, containers, and how kubelet is set up."""
+    """The node state that survives a kubelet restart."""
 
     kubelet_dir: Path
     mounts: MountTable | NodeKernelMounts
@@ -49,12 +48,11 @@ class Machine:
 
 
 class Kubelet:
-    """One life of one node's kubelet."""
+    """One run of a node's kubelet."""
 
     def __init__(
         self, client: Client, clock: Clock, facts: NodeDescription, machine: Machine
     ) -> None:
-        """Prepare; `start` begins."""
         self._client = client
         self._clock = clock
         self._facts = facts
@@ -93,14 +91,14 @@ class Kubelet:
         self._heart = threading.Thread(target=self._beat, name=f"lease:{facts.name}", daemon=True)
 
     def start(self) -> None:
-        """Register the node and its plugins, take over what is there, and begin to watch."""
+        """Register the node and its plugins, recover existing volumes and watch Pods."""
         self._objects.register()
         self._plugins.start()
         self._heart.start()
         self._follower.start(self._take_over)
 
     def stop(self) -> None:
-        """End at once; what runs and what is mounted stays."""
+        """Stop at once, leaving containers and mounts in place."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()
@@ -115,19 +113,16 @@ class Kubelet:
 
     @property
     def drivers(self) -> frozenset[str]:
-        """Return the names of the CSI drivers that are registered now."""
         return frozenset(self._plugins.drivers)
 
     def flicker(self) -> None:
-        """Take every driver out of CSINode and register each again at once."""
         self._plugins.flicker()
 
     def configz(self) -> dict[str, Any]:
-        """Return the configuration as the configz endpoint shows it."""
         return configuration(self._machine.configuration)
 
     def _take_over(self, pods: Mapping[str, Json]) -> None:
-        """Before the first Pod is looked at: wait for the plugins, take down what nobody owns."""
+        """Wait for the plugins and tear down orphaned volumes, before any Pod is handled."""
         self._plugins.wait_for_first_look()
         for place in volumes_on_disk(self._machine.kubelet_dir):
             uid = place.pod_uid
@@ -136,7 +131,7 @@ class Kubelet:
                 self._orphans[uid].clear_away()
 
     def _seen(self, kind: str, pod: Json) -> None:
-        """Tell a Pod's worker what happened to it; give a new Pod a worker."""
+        """Pass an event to the Pod's worker, starting one for a new Pod."""
         uid = pod["metadata"]["uid"]
         with self._condition:
             worker = self._workers.get(uid)
@@ -154,9 +149,9 @@ class Kubelet:
             worker.seen(pod)
 
     def _forget(self, uid: str) -> None:
-        """Let go of a Pod whose object is gone and of which nothing is left on the node.
+        """Drop a worker once its Pod is both deleted and cleaned up.
 
-        Not before both: its last states may still come by the watch when its work is done.
+        Dropping it earlier would let a late watch event start a new worker.
         """
         with self._condition:
             worker = self._workers.get(uid)

@@ -29,28 +29,27 @@ _LISTEN_ATTEMPTS = 300
 
 
 class CallError(Exception):
-    """A call was answered with an error, or not at all; the text is how kubelet writes it."""
+    """A failed call, with kubelet's error text."""
 
     def __init__(self, code: str, description: str) -> None:
-        """Hold the code as Go names it, such as PermissionDenied, and the plugin's text."""
+        """`code` is Go's name for it, such as PermissionDenied."""
         super().__init__(f"rpc error: code = {code} desc = {description}")
         self.code = code
 
     @property
     def final(self) -> bool:
-        """Say whether the plugin has certainly ended what it was asked to do."""
+        """Return whether the operation is certainly no longer in progress."""
         return self.code not in _UNCERTAIN_CODES
 
 
 class HungUp(Exception):
-    """The caller is being stopped in the middle of a call."""
+    """kubelet was stopped during a call."""
 
 
 class Deadlines:
-    """How long calls may take, where a test wants less than kubelet gives them. Thread-safe."""
+    """Call deadlines that a test has shortened. Thread-safe."""
 
     def __init__(self) -> None:
-        """Shorten nothing."""
         self._lock = threading.Lock()
         self._shortened: dict[str, tuple[float, int]] = {}  # method to seconds and times
 
@@ -69,28 +68,22 @@ class Deadlines:
 
 
 class PluginCalls:
-    """What one kubelet calls through, until it is stopped."""
+    """Makes the gRPC calls of one kubelet."""
 
     def __init__(self, clock: Clock, deadlines: Deadlines) -> None:
-        """Start with no call under way."""
         self._clock = clock
         self._deadlines = deadlines
         self._changed = threading.Condition()
         self._closed = False
 
     def close(self) -> None:
-        """Hang up every call, and refuse new ones."""
+        """Cancel pending calls and refuse new ones."""
         with self._changed:
             self._closed = True
             self._changed.notify_all()
 
     def call(self, plugin: Path, path: str, request: Any, seconds: float) -> Any:
-        """Call a method, such as /csi.v1.Node/NodeGetInfo, and wait for the answer.
-
-        Raises:
-            CallError: the plugin's answer, or that there was none in time.
-            HungUp: the line was closed meanwhile.
-        """
+        """Call a method such as /csi.v1.Node/NodeGetInfo. Raises CallError or HungUp."""
         seconds = self._deadlines.of(path.rpartition("/")[2], seconds)
         with grpc.insecure_channel(f"unix:{plugin}", options=_OPTIONS) as channel:
             future = method(channel, path).future(request, timeout=seconds)
@@ -121,27 +114,22 @@ class Driver:
     """The CSI driver behind one socket."""
 
     def __init__(self, line: PluginCalls, name: str, path: Path) -> None:
-        """Know where the driver listens."""
         self.name = name
         self.socket = path
         self._line = line
 
     def node_info(self) -> Any:
-        """Return NodeGetInfo's answer."""
         return self._call("NodeGetInfo", plugins_pb2.Empty())
 
     def takes_group(self) -> bool:
-        """Say whether the driver's node capabilities have VOLUME_MOUNT_GROUP."""
         answer = self._call("NodeGetCapabilities", plugins_pb2.Empty())
         kind = plugins_pb2.NodeGetCapabilitiesResponse.Capability.RPC.VOLUME_MOUNT_GROUP
         return any(capability.rpc.type == kind for capability in answer.capabilities)
 
     def publish(self, request: Any) -> None:
-        """Call NodePublishVolume."""
         self._call("NodePublishVolume", request)
 
     def unpublish(self, volume_id: str, target: Path) -> None:
-        """Call NodeUnpublishVolume."""
         self._call(
             "NodeUnpublishVolume",
             plugins_pb2.NodeUnpublishVolumeRequest(volume_id=volume_id, target_path=str(target)),
@@ -155,12 +143,10 @@ class RegistrationClient:
     """The registration service behind one socket in plugins_registry."""
 
     def __init__(self, line: PluginCalls, path: Path) -> None:
-        """Know where the service listens."""
         self.socket = path
         self._line = line
 
     def info(self) -> Any:
-        """Return GetInfo's answer."""
         _await_listener(self.socket)
         return self._call("GetInfo", plugins_pb2.Empty(), 1.0)
 
@@ -174,10 +160,7 @@ class RegistrationClient:
 
 
 def _await_listener(path: Path) -> None:
-    """Give whoever has just made a socket the moment it needs to listen on it, too.
-
-    What is refused after that is a socket that a plugin left behind.
-    """
+    """Wait out the gap between a plugin's bind and listen; a stale socket keeps refusing."""
     for _ in range(_LISTEN_ATTEMPTS):
         with socket.socket(socket.AF_UNIX) as probe:
             try:
@@ -191,7 +174,7 @@ def _await_listener(path: Path) -> None:
 
 
 def _in_kubelets_words(error: grpc.RpcError, path: Path) -> CallError:
-    """Translate the code's name, and texts that come from the library and not from the plugin."""
+    """Reword a gRPC error as Go's library would."""
     code = "".join(word.capitalize() for word in error.code().name.split("_"))
     description = error.details() or ""
     if code == "Cancelled":

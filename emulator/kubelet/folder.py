@@ -1,4 +1,4 @@
-"""Tells when something appears in a folder or goes from it, without asking again and again."""
+"""Watches a folder's entries with inotify."""
 
 from __future__ import annotations
 

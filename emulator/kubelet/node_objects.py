@@ -1,4 +1,4 @@
-"""What kubelet writes about its node: Node, CSINode and Lease.
+"""The objects that kubelet writes for its node: Node, CSINode and Lease.
 
 The Node is made at the first start and made again when somebody deleted it; drivers that register
 appear in CSINode.spec.drivers, in the Node's annotation and, for their topology, in its labels.
@@ -40,7 +40,7 @@ _HEALTHY = (
 
 @dataclass(frozen=True, slots=True)
 class NodeDescription:
-    """What a node tells of itself."""
+    """The properties that a kubelet reports."""
 
     name: str
     address: str
@@ -53,14 +53,12 @@ class NodeObjects:
     """The API objects of one node, written as its kubelet."""
 
     def __init__(self, client: Client, facts: NodeDescription, clock: Clock) -> None:
-        """Write nothing yet."""
         self._client = client
         self._facts = facts
         self._clock = clock
 
     @property
     def name(self) -> str:
-        """Return the node's name."""
         return self._facts.name
 
     def register(self) -> str:
@@ -88,7 +86,7 @@ class NodeObjects:
         return self._client.modify("v1", "Node", self.name, beat, subresource="status")
 
     def renew_lease(self) -> None:
-        """Say that kubelet lives; make the Lease if it is not there."""
+        """Renew the Lease, creating it if needed."""
         now = micro_time(self._clock.now())
 
         def renew(lease: Json) -> None:

@@ -1,8 +1,4 @@
-"""What a Pod's status says at each stage of its life, as kubelet writes it.
-
-Pure: the Pod, what its containers are doing, and the time go in; a status comes out. A condition
-keeps the time of its last change. What newer Kubernetes versions add is left out for older ones.
-"""
+"""Pure functions that compute a Pod's status like the kubelet of a given version."""
 
 from __future__ import annotations
 
@@ -16,7 +12,7 @@ from emulator.timestamps import time
 
 @dataclass(frozen=True, slots=True)
 class Ran:
-    """What became of a Pod's containers: when they started, when and how they ended."""
+    """When a Pod's containers started and finished."""
 
     started: float | None = None
     finished: float | None = None
@@ -24,13 +20,12 @@ class Ran:
 
     @property
     def running(self) -> bool:
-        """Say whether the containers run now."""
         return self.started is not None and self.finished is None
 
 
 @dataclass(frozen=True, slots=True)
 class Circumstances:
-    """What a status depends on besides the Pod and its containers."""
+    """The inputs of a status besides the Pod and its containers."""
 
     address: str  # of the node
     pod_address: str
@@ -39,7 +34,7 @@ class Circumstances:
 
 
 def status(pod: Json, ran: Ran, context: Circumstances, now: float) -> Json:
-    """Return the status of a Pod that its node has taken in."""
+    """Return the status of an admitted Pod."""
     before = pod.get("status", {})
     phase = _phase(ran)
     observed = _observed(pod, context)
@@ -64,7 +59,7 @@ def status(pod: Json, ran: Ran, context: Circumstances, now: float) -> Json:
 
 
 def rejected(pod: Json, reason: str, message: str, now: float) -> Json:
-    """Return the status of a Pod that kubelet does not take in."""
+    """Return the status of a Pod that kubelet rejects."""
     before = pod.get("status", {})
     return {
         "phase": "Failed",

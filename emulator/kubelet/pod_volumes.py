@@ -1,9 +1,8 @@
-"""All volumes of one Pod, of every kind.
+"""The volumes of one Pod.
 
-CSI volumes are published by their drivers. A secret or a config map counts as there once its object
-exists; projected and downward-API volumes, empty folders and paths of the host are there from the
-start: nothing is copied, since no container reads it. Any other kind is refused by an event that
-says so. A volume that no container mounts is left alone.
+CSI volumes are published by their drivers. A Secret or ConfigMap volume is ready once its object
+exists; projected, downwardAPI, emptyDir and hostPath volumes always are. Any other type fails with
+an event. Volumes that no container mounts are skipped.
 """
 
 from __future__ import annotations
@@ -24,10 +23,9 @@ _OBJECTS = {"configMap": ("ConfigMap", "name"), "secret": ("Secret", "secretName
 
 
 class ObjectVolumes:
-    """Volumes that show a secret or a config map: there when the object is."""
+    """Secret and ConfigMap volumes, which are ready when the object exists."""
 
     def __init__(self, client: Client) -> None:
-        """Look objects up as a client may."""
         self._client = client
 
     def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
@@ -47,10 +45,9 @@ class ObjectVolumes:
             raise VolumeFailure(f'{kind.lower()} "{name}" not found') from error
 
     def tear_down(self, place: VolumePath) -> None:
-        """Have nothing to take away."""
+        """Do nothing."""
 
     def republishes(self, volume: Json) -> bool:
-        """Never ask for a volume twice."""
         return False
 
 
@@ -69,7 +66,7 @@ class PodVolumes:
         kubelet_dir: Path,
         uid: str,
     ) -> None:
-        """Find what an earlier kubelet left of the Pod's volumes: it may be mounted."""
+        """Recover the volumes that an earlier kubelet left on disk, as uncertain."""
         self.changed: Callable[[], None] = _nobody
         self._publisher = publisher
         self._objects = objects
@@ -83,20 +80,15 @@ class PodVolumes:
 
     @property
     def published(self) -> bool:
-        """Say whether every volume is there."""
         return all(volume.state is VolumeState.PUBLISHED for volume in self._volumes.values())
 
     @property
     def absent(self) -> bool:
-        """Say whether no volume is there, for certain."""
+        """Return whether all volumes are certainly torn down."""
         return all(volume.absent for volume in self._volumes.values())
 
     def publish(self, pod: Json, failed: Callable[[str, str], None]) -> None:
-        """Have every volume published that a container mounts.
-
-        Args:
-            failed: hears the volume's name and a text, for each attempt that fails.
-        """
+        """Set up the mounted volumes; `failed` gets the name and error of each failed attempt."""
         spec = pod["spec"]
         containers = [*spec["containers"], *(spec.get("initContainers") or ())]
         used = {m["name"] for c in containers for m in c.get("volumeMounts") or ()}
@@ -108,17 +100,16 @@ class PodVolumes:
                 found.want(pod, volume, partial(failed, name))
 
     def release(self) -> None:
-        """Have every volume taken down."""
         for volume in self._volumes.values():
             volume.release()
 
     def clear_away(self) -> None:
-        """Have every volume of a Pod that is gone taken down, and then its folder removed."""
+        """Tear down an orphaned Pod's volumes, then remove its folder."""
         self.changed = lambda: self.remove_folder() if self.absent else None
         self.release()
 
     def stop(self) -> None:
-        """Leave every volume as it is."""
+        """Stop the threads and leave the volumes in place."""
         for volume in self._volumes.values():
             volume.stop()
 

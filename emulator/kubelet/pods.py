@@ -1,9 +1,7 @@
-"""One Pod on one node, from the moment kubelet sees it until nothing of it is left.
+"""The Pod worker: admission, volume setup, containers, teardown and final deletion.
 
-The life of a Pod reads top to bottom in `PodWorker._live`: judged, its volumes published, its
-containers run, stopped, its volumes taken down, its object deleted. There are no images: containers
-whose Pod restarts them run until it is deleted, the others end by themselves as soon as they run.
-Two annotations say otherwise: `emulator/run-seconds` and `emulator/exit-code`.
+No images run. With restartPolicy Always containers run until the Pod is deleted; otherwise they
+succeed at once.
 """
 
 from __future__ import annotations
@@ -36,7 +34,7 @@ class _Stopped(Exception):
 
 @dataclass(slots=True)
 class Runtime:
-    """What a container runtime knows of a node's Pods, by uid. It outlives a kubelet."""
+    """The container runtime's state, by Pod uid. It survives a kubelet restart."""
 
     ran: dict[str, Ran] = field(default_factory=dict)
     addresses: dict[str, str] = field(default_factory=dict)
@@ -44,7 +42,7 @@ class Runtime:
 
 @dataclass(frozen=True, slots=True)
 class PodContext:
-    """What every Pod of a node is dealt with by."""
+    """The dependencies that the Pod workers of one node share."""
 
     client: Client
     clock: Clock
@@ -62,7 +60,6 @@ class PodWorker:
     def __init__(
         self, context: PodContext, pod: Json, volumes: PodVolumes, ended: Callable[[str], None]
     ) -> None:
-        """Take charge of a Pod; `start` begins."""
         self.uid = str(pod["metadata"]["uid"])
         self._context = context
         self._clock = context.clock
@@ -80,28 +77,25 @@ class PodWorker:
 
     @property
     def over(self) -> bool:
-        """Say whether the object is gone and nothing of the Pod is left here."""
+        """Return whether the object is gone and nothing of the Pod is left here."""
         with self._condition:
             return self._gone and self._done
 
     def start(self) -> None:
-        """Begin the Pod's life here."""
         self._thread.start()
 
     def seen(self, pod: Json) -> None:
-        """Take note of a newer state of the object."""
         with self._condition:
             self._pod = pod
             self._condition.notify_all()
 
     def deleted(self) -> None:
-        """Take note that the object is gone from the API, whoever deleted it."""
         with self._condition:
             self._gone = True
             self._condition.notify_all()
 
     def stop(self) -> None:
-        """End the thread where it stands, as with a kubelet that ends."""
+        """Stop the thread without cleaning up."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()
@@ -123,7 +117,7 @@ class PodWorker:
         self._ended(self.uid)
 
     def _lived(self) -> bool:
-        """Go through the Pod's life from where it stands; False when the API did not let us."""
+        """Sync the Pod from its current state; return False after an API error."""
         try:
             self._live()
         except ApiError as error:
@@ -160,14 +154,14 @@ class PodWorker:
         return self._gone or "deletionTimestamp" in self._pod["metadata"]
 
     def _until(self, predicate: Callable[[], bool], seconds: float | None = None) -> None:
-        """Wait until something holds or time is over. Raises _Stopped when kubelet ends."""
+        """Wait for a predicate or a timeout. Raises _Stopped when kubelet stops."""
         with self._condition:
             wait_until(self._clock, self._condition, lambda: self._stopped or predicate(), seconds)
             if self._stopped:
                 raise _Stopped
 
     def _judge(self) -> tuple[str, str] | None:
-        """Return reason and message when this node cannot take the Pod in."""
+        """Return reason and message if the node rejects the Pod."""
         node = self._context.node()
         if not predicates.selected(self._pod, node):
             return "NodeAffinity", "Predicate NodeAffinity failed"
@@ -178,7 +172,7 @@ class PodWorker:
         return None
 
     def _run_containers(self) -> None:
-        """Start the containers and wait until they end or the Pod is to go."""
+        """Start the containers and wait until they finish or the Pod is deleted."""
         if not self._ran.started:
             self._write_status()  # the sandbox is ready
             for container in self._pod["spec"]["containers"]:
@@ -194,7 +188,7 @@ class PodWorker:
             self._finish(int(annotations.get(EXIT_CODE, 0)))
 
     def _stop_containers(self) -> None:
-        """Stop what still runs, because the Pod is to go."""
+        """Stop the running containers of a deleted Pod."""
         if self._ran.running:
             self._write_status()  # the deletion has been seen
             for container in self._pod["spec"]["containers"]:
@@ -208,7 +202,7 @@ class PodWorker:
         self._write_status()
 
     def _tell_start(self, container: Json) -> None:
-        """Record the three events of a container that starts, in the words of the version."""
+        """Record the Pulled, Created and Started events."""
         new_words = self._context.minor >= 35
         image, name = container["image"], container["name"]
         pulled = f'Container image "{image}" already present on machine'
@@ -272,7 +266,7 @@ class PodWorker:
 
 
 def _tolerating_all(pod: Json) -> Json:
-    """Return what makes a Pod pass every taint: kubelet judges resources, not taints."""
+    """Return a spec that tolerates every taint: kubelet checks resources, not taints."""
     return {"spec": {**pod["spec"], "tolerations": [{"operator": "Exists"}]}}
 
 

@@ -1,4 +1,4 @@
-"""Sets CSI ephemeral volumes up and takes them down, in the order and words of kubelet.
+"""Sets up and tears down CSI ephemeral volumes, with kubelet's order and messages.
 
 On disk, below the node's kubelet folder: `pods/<uid>/volumes/kubernetes.io~csi/<volume>/` (0750)
 holds `vol_data.json`, from which alone the volume can be taken down again, and `mount`, which the
@@ -30,7 +30,7 @@ _TOKEN_SECONDS = 3600
 
 
 class StateAfterFailure(Enum):
-    """What a failure leaves: nothing changed, nothing there, or nobody knows."""
+    """A volume's state after a failed operation."""
 
     UNCHANGED = "unchanged"
     NOTHING = "nothing"
@@ -43,14 +43,13 @@ class VolumeFailure(Exception):
     def __init__(
         self, message: str, after: StateAfterFailure = StateAfterFailure.UNCHANGED
     ) -> None:
-        """Say what went wrong and what it leaves."""
         super().__init__(message)
         self.after = after
 
 
 @dataclass(frozen=True, slots=True)
 class VolumePath:
-    """Where one volume of one Pod lies on a node."""
+    """The paths of one volume of one Pod."""
 
     kubelet_dir: Path
     pod_uid: str
@@ -58,19 +57,17 @@ class VolumePath:
 
     @property
     def folder(self) -> Path:
-        """Return the folder that kubelet keeps for the volume."""
         return (
             self.kubelet_dir / "pods" / self.pod_uid / "volumes" / "kubernetes.io~csi" / self.volume
         )
 
     @property
     def target(self) -> Path:
-        """Return the path that the driver mounts at."""
         return self.folder / "mount"
 
     @property
     def data(self) -> Path:
-        """Return the file that says whose volume this is."""
+        """The file that names the volume's driver and handle."""
         return self.folder / "vol_data.json"
 
     @property
@@ -84,7 +81,7 @@ class VolumePath:
             folder.mkdir(mode=0o750, exist_ok=True)
 
     def remove(self) -> None:
-        """Remove what is left of the volume. Raises OSError when something lies there."""
+        """Remove the volume's folder. Raises OSError if it is not empty."""
         if self.target.exists():
             self.target.rmdir()
         self.data.unlink(missing_ok=True)
@@ -102,18 +99,13 @@ class Publisher:
         mounts: MountTable | NodeKernelMounts,
         node_name: str,
     ) -> None:
-        """Ask `drivers` for what is registered at the time of each call."""
         self._client = client
         self._drivers = drivers
         self._mounts = mounts
         self._node_name = node_name
 
     def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
-        """Call NodePublishVolume for an inline volume; `mounted` says that it was published before.
-
-        Raises:
-            VolumeFailure: with kubelet's text and what the failure leaves.
-        """
+        """Call NodePublishVolume; `mounted` marks a republish. Raises VolumeFailure."""
         source = volume["csi"]
         driver = self._driver(source["driver"], "mounter.SetUpAt")
         spec = self._ephemeral_spec(source["driver"])
@@ -156,7 +148,7 @@ class Publisher:
             ) from error
 
     def republishes(self, volume: Json) -> bool:
-        """Say whether the volume's driver wants to be called again and again."""
+        """Return whether the volume's CSIDriver sets requiresRepublish."""
         try:
             driver = self._client.get("storage.k8s.io/v1", "CSIDriver", volume["csi"]["driver"])
         except ApiError:
@@ -242,7 +234,7 @@ class Publisher:
         return request
 
     def _add_tokens(self, request: Any, pod: Json, spec: Json) -> None:
-        """Put the service account tokens that the driver asks for where it wants them."""
+        """Add the tokens for the CSIDriver's tokenRequests."""
         wanted = spec.get("tokenRequests") or ()
         if not wanted:
             return

@@ -1,4 +1,4 @@
-"""Plugins come and go through their sockets in plugins_registry.
+"""Registers the plugins whose sockets appear in plugins_registry.
 
 For each socket: GetInfo, NodeGetInfo of the CSI driver it names, the entry in CSINode and on the
 Node, then NotifyRegistrationStatus. What fails is told to the plugin and tried again with back-off,
@@ -30,7 +30,7 @@ _TICK_SECONDS = 1.0
 
 
 class _RefusedError(Exception):
-    """The plugin cannot be registered; the text is what it is told."""
+    """Registration failed; the message is sent to the plugin."""
 
 
 @dataclass(slots=True)
@@ -47,7 +47,6 @@ class Plugins:
     """The plugins of one node. `drivers` are those that volumes can use now."""
 
     def __init__(self, registry: Path, line: PluginCalls, node: NodeObjects, clock: Clock) -> None:
-        """Look at nothing yet; `start` begins."""
         self._registry = registry
         self._line = line
         self._node = node
@@ -64,18 +63,17 @@ class Plugins:
 
     @property
     def drivers(self) -> Mapping[str, Driver]:
-        """Return the registered CSI drivers by name."""
         with self._changed:
             return dict(self._drivers)
 
     def start(self) -> None:
-        """Register what is there and watch for more."""
+        """Register the existing sockets and watch for more."""
         name = f"plugins-folder:{self._node.name}"
         self._watch = FolderWatch(self._registry, self._noticed, name=name)
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop looking; what is registered stays so, as with a kubelet that ends."""
+        """Stop watching, without deregistering."""
         with self._changed:
             self._stopped = True
             self._changed.notify_all()
@@ -85,12 +83,11 @@ class Plugins:
             self._thread.join()
 
     def wait_for_first_look(self) -> None:
-        """Return when every socket that lay there at the start has been tried once."""
+        """Wait until every socket found at the start has been tried once."""
         with self._changed:
             wait_until(self._clock, self._changed, lambda: self._looked or self._stopped)
 
     def flicker(self) -> None:
-        """Take every driver out of CSINode and register each again at once."""
         with self._changed:
             self._forget = self._look = True
             self._changed.notify_all()
@@ -128,7 +125,7 @@ class Plugins:
         return socket.retries.seconds_left("register", self._clock.monotonic())
 
     def _compare(self) -> None:
-        """Bring the known sockets up to what lies in the folder."""
+        """Sync the known sockets with the folder."""
         found = dict(_sockets_in(self._registry))
         with self._changed:
             forget, self._forget = self._forget, False
@@ -212,7 +209,7 @@ def _sockets_in(folder: Path) -> list[tuple[Path, tuple[int, int]]]:
 
 
 def _version_fault(versions: list[str]) -> str | None:
-    """Return what is wrong with the versions a plugin speaks: the highest must be 1.x."""
+    """Return an error unless the plugin's highest version is 1.x."""
     numbers = []
     for version in versions:
         match = re.fullmatch(r"v?(\d+)\.(\d+)(?:\.(\d+))?(?:[-+].*)?", version)

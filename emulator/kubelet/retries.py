@@ -1,4 +1,4 @@
-"""When kubelet tries again: back-off that doubles, looked at by a loop that ticks."""
+"""kubelet's exponential backoff."""
 
 from __future__ import annotations
 
@@ -11,11 +11,9 @@ LONGEST_SECONDS = 122.0
 
 @dataclass(slots=True)
 class Retries:
-    """The back-off of one operation; it starts over when another operation takes its place.
+    """The backoff of one operation; a different operation resets it.
 
-    kubelet waits half a second after the first failure and doubles up to two minutes and two
-    seconds, but it looks only when its loop comes round, so the next attempt is at the first tick
-    after the wait.
+    It doubles from 0.5 s to 122 s. The retry happens at the next tick of kubelet's loop after that.
     """
 
     tick_seconds: float
@@ -33,9 +31,8 @@ class Retries:
         self._not_before = self.started + ticks * self.tick_seconds
 
     def succeeded(self) -> None:
-        """Forget earlier failures."""
         self._operation, self._wait_seconds, self._not_before = "", 0.0, -math.inf
 
     def seconds_left(self, operation: str, now: float) -> float:
-        """Return how long an operation has to wait; another one than what failed need not."""
+        """Return the remaining backoff; 0 for an operation other than the failed one."""
         return max(0.0, self._not_before - now) if operation == self._operation else 0.0

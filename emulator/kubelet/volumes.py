@@ -1,9 +1,8 @@
-"""One CSI volume of one Pod: wanted or not, there or not, and who works on the difference.
+"""Reconciles the desired and actual state of one volume, on a thread while there is work.
 
-Each volume has a thread while there is something to do for it. It sets the volume up until that
-works or nobody wants it any more, and takes it down until that works. What one failed operation
-makes it wait for does not hold back the other. A volume whose last call may or may not have done
-something counts as uncertain: it is taken down although it never was reported as published.
+Setup and teardown are retried until they succeed; the backoff of one does not delay the other.
+After a call with an unknown outcome the volume is uncertain, and is torn down although it was never
+published.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _REPUBLISH_SECONDS = (0.7, 0.9, 62.3, 70.1)
 
 
 class VolumeState(Enum):
-    """What is known of a volume on the node."""
+    """The actual state of a volume."""
 
     ABSENT = "absent"
     UNCERTAIN = "uncertain"
@@ -32,20 +31,20 @@ class VolumeState(Enum):
 
 
 class VolumeSource(Protocol):
-    """What a volume comes from."""
+    """A volume plugin."""
 
     def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
-        """Make a volume of a Pod ready, also when it is already. Raises VolumeFailure."""
+        """Set up a volume. Idempotent. Raises VolumeFailure."""
 
     def tear_down(self, place: VolumePath) -> None:
-        """Take a volume away, also when it is not there. Raises VolumeFailure."""
+        """Tear down a volume. Idempotent. Raises VolumeFailure."""
 
     def republishes(self, volume: Json) -> bool:
-        """Say whether the volume is to be made ready again from time to time."""
+        """Return whether setup is repeated periodically."""
 
 
 class Volume:
-    """A volume and its thread. `changed` is called, without any lock, when its state has."""
+    """A volume and its thread. `changed` is called after each attempt, without a lock."""
 
     def __init__(
         self,
@@ -56,7 +55,6 @@ class Volume:
         *,
         state: VolumeState = VolumeState.ABSENT,
     ) -> None:
-        """Take charge of a volume; nothing happens before `want` or `release`."""
         self.place = place
         self._source = source
         self._clock = clock
@@ -73,30 +71,28 @@ class Volume:
 
     @property
     def state(self) -> VolumeState:
-        """Return what is known of the volume."""
         with self._condition:
             return self._state
 
     @property
     def absent(self) -> bool:
-        """Say whether the volume is not there, and no call that could still bring it."""
+        """Return whether the volume is absent and no call is in flight."""
         with self._condition:
             return self._state is VolumeState.ABSENT and not self._calling
 
     def want(self, pod: Json, volume: Json, failed: Callable[[str], None]) -> None:
-        """Have the volume published for a Pod; `failed` hears of each attempt that fails."""
+        """Request setup; `failed` gets the error of each failed attempt."""
         with self._condition:
             self._wanted = (pod, volume, failed)
             self._work()
 
     def release(self) -> None:
-        """Have the volume taken down."""
         with self._condition:
             self._wanted = None
             self._work()
 
     def stop(self) -> None:
-        """End the thread where it stands, as with a kubelet that ends."""
+        """Stop the thread without cleaning up."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()
@@ -120,7 +116,7 @@ class Volume:
             return
 
     def _next(self) -> str:
-        """Wait for the next thing to do; an empty text ends the thread."""
+        """Wait for the next operation; "" ends the thread."""
         with self._condition:
             while not self._stopped:
                 operation, seconds = self._due()
@@ -134,7 +130,7 @@ class Volume:
             return ""
 
     def _due(self) -> tuple[str, float]:
-        """Return what is to be done, and in how many seconds; nothing to do is an empty text."""
+        """Return the next operation ("" for none) and the seconds until it is due."""
         now = self._clock.monotonic()
         operation = "set up" if self._wanted is not None else "take down"
         wait = self._retries.seconds_left(operation, now)
@@ -165,7 +161,7 @@ class Volume:
         self._notify()
 
     def _conclude(self, operation: str, failure: VolumeFailure | None) -> None:
-        """Note what an attempt has led to. The condition is held."""
+        """Record an attempt's result. The condition is held."""
         self._calling = False
         now = self._clock.monotonic()
         if failure is not None:

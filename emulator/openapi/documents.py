@@ -1,8 +1,7 @@
 """The documents under /openapi/v3 and /openapi/v2.
 
-A group's document is made when it is first asked for and made again when its resources changed; its
-hash, which clients put into the address they cache by, comes from what it is made of, so that the
-index costs little.
+A group's document is built on demand and cached. Its hash is computed from the resources, so the
+index needs no documents.
 """
 
 from __future__ import annotations
@@ -50,9 +49,7 @@ class Documents:
         }
 
     def group(self, key: str) -> Document | None:
-        """Return the document of a group version, named as in the index; None when nothing is
-        served there.
-        """
+        """Return the document for a key of the index, None if there is none."""
         parts = self._groups().get(key)
         if parts is None:
             return None

@@ -88,7 +88,6 @@ def object_schemas(resource: Resource, crd_schema: Json | None) -> dict[str, Jso
 
 
 def reference(name: str) -> Json:
-    """Return a reference to a schema of the same document."""
     return {"$ref": REFERENCE + name}
 
 

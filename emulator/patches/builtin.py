@@ -1,4 +1,4 @@
-"""What built-in kinds say about merging: which lists have keys, which values are one leaf.
+"""Merge metadata of built-in kinds: list keys and atomic values.
 
 The real server reads this from the kinds' Go sources. Field names mean the same thing in almost
 every kind, so names suffice here, but for `ports` and `addresses`, whose keys depend on where they
@@ -167,9 +167,7 @@ EMPTY: dict[str, Json] = {
 
 
 def list_keys(name: str, parent: str) -> tuple[str, ...]:
-    """Return the keys of the list `name` inside a value whose own name is `parent`; () for a list
-    without keys.
-    """
+    """Return the merge keys of the list `name` in the field `parent`; () if it has none."""
     if name == "ports":
         return _PORT_KEYS.get(parent, ())
     if name == "addresses" and parent != "status":

@@ -25,9 +25,7 @@ _GO_TYPES = {
 
 
 def rejected() -> ApiError:
-    """Return the 422 that every JSON patch which cannot be applied gets; the real server says no
-    more either.
-    """
+    """Return the real server's generic 422 for a JSON patch that cannot be applied."""
     message = "the server rejected our request due to an error in our request"
     return failure(422, "Invalid", message, {})
 
@@ -75,8 +73,7 @@ def _merge(target: Any, patch: Any) -> Any:
 
 
 def _operate(root: list[Any], operation: Json) -> None:
-    # The document hangs in a one-item list, so that the empty path, the whole document, is a place
-    # like any other.
+    # `root` wraps the document, so that the empty path needs no special case.
     kind, path = operation.get("op"), operation.get("path")
     if not isinstance(path, str):
         raise rejected()
@@ -136,7 +133,7 @@ def _index(items: list[Any], token: str, *, insert: bool) -> int:
 
 
 def _place(root: list[Any], path: str) -> tuple[Any, str]:
-    """Return the container that the path's last token speaks of, and that token."""
+    """Return the parent container of a path, and its last token."""
     tokens = ["0", *_tokens(path)]
     container: Any = root
     for token in tokens[:-1]:

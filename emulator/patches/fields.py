@@ -22,16 +22,13 @@ class FieldSet:
     __slots__ = ("children", "members")
 
     def __init__(self) -> None:
-        """Start empty."""
         self.members: set[str] = set()
         self.children: dict[str, FieldSet] = {}
 
     def __bool__(self) -> bool:
-        """Return whether anything is in the set."""
         return bool(self.members or self.children)
 
     def __eq__(self, other: object) -> bool:
-        """Compare by content."""
         return isinstance(other, FieldSet) and (self.members, self.children) == (
             other.members,
             other.children,
@@ -85,7 +82,6 @@ class FieldSet:
             yield from self.children[element].paths((*prefix, element))
 
     def union(self, other: FieldSet) -> FieldSet:
-        """Return what is in either."""
         result = FieldSet()
         result.members = self.members | other.members
         for element in self.children.keys() | other.children.keys():
@@ -93,7 +89,6 @@ class FieldSet:
         return result
 
     def difference(self, other: FieldSet) -> FieldSet:
-        """Return what is in this one alone."""
         result = FieldSet()
         result.members = self.members - other.members
         for element, child in self.children.items():
@@ -103,7 +98,6 @@ class FieldSet:
         return result
 
     def intersection(self, other: FieldSet) -> FieldSet:
-        """Return what is in both."""
         result = FieldSet()
         result.members = self.members & other.members
         for element in self.children.keys() & other.children.keys():

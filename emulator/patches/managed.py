@@ -23,7 +23,7 @@ _ANCIENT = "ancient-changes"
 
 @dataclass(frozen=True, slots=True)
 class FieldOwner:
-    """Who owns fields. `api_version` is empty for appliers, who stay the same in every version."""
+    """A field manager. `api_version` is empty for Apply, whose identity spans versions."""
 
     manager: str
     operation: str
@@ -40,7 +40,7 @@ class FieldOwner:
 
 @dataclass(frozen=True, slots=True)
 class ManagedEntry:
-    """What an owner owns, and when it last wrote."""
+    """A manager's fields and the time of its last write."""
 
     owned: FieldSet
     api_version: str
@@ -104,7 +104,7 @@ def _entry(who: FieldOwner, entry: ManagedEntry) -> Json:
 def conflicts(
     managed: Managed, writer: FieldOwner | None, change: Comparison
 ) -> dict[FieldOwner, FieldSet]:
-    """Return, by other owner, the fields they own that a change sets."""
+    """Return the fields of other managers that a change sets."""
     touched = change.modified.union(change.added)
     found = {
         who: entry.owned.intersection(touched) for who, entry in managed.items() if who != writer
@@ -113,9 +113,7 @@ def conflicts(
 
 
 def disown(managed: Managed, writer: FieldOwner | None, change: Comparison) -> Managed:
-    """Return ownership after a change: others lose what it set, everyone what it removed; empty
-    owners go.
-    """
+    """Take changed and removed fields from the other managers, and drop empty entries."""
     lost = change.modified.union(change.added).union(change.removed)
     result: Managed = {}
     for who, entry in managed.items():
@@ -148,7 +146,7 @@ def capped(managed: Managed) -> Managed:
 
 
 def conflict_error(found: dict[FieldOwner, FieldSet]) -> ApiError:
-    """Return the 409 that tells an applier whose fields it would take."""
+    """Return the 409 of an apply conflict."""
     listed: list[tuple[FieldOwner, Path]] = [
         (who, path)
         for who in sorted(found, key=lambda who: who.shown())

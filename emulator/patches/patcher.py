@@ -40,12 +40,9 @@ _SERVER_OWNED = FieldSet.from_wire({
 
 
 class FieldPatcher:
-    """Patches and field ownership. Thread-safe: it remembers only the shapes of schemas it has
-    seen.
-    """
+    """Patches and field ownership. Thread-safe."""
 
     def __init__(self) -> None:
-        """Start knowing no schema."""
         # Keyed by identity, and holding the schema so that its identity stays taken.
         self._shapes: dict[int, tuple[Json, MergeShape]] = {}
 
@@ -100,9 +97,7 @@ class FieldPatcher:
         return merged
 
     def track(self, target: Target, current: Json | None, updated: Json, write: FieldWrite) -> None:
-        """Bring `updated`'s managedFields up to date after a create, update or non-apply patch, in
-        place.
-        """
+        """Update managedFields in place after a create, update or non-apply patch."""
         metadata = updated.setdefault("metadata", {})
         sent = metadata.pop("managedFields", None)
         held = _starting_point(current, sent, write.subresource)
@@ -123,7 +118,7 @@ class FieldPatcher:
     def _held_before_apply(
         self, target: Target, current: Json | None, live: Json, write: FieldWrite
     ) -> Managed:
-        """Return who owns what; an object that nobody owns gets an owner for all it holds."""
+        """Return the managed fields; an object without any gets the manager before-first-apply."""
         held = managed.read(((current or {}).get("metadata") or {}).get("managedFields"))
         if current is None or held:
             return held
@@ -137,7 +132,7 @@ class FieldPatcher:
     def _resolve(
         self, target: Target, live: Json, merged: Json, held: Managed, write: FieldWrite
     ) -> Managed:
-        """Take what an apply changed from its other owners. Raises ApiError 409 unless it may."""
+        """Take changed fields from their other managers. Raises ApiError 409 on a conflict."""
         writer = managed.owner(write.manager, APPLY, target.resource.api_version, write.subresource)
         if held.keys() == {writer} and held[writer].owned:
             return held  # there is nobody to take from
@@ -189,7 +184,7 @@ class FieldPatcher:
 
 
 def _config(resource: Resource, body: Any, shape: MergeShape) -> Json:
-    """Return an apply's document. Raises ApiError 400 or 500 when it cannot be one."""
+    """Validate and copy an apply configuration. Raises ApiError 400 or 500."""
     if not isinstance(body, dict):
         raise bad_request("error decoding YAML: an apply patch is one object")
     config = copied(body)
@@ -213,11 +208,9 @@ def _config(resource: Resource, body: Any, shape: MergeShape) -> Json:
 
 
 def _starting_point(current: Json | None, sent: Any, subresource: str) -> Managed | None:
-    """Return the ownership that a plain write starts from; None when the object shall stay without
-    any.
+    """Return the managed fields that an update starts from; None to leave the object untracked.
 
-    A writer may replace managedFields, or clear them by a list with one empty entry; one that knows
-    nothing of them and drops them changes nothing.
+    A client may replace managedFields, or clear them with `[{}]`. Omitting them changes nothing.
     """
     live = managed.read(((current or {}).get("metadata") or {}).get("managedFields"))
     if subresource:

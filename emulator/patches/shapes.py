@@ -1,8 +1,6 @@
-"""How values merge: as one leaf, member by member, or item by item.
+"""Merge shapes: whether a value is atomic, a map, a keyed list or a set.
 
-`MergeShape` is asked about one value; `root_shape` gives the shape of a whole object, from the
-schema of a custom resource or, for a built-in kind, from the table of its fields and the names in
-`builtin`.
+`root_shape` derives them from a CRD's schema or from the tables of built-in kinds.
 """
 
 from __future__ import annotations
@@ -17,10 +15,9 @@ LEAF, MAP, KEYED, SET = "leaf", "map", "keyed", "set"
 
 
 class Named:
-    """A place in a built-in kind, or in any object's metadata.
+    """The shape of a field of a built-in kind, or of metadata.
 
-    Its members and types come from the table of built-in kinds, how its lists merge from its name
-    and its parent's. `kind` is the place's type as the table writes it, "" where it is not known.
+    `kind` is its type in the type table, "" if unknown. Its name and its parent's select list keys.
     """
 
     __slots__ = ("_kind", "_name", "_parent")
@@ -64,7 +61,7 @@ class Named:
         return builtin.KEY_DEFAULTS.get(name)
 
     def complaint(self, value: Any) -> str:
-        """Return why a value cannot stand here, or ""."""
+        """Return the type error of a value, or ""."""
         form = self._kind.partition(":")[0]
         fallback = "object" if self._is_class() else ""
         return _mismatch(_JSON_TYPES.get(form, fallback), value)
@@ -74,24 +71,20 @@ class Named:
 
 
 class Deduced(Named):
-    """A place that a schema leaves open: maps merge by member, everything else is one leaf."""
+    """The shape of a schemaless field: maps merge by member, everything else is atomic."""
 
     __slots__ = ()
 
     def form(self, value: Any) -> str:
-        """See `Named`."""
         return MAP if isinstance(value, dict) else LEAF
 
     def member(self, name: str) -> MergeShape | None:
-        """See `Named`."""
         return self
 
     def declares(self, name: str) -> bool:
-        """See `Named`."""
         return False
 
     def element(self) -> MergeShape:
-        """See `Named`."""
         return self
 
 
@@ -125,7 +118,7 @@ _GO_TYPES: dict[type, str] = {
 
 
 class Declared:
-    """A place that a structural schema describes."""
+    """The shape of a field with a structural schema."""
 
     __slots__ = ("_members", "_object", "_schema")
 
@@ -136,7 +129,6 @@ class Declared:
         self._members: dict[str, MergeShape | None] = {}
 
     def form(self, value: Any) -> str:
-        """See `Named`."""
         schema = self._schema
         if isinstance(value, dict):
             return LEAF if schema.get("x-kubernetes-map-type") == "atomic" else MAP
@@ -145,7 +137,6 @@ class Declared:
         return LEAF
 
     def member(self, name: str) -> MergeShape | None:
-        """See `Named`."""
         if name not in self._members:
             self._members[name] = self._member(name)
         return self._members[name]
@@ -164,24 +155,19 @@ class Declared:
         return None
 
     def declares(self, name: str) -> bool:
-        """See `Named`."""
         return self._object or name in (self._schema.get("properties") or {})
 
     def element(self) -> MergeShape:
-        """See `Named`."""
         return Declared(self._schema.get("items") or {"x-kubernetes-preserve-unknown-fields": True})
 
     def keys(self) -> tuple[str, ...]:
-        """See `Named`."""
         return tuple(self._schema.get("x-kubernetes-list-map-keys") or ())
 
     def key_default(self, name: str) -> Any:
-        """See `Named`."""
         item = self._schema.get("items") or {}
         return ((item.get("properties") or {}).get(name) or {}).get("default")
 
     def complaint(self, value: Any) -> str:
-        """See `Named`."""
         if self._schema.get("x-kubernetes-int-or-string"):
             return ""
         return _mismatch(self._schema.get("type") or "", value)

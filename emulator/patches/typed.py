@@ -1,9 +1,4 @@
-"""Merging and comparing by shape: the five walks that server-side apply is made of.
-
-`complaints` checks a document, `owned` lists what it says, `compare` tells what changed, `merge`
-lays one document over another, `prune` takes out what an applier no longer says and nobody else
-owns.
-"""
+"""The operations of server-side apply: validate, list fields, compare, merge and prune."""
 
 from __future__ import annotations
 
@@ -20,7 +15,7 @@ ABSENT: Any = object()
 
 
 def complaints(document: Any, shape: MergeShape, path: Path = ()) -> list[str]:
-    """Return everything in a document that its shape does not know or allow, each with its path."""
+    """Return a document's unknown fields and type errors, each with its path."""
     wrong = shape.complaint(document)
     if wrong:
         return [f"{fields.text(path)}: {wrong}"]
@@ -57,9 +52,7 @@ def _list_complaints(items: list[Any], shape: MergeShape, path: Path) -> list[st
 
 
 def owned(document: Any, shape: MergeShape) -> FieldSet:
-    """Return the paths that a document says, as an apply owns them: leaves, list items and chosen
-    keys.
-    """
+    """Return the paths that applying a document owns: leaves, list items and map keys."""
     result = FieldSet()
     for element, (content, below) in (_parts(document, shape) or {}).items():
         inside = owned(content, below) if _parts(content, below) else FieldSet()
@@ -73,7 +66,7 @@ def owned(document: Any, shape: MergeShape) -> FieldSet:
 
 @dataclass(slots=True)
 class Comparison:
-    """What one document has over another, by path."""
+    """The differences between two documents, by path."""
 
     added: FieldSet = field(default_factory=FieldSet)
     removed: FieldSet = field(default_factory=FieldSet)
@@ -99,8 +92,7 @@ def _compare(before: Any, after: Any, shape: MergeShape, path: Path, result: Com
             return
     old = _parts(before, shape) if before is not ABSENT else {}
     new = _parts(after, shape) if after is not ABSENT else {}
-    # A container against null, or two empty ones, is compared as one value: so is whatever has no
-    # parts.
+    # Leaves, two empty containers, and a container against null compare as one value.
     both_plain = not old and not new
     if path:
         if before is ABSENT:
@@ -136,9 +128,7 @@ def _plain(value: Any, parts: Parts | None) -> bool:
 
 
 def merge(live: Any, config: Any, shape: MergeShape) -> Any:
-    """Return `live` with `config` laid over it: maps by member, keyed lists and sets by item, the
-    rest as a whole.
-    """
+    """Merge `config` into `live`: maps by member, keyed lists and sets by item."""
     if config is ABSENT:
         return copied(live)
     form = shape.form(config)
@@ -163,7 +153,7 @@ def _merge_maps(live: Json, config: Json, shape: MergeShape) -> Json:
 
 
 def _merge_lists(live: list[Any], config: list[Any], shape: MergeShape) -> list[Any]:
-    """Lay one list over another; what only `live` has comes as early as its own order allows."""
+    """Merge two lists; items that only `live` has come as early as its order allows."""
     old, new = _parts(live, shape) or {}, _parts(config, shape) or {}
     merged: dict[str, Any] = {}
     waiting = list(old)
@@ -180,11 +170,10 @@ def _merge_lists(live: list[Any], config: list[Any], shape: MergeShape) -> list[
 
 
 def prune(document: Any, shape: MergeShape, dropped: FieldSet, kept: FieldSet) -> Any:
-    """Return the document without what is in `dropped` and not in `kept`; what is in neither stays.
+    """Return the document without the paths that are in `dropped` and not in `kept`.
 
-    A container goes whole when nothing in it is kept; an emptied one goes too, unless it is kept
-    itself. List items and chosen keys are kept by owning them, not by owning something inside: half
-    an item is none.
+    A container goes when nothing in it is kept; an emptied one goes unless it is kept itself. List
+    items and map keys stay only when they are owned themselves, not just a field inside them.
     """
     form = shape.form(document)
     if form == LEAF or not dropped:

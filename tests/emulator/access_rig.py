@@ -1,8 +1,7 @@
-"""The server that recordings about identity are played on: with tokens, RBAC, node rules, webhooks.
+"""A replay session with tokens, RBAC, the Node authorizer and admission.
 
-Recorded client certificates come in as a header that the rig turns into what TLS would have found.
-Recorded tokens are placeholders: each token that is issued takes the next one, and a request says
-by a hook which one it carries.
+A header stands in for the recorded client certificates. Recorded tokens are placeholders: each
+issued token takes the next one, and a hook chooses the one that a request sends.
 """
 
 from __future__ import annotations
@@ -49,13 +48,12 @@ CALLERS: Mapping[str, Mapping[str, str]] = {
 
 
 class Certified:
-    """The cluster's own authenticator, behind TLS that has checked the rig's certificates."""
+    """Turns the certificate header into a verified client certificate."""
 
     def __init__(self, security: Security) -> None:
         self._security = security
 
     def authenticate(self, request: Request) -> Caller:
-        """Return the caller."""
         header = request.headers.get(CERTIFICATE)
         if header:
             user, *groups = json.loads(header)
@@ -67,7 +65,7 @@ class Certified:
 
 @dataclass
 class SecuredSession(Session):
-    """A session whose own requests are the admin's, and which knows the tokens it was given."""
+    """A session that acts as the admin and tracks issued tokens."""
 
     security: Security = field(kw_only=True)
     webhooks: Webhooks = field(kw_only=True)
@@ -88,11 +86,11 @@ class SecuredSession(Session):
     def send(
         self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None
     ) -> Response:
-        """Send one request; what the recordings left out of it was this."""
+        """Send one request with the Accept header that the recordings omit."""
         return super().send(method, path, body, {"Accept": "application/json", **(headers or {})})
 
     def carry(self, token: str) -> None:
-        """Let requests with a bearer token carry this one from now on."""
+        """Use this bearer token from now on."""
         assert isinstance(self.callers, dict)
         self.callers["bearer token"] = {"Authorization": f"Bearer {token}"}
 
@@ -138,10 +136,7 @@ def _issued(body: Any) -> str:
 
 
 def _opened(value: Any) -> Any:
-    """Bring an answer into a form that can be compared.
-
-    The uid in a credential id is compared as the uid it is; rules come in the order of a cache.
-    """
+    """Normalize key ids, credential ids and the order of rules for comparison."""
     if isinstance(value, dict):
         opened = {name: _KEY_IDS.get(name) or _opened(held) for name, held in value.items()}
         for name in opened.keys() & {"resourceRules", "nonResourceRules"}:

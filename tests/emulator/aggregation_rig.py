@@ -1,4 +1,4 @@
-"""A server with an aggregator, and the program behind its APIService, as in recording 25."""
+"""A replay session with an aggregator and an extension server, as in recording 25."""
 
 from __future__ import annotations
 
@@ -56,15 +56,14 @@ _NOTHING = {
 
 
 class _Reached(ApiServer):
-    """A server that is asked over loopback."""
+    """Gives every request a loopback client address."""
 
     def handle(self, request: Request) -> Response:
-        """Answer one request."""
         return super().handle(replace(request, client=("127.0.0.1", 40000)))
 
 
 class Backend:
-    """The recordings' aggregated server on a port of our own; keeps what it was asked."""
+    """The recordings' extension server; it logs its requests."""
 
     def __init__(self, authority: Authority, hosts: list[str], client_ca: str | None) -> None:
         self.authority = authority
@@ -76,7 +75,7 @@ class Backend:
 
     @property
     def bundle(self) -> str:
-        """Return what an APIService trusts to reach this server."""
+        """Return the caBundle of this server."""
         return base64.b64encode(self.authority.certificate_pem.encode()).decode()
 
     def _handle(self, request: Request) -> Response:
@@ -98,13 +97,12 @@ class Backend:
 
 
 def answered(status: int, body: Any) -> Response:
-    """Return a JSON answer."""
     return Response(status, [("Content-Type", "application/json")], json.dumps(body).encode())
 
 
 @dataclass
 class AggregatedSession(SecuredSession):
-    """A session whose server has an aggregator; what its backend was sent is compared too."""
+    """A session that also compares the requests that reach the extension server."""
 
     aggregation: Aggregation = field(init=False)
     backend: Backend = field(init=False)
@@ -113,7 +111,7 @@ class AggregatedSession(SecuredSession):
     _audits: list[str] = field(default_factory=list)
 
     def rest(self) -> None:
-        """Let the aggregator look at every change."""
+        """Wait until the aggregator has handled every change."""
         assert isinstance(self.clock, ManualClock)
         self.clock.rest()
 

@@ -1,8 +1,7 @@
-"""Compares what was recorded with what came, modulo what no two servers share.
+"""Compares responses with recordings, apart from uids, versions and times.
 
-Recorded uids, versions and times are placeholders or numbers of another server. The first time one
-is met it is bound to ours; from then on the binding has to hold, in both directions. So a write
-that should keep its version, or an object that should keep its uid, is still checked.
+A recorded uid or version is bound to ours when it first appears, and the binding must then hold in
+both directions. So a write that should keep its version or uid is still checked.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _MIXED = re.compile(r"\[(.*)\]$", re.DOTALL)
 
 
 class Bindings:
-    """What stands for what: recorded uids and versions, and ours."""
+    """Maps recorded uids and versions to ours."""
 
     def __init__(self, now: float) -> None:
         self._uids: dict[str, str] = {}
@@ -43,7 +42,7 @@ class Bindings:
             "<timestamp-micro>": moment.strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
         }
 
-    # what is sent
+    # requests
 
     def sent(self, value: Any, key: str = "") -> Any:
         """Return recorded request data with our uids, versions and times in it."""
@@ -71,7 +70,7 @@ class Bindings:
             return base64.urlsafe_b64encode(raw).decode().rstrip("=")
         return value
 
-    # what is compared
+    # responses
 
     def uid(self, recorded: str, ours: str) -> bool:
         """Bind a recorded uid to ours, or say whether it is bound to it."""
@@ -92,7 +91,7 @@ class Bindings:
         return True
 
     def same(self, recorded: str, ours: str, key: str) -> bool:
-        """Say whether two texts are the same, but for uids, versions, times and addresses."""
+        """Return whether two texts are the same, but for uids, versions, times and addresses."""
         if key == "resourceVersion":
             return self.version(recorded, ours)
         if _UID.fullmatch(recorded):
@@ -110,14 +109,14 @@ class Bindings:
         return text
 
     def plain(self, text: str) -> Any:
-        """Return what is left of a text without what differs between servers."""
+        """Normalize the parts of a text that differ between servers."""
         text = _GENERATED.sub(r"\1xxxxx", self.unbound(text))
         text = _NUMBERS.sub(r"\1N", text)
         for placeholder, pattern in _SHAPES.items():
             text = pattern.sub(placeholder, text)
         text = _ADDRESS.sub("<address>", _AGE.sub("<age>", text))
         found = _MIXED.search(text)
-        # Several faults come in the order of a Go map, which is none.
+        # The order of several errors is that of a Go map, so it is random.
         return (text[: found.start()], sorted(found[1].split(", "))) if found else text
 
 
@@ -152,7 +151,7 @@ class _Comparison:
 
     def _lists(self, recorded: list[Any], ours: list[Any], path: str) -> Iterator[str]:
         if path.rpartition(".")[2] in ("causes", "managedFields"):
-            # These come in the order of a Go map, which is none.
+            # Their order is that of a Go map, so it is random.
             recorded, ours = sorted(recorded, key=self._order), sorted(ours, key=self._order)
         if len(recorded) != len(ours):
             counts = f"recorded {len(recorded)}, got {len(ours)}"

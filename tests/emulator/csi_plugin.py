@@ -1,7 +1,6 @@
-"""A CSI plugin as kubelet sees one: real gRPC on real unix sockets, every call written down.
+"""A scriptable CSI plugin on real gRPC sockets that logs every call.
 
-It answers as a test's script says, and otherwise does its job: it binds a folder of its own at the
-target and takes the bind off again.
+By default it bind-mounts its own folder at the target.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ NAME = "rig.csi.example.io"
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call: when on the cluster's clock, which method, what came, how long it might take."""
+    """One logged call; `at` is on the cluster's clock."""
 
     at: float
     method: str
@@ -39,7 +38,7 @@ class Call:
 
 
 class Refuse(Exception):
-    """What a script raises to answer with a gRPC code."""
+    """Raised by a script to respond with a gRPC code."""
 
     def __init__(self, code: str, message: str = "") -> None:
         super().__init__(code)
@@ -128,7 +127,6 @@ class Plugin:
 
     @contextmanager
     def running(self) -> Iterator[Plugin]:
-        """Start, and stop in the end."""
         self.start()
         try:
             yield self
@@ -136,19 +134,16 @@ class Plugin:
             self.stop()
 
     def named(self, method: str) -> list[Call]:
-        """Return the calls of one method."""
         with self._lock:
             return [call for call in self.calls if call.method == method]
 
     def forget(self) -> None:
-        """Forget every call so far."""
         with self._lock:
             self.calls.clear()
 
     # registration
 
     def GetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the protocol's name
-        """Describe the plugin."""
         self._answer("GetInfo", request, context, lambda _: self.script.info and self.script.info())
         return pluginregistration_pb2.PluginInfo(
             type=self.script.type,
@@ -158,14 +153,12 @@ class Plugin:
         )
 
     def NotifyRegistrationStatus(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
-        """Hear what became of the registration."""
         self._answer("NotifyRegistrationStatus", request, context, None)
         return pluginregistration_pb2.RegistrationStatusResponse()
 
     # CSI
 
     def NodeGetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
-        """Name the node."""
         self._answer(
             "NodeGetInfo",
             request,
@@ -179,7 +172,6 @@ class Plugin:
         )
 
     def NodeGetCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
-        """List the capabilities."""
         self._answer("NodeGetCapabilities", request, context, None)
         rpc = csi_pb2.NodeServiceCapability.RPC
         return csi_pb2.NodeGetCapabilitiesResponse(

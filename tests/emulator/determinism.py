@@ -39,7 +39,7 @@ def event_log(seed: int) -> list[str]:
         folder = str(cluster.folder)
 
         def note(change: Change) -> None:
-            # What another process or another start of the server makes anew is not of the seed.
+            # The cluster's folder differs between runs.
             text = json.dumps(_stable(change.object), sort_keys=True).replace(folder, "")
             digest = hashlib.sha256(text.encode()).hexdigest()[:12]
             place = "/".join((*change.collection, _named(change)))
@@ -52,7 +52,7 @@ def event_log(seed: int) -> list[str]:
 
 
 def _named(change: Change) -> str:
-    """Return what names an object; an event's own name tells which of several was faster."""
+    """Return an object's key; the generated name of an Event depends on thread order."""
     if change.collection != ("", "events"):
         return change.key
     about, event = change.object["involvedObject"], change.object
@@ -142,7 +142,7 @@ def _pod(name: str, node: str) -> Json:
 
 
 def difference(first: list[str], other: list[str]) -> str:
-    """Return where two logs part, "" when they are the same."""
+    """Return the first difference of two logs, or ""."""
     for number, (left, right) in enumerate(zip(first, other, strict=False)):
         if left != right:
             return f"line {number}:\n  {left}\n  {right}"
@@ -150,7 +150,7 @@ def difference(first: list[str], other: list[str]) -> str:
 
 
 def main(runs: int) -> int:
-    """Compare so many runs; say how it went."""
+    """Compare the logs of several runs and print the result."""
     first = event_log(7)
     for number in range(2, runs + 1):
         parted = difference(first, event_log(7))

@@ -73,7 +73,7 @@ class Kubectl:
 
 
 def plain(value: Json) -> Json:
-    """Return an object without what stands for nothing: nulls, empty maps and the status."""
+    """Return an object without nulls, empty maps and status."""
     cleaned = {}
     for key, held in value.items():
         kept = plain(held) if isinstance(held, dict) else held
@@ -83,7 +83,7 @@ def plain(value: Json) -> Json:
 
 
 def covered(wanted: object, found: object) -> bool:
-    """Say whether everything wanted is in what was found, which has defaults beside it."""
+    """Return whether `wanted` is a subset of `found`."""
     if isinstance(wanted, dict) and isinstance(found, dict):
         return all(covered(value, found.get(key)) for key, value in wanted.items())
     if isinstance(wanted, list) and isinstance(found, list):

@@ -1,4 +1,4 @@
-"""The world that kubelet's recordings come from, on a clock that stands still."""
+"""The cluster of the kubelet recordings, on a manual clock."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class World:
     others: list[Plugin] = field(default_factory=list)
 
     def add_plugin(self, node: Node, script: Script) -> Plugin:
-        """Start the plugin of another node; it ends with the world."""
+        """Start a plugin on another node; it is stopped with the cluster."""
         plugin = Plugin(node, self.clock, script)
         self.others.append(plugin)
         plugin.start()
@@ -61,7 +61,7 @@ class World:
         )
 
     def add_pod(self, name: str, *, csi: Json | None = None, **spec: Any) -> Json:
-        """Create a Pod with one volume, as the recordings did, and let it come as far as it can."""
+        """Create a Pod with one volume, as in the recordings, and settle."""
         container: Json = {"name": "c", "image": "rig.local/pause:1"}
         container["volumeMounts"] = [{"name": "vol", "mountPath": "/vol"}]
         pod = {
@@ -91,7 +91,7 @@ class World:
         return found[0] if found else None
 
     def delete_pod(self, name: str) -> None:
-        """Delete a Pod and let it go as far as it goes at once."""
+        """Delete a Pod and settle."""
         self.cluster.client.delete("v1", "Pod", name, namespace="n1")
         assert self.cluster.settle()
 
@@ -106,16 +106,13 @@ class World:
         return sorted(found, key=lambda event: int(event["metadata"]["resourceVersion"]))
 
     def advance(self, seconds: float) -> None:
-        """Move time."""
         self.clock.advance(seconds)
         assert self.cluster.settle()
 
     def csinode(self) -> Json:
-        """Return the node's CSINode."""
         return self.cluster.client.get("storage.k8s.io/v1", "CSINode", "node-a")
 
     def node_object(self) -> Json:
-        """Return the Node."""
         return self.cluster.client.get("v1", "Node", "node-a")
 
 
@@ -123,7 +120,7 @@ class World:
 def world(
     script: Script | None = None, *, started: bool = True, kubernetes: str = "1.36"
 ) -> Iterator[World]:
-    """Build the world, with its plugin registered unless told otherwise, and take it down."""
+    """Run the cluster; `started` also registers its plugin."""
     clock = ManualClock()
     with Cluster(kubernetes=kubernetes, clock=clock) as cluster:
         node = cluster.add_node("node-a")
@@ -157,7 +154,7 @@ def world(
 
 
 def anonymous(value: Any) -> Any:
-    """Return what was sent or stored with uids, paths and hashes made comparable."""
+    """Replace uids, paths and hashes by placeholders."""
     if isinstance(value, dict):
         return {key: anonymous(one) for key, one in value.items()}
     if isinstance(value, list):

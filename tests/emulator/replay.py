@@ -1,16 +1,8 @@
-"""Plays recorded exchanges of a real server against the emulated one, and says where they differ.
+"""Replays the recorded exchanges of a real API server against the emulator.
 
-A recording is one session: exchanges in order, on one server. `Session.play` sends each request
-(substituting uids, versions and continue tokens by our own, bound as answers come in) and compares
-status, headers, body or watch events. What a recording does not show (objects made beforehand, what
-somebody else did while a watch was open) comes in as hooks by exchange name.
-
-    RESULTS = results("02-crud", hooks)          # once a module, in a fixture
-    @pytest.mark.parametrize("name", names("02-crud"))
-    def test_exchange(name, played): played.check(name)
-
-An exchange that is known to differ stands in `deviations.yaml` with its reason, and is expected to
-fail, strictly.
+`Session.play` sends each request with our uids, versions and continue tokens, and compares status,
+headers and body or watch events. Hooks, by exchange name, supply the setup and the concurrent
+writes that a recording omits. Exchanges in `deviations.yaml` are strict expected failures.
 """
 
 from __future__ import annotations
@@ -43,7 +35,6 @@ class SteppingClock:
         self._monotonic = 0.0
 
     def now(self) -> float:
-        """Return the one moment of this clock."""
         return NOW
 
     def monotonic(self) -> float:
@@ -60,7 +51,7 @@ class SteppingClock:
 
 @dataclass(frozen=True, slots=True)
 class Hook:
-    """What happens around one exchange.
+    """Callbacks around one exchange.
 
     `before` runs before its request, `during` while its watch is open, and `observe` answers for an
     exchange that recorded no request: it returns what is to be compared.
@@ -75,7 +66,6 @@ _NOTHING = Hook()
 
 
 def exchanges(recording: str) -> list[Json]:
-    """Return the exchanges of a recording."""
     text = (FOLDER / "golden" / f"{recording}.json").read_text("utf-8")
     found: list[Json] = json.loads(text)["exchanges"]
     return found

@@ -1,4 +1,4 @@
-"""Servers that tests run: the one that recordings are played on, and plain models."""
+"""API servers without access control, and objects for tests."""
 
 from __future__ import annotations
 
@@ -25,10 +25,9 @@ _OPEN = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 
 
 class Everybody:
-    """Lets everyone in as the recordings' admin."""
+    """Authenticates every request as the admin."""
 
     def authenticate(self, request: Request) -> Caller:
-        """Return the admin, with the agent that the request names."""
         agent = request.headers.get("User-Agent") or ""
         return Caller("admin", ("system:masters", "system:authenticated"), user_agent=agent)
 
@@ -81,7 +80,6 @@ def definition(plural: str, kind: str, *, status: bool = True) -> dict[str, Any]
 
 
 def widget(name: str, spec: dict[str, Any] | None = None, **metadata: Any) -> dict[str, Any]:
-    """Return a widget."""
     return {
         "apiVersion": "rig.example.io/v1",
         "kind": "Widget",
@@ -91,7 +89,7 @@ def widget(name: str, spec: dict[str, Any] | None = None, **metadata: Any) -> di
 
 
 def elsewhere(opened: Session) -> None:
-    """Write something that no recording looks at: the version moves on."""
+    """Increment the resourceVersion with an unrelated write."""
     body = {"metadata": {"generateName": "elsewhere-"}}
     opened.make("POST", "/api/v1/namespaces/kube-public/configmaps", body)
 
@@ -119,7 +117,6 @@ def running(admission: Admission | None = None) -> Iterator[Client]:
 
 
 def config_map(name: str, **data: str) -> Json:
-    """Return a ConfigMap."""
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",

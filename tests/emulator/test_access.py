@@ -1,4 +1,4 @@
-"""Rights, tokens and webhooks, where the recordings say nothing."""
+"""RBAC, tokens and webhooks beyond the recordings."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ MAPS = {"apiGroups": [""], "resources": ["configmaps"]}
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Return a cluster without nodes, whose time stands still."""
     with Cluster(clock=ManualClock()) as started:
         yield started
 
@@ -51,7 +50,7 @@ def judged(cluster: Cluster, user: str, **attributes: str) -> Json:
 
 
 def test_a_role_is_for_its_namespace_and_its_names(cluster: Cluster) -> None:
-    """A Role allows what it names where it stands, and a binding whose role is gone says so."""
+    """A Role is limited to its namespace, verbs and names; a missing role is reported."""
     rule = {**MAPS, "verbs": ["get"], "resourceNames": ["a"]}
     role = {"metadata": {"name": "reader", "namespace": "default"}, "rules": [rule]}
     cluster.client.create({"apiVersion": RBAC, "kind": "Role", **role})
@@ -79,7 +78,7 @@ def test_aggregated_roles_gather_what_is_offered(cluster: Cluster) -> None:
 
 
 def test_an_apply_that_creates_needs_both_rights(cluster: Cluster) -> None:
-    """`patch` alone changes what is there; what is not there asks for `create` as well."""
+    """An apply needs `patch`, and also `create` if the object does not exist."""
     role = {"metadata": {"name": "patcher"}, "rules": [{**MAPS, "verbs": ["patch"]}]}
     cluster.client.create({"apiVersion": RBAC, "kind": "ClusterRole", **role})
     bind(cluster, "patcher", "alice")
@@ -142,7 +141,7 @@ def test_a_condition_that_fails(cluster: Cluster, policy: str, *, refused: bool)
 
 
 def test_nobody_becomes_somebody_else_without_the_right(cluster: Cluster) -> None:
-    """An older server's refusal names the user who was not to be."""
+    """Before 1.36 the 403 names the impersonated user."""
     client = HttpClient(cluster.kubeconfig("alice"), {"Impersonate-User": "bob"})
     status, body = client.send("GET", "/api/v1/namespaces")
     assert status == 403

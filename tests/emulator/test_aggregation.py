@@ -1,4 +1,4 @@
-"""The aggregator beyond its recording: conditions over time, discovery, streams, ends."""
+"""The aggregator beyond its recording: conditions, discovery and streaming."""
 
 from __future__ import annotations
 

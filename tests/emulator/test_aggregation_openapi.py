@@ -39,7 +39,6 @@ class Speaker:
         self.asked: list[tuple[str, str]] = []
 
     def __call__(self, request: Request) -> Response | None:
-        """Answer a request for OpenAPI."""
         if not request.path.startswith("/openapi"):
             return None
         self.asked.append((request.path, request.headers.get("X-Remote-User") or ""))
@@ -74,7 +73,7 @@ def get(opened: AggregatedSession, path: str, status: int = 200) -> Any:
 def test_the_index_has_the_other_servers_entry_and_the_document_is_passed_on(
     opened: AggregatedSession,
 ) -> None:
-    """Nothing but its own group version is believed, and it is asked as who asked."""
+    """Only the server's own group version is listed; its document is fetched as the caller."""
     opened.backend.answer = speaker = Speaker()
     paths = get(opened, "/openapi/v3")["paths"]
     assert paths[KEY] == ENTRY
@@ -90,7 +89,7 @@ def test_the_index_has_the_other_servers_entry_and_the_document_is_passed_on(
 def test_version_2_is_merged_and_a_definition_that_differs_is_renamed(
     opened: AggregatedSession,
 ) -> None:
-    """The other server's paths come with what they refer to, and nobody's definition is lost."""
+    """Paths bring the definitions that they refer to, and none is overwritten."""
     opened.backend.answer = Speaker()
     before = get(opened, "/openapi/v2")["definitions"][META]
     merged = get(opened, "/openapi/v2")
@@ -104,7 +103,7 @@ def test_version_2_is_merged_and_a_definition_that_differs_is_renamed(
 
 
 def test_a_server_that_fails_stays_as_it_was_heard_last(opened: AggregatedSession) -> None:
-    """Neither document loses it before its APIService is gone."""
+    """The last good documents are served until the APIService is deleted."""
     opened.backend.answer = speaker = Speaker()
     known = get(opened, "/openapi/v3"), get(opened, "/openapi/v2")
     speaker.down = True

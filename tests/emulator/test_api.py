@@ -1,4 +1,4 @@
-"""The model: many callers at once, the steps it is built from, and what it forgets."""
+"""Concurrent writes, watches and the bounded history."""
 
 from __future__ import annotations
 
@@ -20,7 +20,6 @@ from tests.emulator.rig import config_map, running
 
 @pytest.fixture
 def client() -> Iterator[Client]:
-    """Give a client of a fresh server."""
     with running() as opened:
         yield opened
 
@@ -47,7 +46,7 @@ def at_once(count: int, act: Callable[[int], None]) -> list[Exception]:
 
 
 def test_one_of_many_creates_a_name(client: Client) -> None:
-    """Of many that create the same name at once, one succeeds and the others hear AlreadyExists."""
+    """One of several concurrent creates succeeds; the others get AlreadyExists."""
 
     def create(_: int) -> None:
         client.create(config_map("same"))

@@ -1,4 +1,4 @@
-"""The API on a socket: streams, many watches, and a fault of the emulator's own."""
+"""The API over HTTP: many watches, shutdown and internal errors."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ WATCHES = 500
 
 @pytest.fixture
 def api() -> Iterator[Api]:
-    """Give a model on the machine's clock."""
     opened = Api(State(SystemClock()))
     yield opened
     opened.close()
@@ -74,7 +73,6 @@ class Stream:
         return json.loads(chunk) if size else None
 
     def close(self) -> None:
-        """Hang up."""
         self._file.close()
         self._socket.close()
 

@@ -1,4 +1,4 @@
-"""What holds of field ownership for any documents: found by search, not by example."""
+"""Property tests of field ownership."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def said(document: Json) -> FieldSet:
 
 
 def written(writes: list[tuple[str, str, Any]]) -> Applier:
-    """Do writes one after the other; applies take what they want."""
+    """Run the writes in order; applies are forced."""
     applier = Applier()
     for kind, manager, document in writes:
         if kind == "apply":
@@ -80,7 +80,7 @@ def test_applying_twice_is_applying_once(writes: list[Any], document: Json) -> N
 @given(WRITES, DOCUMENTS)
 @settings(max_examples=20, deadline=None)
 def test_an_apply_gets_what_it_says(writes: list[Any], document: Json) -> None:
-    """After a forced apply the object says all that the document says, and its applier owns it."""
+    """After a forced apply the object contains the document, and its manager owns it."""
     applier = written(writes)
     result = applier.apply("m1", document, force=True)
     kept = {"apiVersion", "kind", "metadata", "spec"}
@@ -120,7 +120,7 @@ def test_nobody_owns_what_is_not_there(writes: list[Any]) -> None:
 @given(DOCUMENTS, DOCUMENTS)
 @settings(max_examples=20, deadline=None)
 def test_a_sole_applier_leaves_nothing_behind(first: Json, second: Json) -> None:
-    """What one manager applied and no longer says is gone: only the second document is left."""
+    """Fields that the only manager no longer applies are removed."""
     applier = Applier()
     applier.apply("m1", first)
     result = applier.apply("m1", second)

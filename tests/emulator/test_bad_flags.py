@@ -1,7 +1,4 @@
-"""Every flag of the emulator with everything wrong for it: one line, nothing left.
-
-`ROWS` has a row for each flag of the emulator; a flag without one fails.
-"""
+"""Invalid values for every flag of the emulator; a flag without a row in `ROWS` fails."""
 
 from __future__ import annotations
 
@@ -81,7 +78,7 @@ def test_every_flag_has_its_row() -> None:
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return a folder with one of each, and let nothing stay that was started."""
+    """Create the files that `ROWS` names, and fail a command that keeps running."""
     (tmp_path / "empty").mkdir()
     (tmp_path / "model").mkdir()
     (tmp_path / "model" / "config.json").write_text("{}")
@@ -116,7 +113,7 @@ def ends(main: Callable[[list[str]], int], given: list[str]) -> int:
 def test_a_wrong_value_is_one_line(
     world: Path, capsys: pytest.CaptureFixture[str], words: str, flag: str
 ) -> None:
-    """Status 2, a line for people, no secret in it, and no file left."""
+    """The command exits with 2, prints one line without secrets, and leaves no files."""
     before = sorted(world.rglob("*"))
     for value in ROWS[words, flag]:
         text = value.replace("{tmp}", str(world))

@@ -1,4 +1,4 @@
-"""The expression language of validation rules: what it computes, and what it refuses to compile."""
+"""Evaluation and compile errors of CEL."""
 
 from __future__ import annotations
 
@@ -24,7 +24,6 @@ SELF = {"size": 7, "name": "abc", "tags": ["a", "bb"], "labels": {"k": "v"}, "x-
 
 
 def evaluate(text: str) -> Any:
-    """Return what an expression over SELF comes to."""
     return compile_expression(text, {"self": SCHEMA}).eval({"self": SELF})
 
 
@@ -63,7 +62,7 @@ def evaluate(text: str) -> Any:
     ],
 )
 def test_evaluates(text: str, value: object) -> None:
-    """An expression comes to what the language says."""
+    """An expression has the value that CEL specifies."""
     assert evaluate(text) == value
 
 
@@ -87,7 +86,7 @@ def test_one_side_may_decide_alone(text: str) -> None:
     ],
 )
 def test_fails_by_evaluation_error(text: str) -> None:
-    """What cannot be computed fails as such, and never as a Python error."""
+    """A runtime error is an EvaluationError, never a Python error."""
     with pytest.raises(EvaluationError):
         evaluate(text)
 
@@ -106,7 +105,7 @@ def test_fails_by_evaluation_error(text: str) -> None:
     ],
 )
 def test_refuses_to_compile(text: str, said: str) -> None:
-    """What the language, or this part of it, does not know is refused with the place."""
+    """A compile error names the problem and its column."""
     with pytest.raises(CompileError, match=r"<input>:1:\d+") as refused:
         compile_expression(text, {"self": SCHEMA})
     assert said in str(refused.value)

@@ -1,4 +1,4 @@
-"""The chart renderer: the declared subset of Helm's templates, and a clear no to the rest."""
+"""The chart renderer's subset of Helm's templates."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_what_a_template_prints(source: str, expected: str) -> None:
     ],
 )
 def test_what_is_refused(source: str, message: str) -> None:
-    """Whatever is outside the subset, or wrong, is one sentence with its template and line."""
+    """An invalid or unsupported template gives an error with its name and line."""
     with pytest.raises(ChartError) as caught:
         text(source, name="x", items=["a"])
     assert message in str(caught.value)
@@ -195,7 +195,7 @@ def test_values_are_held_against_the_charts_schema(chart: Path) -> None:
 
 
 def test_values_come_from_files_and_settings(tmp_path: Path) -> None:
-    """A later file is laid over an earlier one, settings over both; their values are YAML."""
+    """Later files override earlier ones and settings override files; their values are YAML."""
     one, two = tmp_path / "one.yaml", tmp_path / "two.yaml"
     one.write_text("a: {b: 1, c: 2}\nd: x\n", "utf-8")
     two.write_text("a: {b: 3}\n", "utf-8")
@@ -222,7 +222,7 @@ def test_values_come_from_files_and_settings(tmp_path: Path) -> None:
 def test_a_chart_that_cannot_be_rendered(
     chart: Path, path: str, content: str, message: str
 ) -> None:
-    """What a chart holds beyond the subset, or holds wrongly, is named."""
+    """The error names the invalid or unsupported part of the chart."""
     (chart / path).parent.mkdir(parents=True, exist_ok=True)
     (chart / path).write_text(content, "utf-8")
     with pytest.raises(ChartError, match=message):

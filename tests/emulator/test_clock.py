@@ -1,4 +1,4 @@
-"""The manual clock: deadlines in order, threads at rest between steps, the same log every time."""
+"""The manual clock: deadlines in order, and idle threads between steps."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def test_a_thread_the_clock_has_never_seen_is_waited_for() -> None:
 
 
 def test_a_thread_held_up_elsewhere_does_not_stop_time() -> None:
-    """After the clock's patience a step goes on although a test keeps a thread busy."""
+    """A step continues after `patience_seconds` although a thread stays busy."""
     clock = ManualClock(patience_seconds=0.05)
     stop = threading.Event()
 

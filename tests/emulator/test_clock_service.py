@@ -106,7 +106,7 @@ clock.close()
 
 
 def test_time_waits_for_what_one_process_hands_to_another(served: tuple[ManualClock, Path]) -> None:
-    """A process that nobody waits for on the clock works at the time at which it was spoken to."""
+    """Time stands still while a follower works on a message from another process."""
     clock, path = served
     condition = threading.Condition()
     command = [sys.executable, "-c", HEARER, str(path)]
@@ -147,7 +147,7 @@ def test_a_follower_may_move_the_time_of_all(served: tuple[ManualClock, Path]) -
 
 
 def test_a_follower_that_goes_holds_nobody_up(served: tuple[ManualClock, Path]) -> None:
-    """After a follower has closed, time moves as if it had never been."""
+    """A closed follower does not block the clock."""
     clock, path = served
     RemoteClock(path).close()
     clock.advance(3)
@@ -161,7 +161,7 @@ def test_there_is_nothing_to_follow(tmp_path: Path) -> None:
 
 
 def test_a_followers_signals_are_its_own(served: tuple[ManualClock, Path]) -> None:
-    """A program on the clock that waits for SIGTERM by name hears it, and ends as it means to."""
+    """The clock's thread does not intercept a SIGTERM that the program waits for."""
     command = [sys.executable, "-c", STOPPED, str(served[1])]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:  # noqa: S603 - ours
         assert process.stdout is not None

@@ -1,4 +1,4 @@
-"""The cluster as one object: files, objects, hubs, several of them side by side, and its time."""
+"""`Cluster`: its lifecycle, kubeconfigs, nodes and dump."""
 
 from __future__ import annotations
 
@@ -171,7 +171,7 @@ def test_a_removed_node_gives_its_name_free() -> None:
 
 
 def test_a_picture_of_a_cluster() -> None:
-    """What a failing test wants to see is in it; tokens are not."""
+    """The dump shows nodes, Pods, events, faults and hubs, and no tokens."""
     with Cluster(clock=ManualClock()) as cluster:
         cluster.add_node("node-a")
         cluster.add_hub().add_repository("org/model", {"config.json": b"{}"})
@@ -201,7 +201,7 @@ def test_a_picture_of_a_cluster() -> None:
 
 
 def test_watches_that_break_are_opened_again() -> None:
-    """After every watch was cut and the past forgotten, Pods still come and go."""
+    """Pods are still scheduled and deleted after dropped watches and a compaction."""
     with Cluster(clock=ManualClock()) as cluster:
         cluster.add_node("node-a")
         pod: Json = {

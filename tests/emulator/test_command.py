@@ -1,4 +1,4 @@
-"""`python -m emulator`: a cluster and a hub on a terminal, and one line for what cannot be done."""
+"""The commands `up` and `hub serve`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MAPS = "/api/v1/namespaces/default/configmaps"
 
 @contextmanager
 def started(*arguments: str) -> Iterator[list[str]]:
-    """Run a command until it stays; yield the lines it said, and end it by a signal."""
+    """Start a command, yield its first output lines, and stop it with SIGTERM."""
     command = [sys.executable, "-m", "emulator", *arguments]
     process = subprocess.Popen(  # noqa: S603 - our own program
         command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -42,7 +42,6 @@ def started(*arguments: str) -> Iterator[list[str]]:
 
 @pytest.fixture
 def model(tmp_path: Path) -> Path:
-    """Return a folder to serve."""
     folder = tmp_path / "model"
     folder.mkdir()
     (folder / "config.json").write_text("{}", "utf-8")
@@ -63,7 +62,7 @@ def test_up_says_how_to_reach_it_and_goes_on_a_signal(model: Path) -> None:
 
 
 def test_a_second_signal_changes_nothing(model: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Whoever presses Ctrl-C twice, or kills on top of it, sees no traceback."""
+    """A second stop signal causes no traceback."""
     here, numbers = threading.get_ident(), (signal.SIGINT, signal.SIGTERM)
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     held = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
@@ -97,7 +96,6 @@ def test_a_chart_is_applied_with_values(tmp_path: Path) -> None:
 
 @pytest.fixture
 def hook() -> Iterator[RecordedHook]:
-    """Serve webhooks for Service hook."""
     with recorded_hook("hook.default.svc") as opened:
         yield opened
 
@@ -139,6 +137,6 @@ def test_hub_serve(model: Path) -> None:
 def test_wrong_input_hears_what_is_right(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], arguments: list[str], message: str
 ) -> None:
-    """Whoever gives a wrong value reads how to write a right one."""
+    """The error says how to write a valid value."""
     assert main([argument.replace("{tmp}", str(tmp_path)) for argument in arguments]) == 2
     assert message in capsys.readouterr().err

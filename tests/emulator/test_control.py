@@ -1,4 +1,4 @@
-"""Breaking a cluster by hand: commands as text, the endpoint, and the command line."""
+"""Fault commands, the control endpoint and the `fault` command line."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ FILE = {"model.bin": bytes(1000)}
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Return a cluster with a node and a hub, on a clock that stands still."""
     with Cluster(clock=ManualClock()) as opened:
         opened.add_node("node-a")
         opened.add_hub().add_repository("org/name", FILE)
@@ -33,7 +32,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def test_api_commands_break_requests(cluster: Cluster) -> None:
-    """A rule from text strikes as one from Python; clear takes it away."""
+    """A command adds the same rule as the Python API; clear removes it."""
     client = HttpClient(cluster.kubeconfig())
     assert run(cluster, "api.refuse code=429 retry-after=3 verb=list times=1").startswith("done")
     assert client.send("GET", MAPS)[0] == 429
@@ -219,7 +218,7 @@ def test_the_command_line_breaks_a_cluster(tmp_path: Path) -> None:
 
 
 def test_the_clock_of_a_cluster_is_moved_from_outside(tmp_path: Path) -> None:
-    """`up --clock` lets time stand still; whoever reaches the socket, or the endpoint, moves it."""
+    """With `up --clock` both the socket and the control endpoint advance time."""
     socket = tmp_path / "clock"
     with started("up", "--clock", str(socket)) as lines:
         kubeconfig = Path(lines[0])

@@ -1,4 +1,4 @@
-"""What happens in the background: garbage, namespaces, and how Pods die."""
+"""Retries and races of the garbage collector and the namespace and CRD controllers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from tests.emulator.rig import Gatekeeper, config_map, definition, running
 
 @pytest.fixture
 def client() -> Iterator[Client]:
-    """Give a client of a fresh server."""
     with running() as opened:
         yield opened
 
@@ -71,7 +70,7 @@ def test_some_namespaces_are_for_life(client: Client) -> None:
 def test_a_definition_that_is_gone_is_not_served_again(
     client: Client, monkeypatch: pytest.MonkeyPatch, write: str
 ) -> None:
-    """A request that wrote to it, and is slower than its end in the background, revives nothing."""
+    """A write that races with the CRD's finalization does not serve it again."""
     api_version, kind, name = "apiextensions.k8s.io/v1", "CustomResourceDefinition", "gones"
     client.create(definition(name, "Gone"))
     held = client.get(api_version, kind, f"{name}.rig.example.io")

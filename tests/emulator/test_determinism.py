@@ -6,7 +6,7 @@ from tests.emulator.determinism import difference, event_log
 
 
 def test_an_eventful_hour_repeats_itself() -> None:
-    """Retries, a lost node, restarts and a namespace's end come out the same; a seed counts."""
+    """The same seed gives the same log, and another seed a different one."""
     first = event_log(7)
     assert len(first) > 500
     for _ in range(2):

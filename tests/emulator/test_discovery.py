@@ -1,4 +1,4 @@
-"""Discovery and OpenAPI, held against what a real server says of the resources that both serve."""
+"""Discovery and OpenAPI compared with the recording, for the resources that are served."""
 
 from __future__ import annotations
 
@@ -47,18 +47,15 @@ def get(server: SecuredSession, path: str, **headers: str) -> Response:
 
 
 def body(response: Response) -> Any:
-    """Return the JSON of an answer."""
     assert isinstance(response.body, bytes)
     return json.loads(response.body)
 
 
 def header(response: Response, name: str) -> str:
-    """Return a header of an answer."""
     return dict(response.headers)[name]
 
 
 def recorded(name: str) -> Json:
-    """Return a recorded body."""
     found: Json = RECORDED[name]["response"]["body"]
     return found
 

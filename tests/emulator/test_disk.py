@@ -64,7 +64,7 @@ def test_failures_on_request(disk: EmulatedDisk, tmp_path: Path) -> None:
 
 
 def test_errors_can_be_translated(tmp_path: Path) -> None:
-    """What a port promises to raise is raised, with the system's error as its cause."""
+    """The translated error is raised, with the OSError as its cause."""
 
     class PortError(Exception):
         pass

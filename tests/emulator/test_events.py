@@ -21,14 +21,12 @@ POD: Json = {
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Return a cluster without nodes on a clock that stands still."""
     with Cluster(clock=ManualClock()) as built:
         yield built
 
 
 @pytest.fixture
 def recorder(cluster: Cluster) -> Recorder:
-    """Return a recorder of a component on a host."""
     return Recorder(cluster.client, cluster.clock, "kubelet", "node-a")
 
 
@@ -40,7 +38,6 @@ def told(cluster: Cluster) -> list[tuple[str, int]]:
 
 
 def advance(cluster: Cluster, seconds: float) -> None:
-    """Move the cluster's time."""
     assert isinstance(cluster.clock, ManualClock)
     cluster.clock.advance(seconds)
 

@@ -1,4 +1,4 @@
-"""Faults a test can ask a cluster for, as a client over HTTPS meets them."""
+"""Injected cluster faults, as an HTTPS client sees them."""
 
 from __future__ import annotations
 
@@ -27,14 +27,12 @@ MERGE = "application/merge-patch+json"
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Return a cluster on a clock that stands still."""
     with Cluster(clock=ManualClock()) as started:
         yield started
 
 
 @pytest.fixture
 def client(cluster: Cluster) -> HttpClient:
-    """Return the administrator over HTTPS."""
     return HttpClient(cluster.kubeconfig())
 
 
@@ -136,7 +134,7 @@ def test_a_restart_breaks_watches_and_keeps_objects(cluster: Cluster, client: Ht
 
 
 def _ended(watch: http.client.HTTPResponse) -> bool:
-    """Say whether a watch is over: cleanly, or with its connection."""
+    """Return whether a watch is over: cleanly, or with its connection."""
     try:
         return event(watch) is None
     except (http.client.HTTPException, OSError):
@@ -162,7 +160,7 @@ def test_watches_can_be_dropped_by_resource(cluster: Cluster, client: HttpClient
 def test_a_silenced_watch_stays_open_and_tells_nothing(
     cluster: Cluster, client: HttpClient
 ) -> None:
-    """A change is not told to it, while a new watch sees it; clearing the faults ends it."""
+    """A silenced watch misses a change that a new one sees; clearing the faults ends it."""
     version = client.send("GET", MAPS)[1]["metadata"]["resourceVersion"]
     with client.watch(f"{WATCH}&resourceVersion={version}") as dead:
         assert cluster.faults.silence_watches("configmaps") == 1
@@ -185,7 +183,7 @@ def test_a_watch_that_is_silent_from_its_start(cluster: Cluster, client: HttpCli
 
 
 def test_410_at_will(cluster: Cluster, client: HttpClient) -> None:
-    """A list gets the Status, a watch the event; forgotten history does it to everyone."""
+    """A list gets a 410 Status and a watch an ERROR event, injected or after compaction."""
     cluster.faults.add(Gone(), resource="configmaps", times=2)
     status, body = client.send("GET", f"{MAPS}?resourceVersion=7&resourceVersionMatch=Exact")
     assert (status, body["reason"]) == (410, "Expired")
@@ -204,7 +202,7 @@ def test_410_at_will(cluster: Cluster, client: HttpClient) -> None:
 
 
 def test_tokens_expire_and_rotate(cluster: Cluster) -> None:
-    """An expired token is 401; the file's next one works, and so does the old one till it ends."""
+    """Rotation keeps the old token valid; an expired token gets 401."""
     account = "system:serviceaccount:default:default"
     file = cluster.kubeconfig(account)
     old = file.read_text("utf-8")
@@ -229,7 +227,7 @@ def test_tokens_expire_and_rotate(cluster: Cluster) -> None:
 
 
 def test_a_webhook_is_down_and_up(cluster: Cluster) -> None:
-    """While nothing listens behind its Service, writes fail; then they are judged again."""
+    """Writes fail while the webhook's Service is cut and succeed once it is restored."""
     with recorded_hook("hook.default.svc") as hook:
         cluster.webhooks.routes["default", "hook"] = ("127.0.0.1", hook.server.port)
         service = {"namespace": "default", "name": "hook", "path": "/allow"}

@@ -1,4 +1,4 @@
-"""What a cluster leaves behind can be removed by whoever ran it."""
+"""Removing a cluster's folder without root."""
 
 from __future__ import annotations
 

@@ -21,7 +21,6 @@ CRD = "nodemodelstores.worker.gpustack.ai"
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Return a cluster."""
     with Cluster(kubernetes="1.32") as started:
         yield started
 

@@ -19,13 +19,11 @@ HEAD = b"POST /a?b=c HTTP/1.1\r\nHost: x\r\n"
 
 
 def echo(request: Request) -> Response:
-    """Answer with what was understood."""
     return Response(200, body=f"{request.path} {request.query} ".encode() + request.body)
 
 
 @pytest.fixture
 def server() -> Iterator[Server]:
-    """Return a server that echoes."""
     with Server(echo, name="echo") as running:
         yield running
 
@@ -53,14 +51,14 @@ def test_bodies_of_either_framing(server: Server) -> None:
     "cut", [HEAD, HEAD + b"Content-Le", HEAD + b"Content-Length: 9\r\n\r\nhalf"]
 )
 def test_half_a_request_is_none(server: Server, cut: bytes) -> None:
-    """A client that dies while it sends has asked for nothing."""
+    """An incomplete request is not handled."""
     assert say(server, cut) == b""
 
 
 def test_what_is_no_http_ends_its_connection(
     server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It is told in the log, and the next client is served."""
+    """The error is logged, and the next client is served."""
     assert say(server, b"nonsense\r\n\r\n") == b""
     assert "failed" in caplog.text
     assert say(server, HEAD + b"\r\n").startswith(b"HTTP/1.1 200 OK")

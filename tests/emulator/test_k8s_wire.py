@@ -67,7 +67,7 @@ def test_times_bytes_numbers_and_references() -> None:
 
 
 def test_a_field_that_is_not_known_is_refused() -> None:
-    """A body with an undeclared field is 415: it would lose what it says."""
+    """An undeclared field is 415 instead of being dropped."""
     attributes = kubernetes_pb2.ResourceAttributes(verb="get")
     spec = b"\x0a" + bytes([len(attributes.SerializeToString()) + 2])
     spec += attributes.SerializeToString() + b"\x42\x00"  # field 8: a field selector
@@ -88,7 +88,7 @@ def test_a_field_that_is_not_known_is_refused() -> None:
     ],
 )
 def test_bodies_that_are_refused(body: bytes, code: int) -> None:
-    """What is no Kubernetes protobuf is 400, a kind that is not known 415."""
+    """Invalid protobuf is 400, an unknown kind 415."""
     with pytest.raises(ApiError) as caught:
         decode(body)
     assert caught.value.code == code

@@ -1,4 +1,4 @@
-"""Kinds beyond the recordings: defaults, what is for life, and what is refused by name."""
+"""Defaulting and validation of kinds beyond the recordings."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_priority_comes_from_its_class(client: Client) -> None:
 
 
 def test_a_wrong_pod_hears_everything_at_once(client: Client) -> None:
-    """Every fault of a Pod is named with its field."""
+    """All validation errors of a Pod are reported with their fields."""
     containers = [
         {"name": "c", "volumeMounts": [{"name": "none", "mountPath": "/m"}]},
         {"name": "c", "image": "i:1"},
@@ -110,7 +110,7 @@ def test_what_of_a_pod_may_change(client: Client) -> None:
 
 
 def test_numbers_become_quantities(client: Client) -> None:
-    """A number where a quantity is wanted becomes one; what is none is refused."""
+    """A number is converted to a quantity; an invalid quantity is rejected."""
     containers = [{"name": "c", "image": "i:1", "resources": {"limits": {"cpu": 2}}}]
     made = client.create(pod("numbers", containers=containers))
     assert made["spec"]["containers"][0]["resources"]["limits"] == {"cpu": "2"}
@@ -203,7 +203,7 @@ def broken_crd(**schema: Any) -> Json:
     ],
 )
 def test_what_a_crd_may_not_ask_for(client: Client, schema: Json, said: str) -> None:
-    """A CRD that needs what is not there, here or in any server, is refused by name."""
+    """An invalid or unsupported schema is rejected with the reason."""
     assert said in refusal(client, broken_crd(**schema)).message
 
 

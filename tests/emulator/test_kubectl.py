@@ -1,4 +1,4 @@
-"""The real kubectl against a live emulator: it does its work, and never complains of the server."""
+"""The real kubectl works against the emulator without warnings."""
 
 from __future__ import annotations
 
@@ -294,7 +294,7 @@ def test_what_kubectl_creates_as_protobuf(kubectl: Kubectl) -> None:
     ],
 )
 def test_what_is_created_is_what_was_meant(kubectl: Kubectl, what: str) -> None:
-    """What the server reads from protobuf is what kubectl prints of its own object."""
+    """The object decoded from protobuf matches kubectl's own JSON."""
     kind = what.partition(" ")[0]
     place = "" if kind == "priorityclass" else " -n t1"
     create, dashes, command = what.partition(" --")

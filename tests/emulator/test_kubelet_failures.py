@@ -67,12 +67,10 @@ def test_a_volume_that_no_container_mounts() -> None:
 
 
 def methods(there: World) -> list[str]:
-    """Return the methods called so far."""
     return [call.method for call in there.plugin.calls]
 
 
 def recorded_methods(recording: Json) -> list[str]:
-    """Return the methods called in a recording."""
     return [c["call"].rpartition("/")[2] for c in recording["calls"] if "call" in c]
 
 
@@ -155,7 +153,7 @@ def test_a_pod_deleted_while_kubelet_is_down() -> None:
 
 
 def test_a_pod_forced_away_while_kubelet_is_down() -> None:
-    """What is on disk without a Pod is unpublished and removed."""
+    """An orphaned volume is unpublished and removed."""
     with world() as there:
         there.add_driver()
         there.add_pod("p")
@@ -179,7 +177,6 @@ class SlowPlugin:
         self.clock: ManualClock | None = None
 
     def publish(self, _: Json) -> None:
-        """Wait, at the first call."""
         self._calls += 1
         clock = self.clock
         if self._calls > 1 or clock is None:

@@ -1,4 +1,4 @@
-"""What kubelet writes about its node, what its endpoints show, and Pods it does not take in."""
+"""kubelet's node objects, configz and Pod admission."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ def simple(there: World, name: str, **spec: Any) -> Json:
 
 
 def test_a_pod_bound_to_a_node_that_it_does_not_want_is_rejected() -> None:
-    """kubelet judges affinity and room again, whoever set nodeName, and fails the Pod."""
+    """kubelet checks affinity and resources again and fails a Pod that does not fit."""
     with world() as there:
         status = simple(there, "far", nodeSelector={"zone": "moon"})["status"]
         assert (status["phase"], status["reason"]) == ("Failed", "NodeAffinity")
@@ -164,7 +164,7 @@ def test_a_pod_bound_to_a_node_that_it_does_not_want_is_rejected() -> None:
 def test_a_pod_that_is_not_restarted_ends(
     annotations: Json, phase: str, code: int, reason: str
 ) -> None:
-    """Its containers end as told, its volumes are taken down, its object stays."""
+    """Its containers complete, its volumes are torn down, and the object stays."""
     with world() as there:
         there.add_driver()
         containers = [

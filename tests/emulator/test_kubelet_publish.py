@@ -1,4 +1,4 @@
-"""Publish and unpublish of an ephemeral volume, held against the recording of a real kubelet."""
+"""Publishing and unpublishing an ephemeral volume, compared with a real kubelet."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def test_without_pod_info_the_context_is_the_pods_own() -> None:
 
 
 def test_a_pod_cannot_pretend_kubelets_keys(there: World) -> None:
-    """What a Pod's own attributes say under kubelet's keys is written over."""
+    """kubelet overwrites volume attributes that use its own keys."""
     pretended = {
         "csi.storage.k8s.io/pod.namespace": "other",
         "csi.storage.k8s.io/ephemeral": "false",

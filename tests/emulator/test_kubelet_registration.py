@@ -1,4 +1,4 @@
-"""Plugin registration, held against the recording of a real kubelet."""
+"""Plugin registration, compared with a real kubelet."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_before_anything_registers() -> None:
 
 
 def test_registration_in_order() -> None:
-    """GetInfo, NodeGetInfo, the objects, then the good news, all as recorded."""
+    """The calls, the CSINode and the Node match the recording."""
     with world() as there:
         assert said(there.plugin.calls) == expected(recorded(FILE, "calls on registration"))
         assert there.csinode()["spec"] == recorded(FILE, "CSINode after")["object"]["spec"]

@@ -1,4 +1,4 @@
-"""Drivers that want tokens, and to be called again and again, held against the recording."""
+"""requiresRepublish and tokenRequests, compared with a real kubelet."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a kubelet makes of drivers, disks and servers that do not do as they should."""
+"""kubelet with failing drivers, disks and API servers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_an_unpublish_that_leaves_the_mount_is_not_believed() -> None:
 
 
 def test_what_a_failed_publish_left_behind_does_not_hide_its_error() -> None:
-    """A driver that fails and leaves files at the target is told apart by its own words."""
+    """The event has the driver's error although it left files at the target."""
 
     def litter(request: Json) -> None:
         target = Path(request["target_path"])
@@ -71,7 +71,6 @@ class RefusingOnce:
         self.times = times
 
     def __call__(self, attributes: Attributes) -> None:
-        """Refuse while there are refusals left."""
         target = attributes.target
         if (target.resource.plural, target.subresource) == ("pods", "status") and self.times:
             self.times -= 1

@@ -1,4 +1,4 @@
-"""How kubelet tries again, code by code, held against the recording of a real kubelet."""
+"""Retries by gRPC code, compared with a real kubelet."""
 
 from __future__ import annotations
 

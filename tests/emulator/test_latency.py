@@ -1,4 +1,4 @@
-"""Nothing the emulator sends waits in the kernel for an acknowledgement of what it sent before."""
+"""Every TCP connection of the emulator sets TCP_NODELAY."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _PATIENCE_SECONDS = 30.0
 
 @pytest.fixture
 def held_back(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Collect the connections on which something is sent while the kernel may put it off."""
+    """Collect the connections that send without TCP_NODELAY."""
     found: list[str] = []
 
     def watch(kind: type[socket.socket], name: str) -> None:
@@ -52,7 +52,7 @@ def _answer(request: Request) -> Response:
 
 
 def test_webhooks_are_called_at_once(held_back: list[str]) -> None:
-    """A review leaves right behind the head of its request."""
+    """Webhook calls use TCP_NODELAY."""
     with Cluster() as cluster, recorded_hook() as hook:
         cluster.apply(hook.configuration())
         cluster.client.create(config_map("judged"))
@@ -61,7 +61,7 @@ def test_webhooks_are_called_at_once(held_back: list[str]) -> None:
 
 
 def test_requests_are_passed_on_at_once(held_back: list[str]) -> None:
-    """So do the checks of an APIService, and a body on its way to the server behind it."""
+    """Availability checks and proxied requests use TCP_NODELAY."""
     with aggregated() as session:
         session.serve()
         headers = certificate("kubernetes-admin", "system:masters")
@@ -71,7 +71,7 @@ def test_requests_are_passed_on_at_once(held_back: list[str]) -> None:
 
 
 def test_the_network_between_programs_does_not_dawdle(held_back: list[str]) -> None:
-    """A relay passes on what it has, both ways."""
+    """A relay uses TCP_NODELAY in both directions."""
     with Server(_answer, name="far") as far, Relay(("127.0.0.1", far.port)) as relay:
         host, port = relay.address
         request = urllib.request.Request(f"http://{host}:{port}/", data=b"x" * 3000)
@@ -82,7 +82,7 @@ def test_the_network_between_programs_does_not_dawdle(held_back: list[str]) -> N
 
 @pytest.mark.parametrize("tunnelled", [False, True])
 def test_a_forward_proxy_does_not_dawdle(held_back: list[str], tunnelled: bool) -> None:  # noqa: FBT001 - a parameter
-    """What the proxy sends, to clients and to servers, leaves at once."""
+    """The proxy uses TCP_NODELAY in both directions."""
     with Server(_answer, name="far") as far, Proxy(clock=ManualClock()) as proxy:
         address = urlsplit(proxy.url)
         client = http.client.HTTPConnection(

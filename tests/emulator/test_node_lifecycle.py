@@ -1,4 +1,4 @@
-"""A node is lost, deleted and comes back, held against the recording of a real control plane."""
+"""A node is lost, deleted and re-registered, compared with a real control plane."""
 
 from __future__ import annotations
 

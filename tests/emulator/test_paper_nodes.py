@@ -1,4 +1,4 @@
-"""Nodes that are objects alone: what others see of them is what a kubelet would have written."""
+"""Fake nodes look like nodes with a kubelet."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ DRIVER = "model.csi.gpustack.ai"
 
 
 def ready(cluster: Cluster, name: str) -> str:
-    """Return whether a node is ready."""
     conditions = cluster.client.get("v1", "Node", name)["status"]["conditions"]
     return str(next(each["status"] for each in conditions if each["type"] == "Ready"))
 
@@ -54,7 +53,7 @@ def test_it_looks_like_a_node() -> None:
 
 
 def test_it_lives_as_long_as_its_lease_is_renewed() -> None:
-    """Renewed or reporting it stays ready; neither, it is lost like any other, and comes back."""
+    """A Lease renewal or a status report keeps it ready; without either it becomes Unknown."""
     clock = ManualClock()
     with Cluster(clock=clock) as cluster:
         cluster.paper_nodes.add("paper")

@@ -23,7 +23,6 @@ RULE = {
 
 @pytest.fixture
 def opened() -> Iterator[SecuredSession]:
-    """Return a session without policies."""
     with secured() as session:
         yield session
 
@@ -118,7 +117,7 @@ def test_conditions_and_the_namespace_are_seen(opened: SecuredSession) -> None:
 def test_what_is_not_evaluated_is_refused(
     opened: SecuredSession, spec: Json, status: int, message: str
 ) -> None:
-    """A policy that would not be judged as on a real server is never stored."""
+    """A policy that cannot be evaluated like on a real server is rejected."""
     code, text = _write_policy(opened, _policy({"expression": "true"}, **spec))
     assert code == status
     assert message in text

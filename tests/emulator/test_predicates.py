@@ -25,7 +25,6 @@ def node(
     spec: Json | None = None,
     **allocatable: str,
 ) -> Json:
-    """Return a node."""
     return {
         "metadata": {"name": name, "labels": labels or {}},
         "spec": spec or {},
@@ -34,7 +33,6 @@ def node(
 
 
 def pod(**spec: Any) -> Json:
-    """Return a Pod."""
     return {"metadata": {"name": "p"}, "spec": spec, "status": {}}
 
 
@@ -45,7 +43,6 @@ def affinity(*terms: Json) -> Json:
 
 
 def expression(key: str, operator: str, *values: str) -> Json:
-    """Return one match expression."""
     return {"key": key, "operator": operator, "values": list(values)}
 
 
@@ -95,7 +92,6 @@ def test_tolerations(tolerated: Json, holds: bool) -> None:  # noqa: FBT001 - a 
 
 
 def container(**amounts: str) -> Json:
-    """Return a container that requests something."""
     return {"name": "c", "resources": {"requests": amounts}}
 
 

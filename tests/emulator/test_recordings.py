@@ -1,4 +1,4 @@
-"""Each exchange that was recorded is compared with, or stands in the ledger with its reason."""
+"""Every recorded exchange is replayed or listed as a deviation."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def _texts(tree: ast.AST) -> set[str]:
 
 
 def _plays_all(tree: ast.AST) -> bool:
-    """Say whether a test is parametrized by all cases of a recording, and not by a choice."""
+    """Return whether a test is parametrized by all cases of a recording, and not by a choice."""
     calls = {
         node
         for node in ast.walk(tree)
@@ -80,7 +80,7 @@ def _compared(recording: str, names: list[str], path: Path) -> set[str]:
 
 @pytest.mark.parametrize("recording", list(_recordings()))
 def test_nothing_that_was_recorded_is_left_out(recording: str) -> None:
-    """An exchange that no test names, and that is no known deviation, is one nobody looks at."""
+    """Each exchange is named by a test or by deviations.yaml."""
     names = _names(recording)
     assert len(names) == len(set(names)), "two exchanges share a name"
     seen = set(deviations(recording))

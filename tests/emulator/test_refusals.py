@@ -1,4 +1,4 @@
-"""What is not emulated answers an error that names itself, and changes nothing."""
+"""Unsupported requests get an explicit error and change nothing."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_what_a_real_server_serves_is_served_or_refused_by_name(
 def test_a_subresource_is_never_taken_for_its_object(
     opened: SecuredSession, method: str, subresource: str
 ) -> None:
-    """Whatever is asked of a subresource that cannot do it, the Pod stays as it is."""
+    """An unsupported subresource or verb leaves the Pod unchanged."""
     before = _ask(opened, "GET", POD)[1]
     status, found = _ask(opened, method, f"{POD}/{subresource}")
     assert status in {400, 404, 405, 501}, found
@@ -103,7 +103,7 @@ def test_a_subresource_is_never_taken_for_its_object(
 def test_a_dry_run_binds_and_evicts_nothing(
     opened: SecuredSession, posted: str, body: Json
 ) -> None:
-    """What is POSTed to a Pod is judged, and nothing is stored."""
+    """A dry run of a binding or an eviction stores nothing."""
     before = _ask(opened, "GET", POD)[1]
     query = "" if "deleteOptions" in body else "?dryRun=All"
     assert _ask(opened, "POST", f"{POD}/{posted}{query}", body)[0] == 201
@@ -139,7 +139,7 @@ def test_delete_options_that_cannot_be_followed(
 
 @pytest.mark.parametrize("path", ["/metrics", "/logs", "/debug/pprof/heap"])
 def test_paths_beside_the_api(opened: SecuredSession, path: str) -> None:
-    """What a real server has beside its API, and this one has not, is refused by name."""
+    """Non-resource paths that are not emulated answer 501 with their name."""
     status, found = _ask(opened, "GET", path)
     assert status == 501
     assert f"does not implement /{path.split('/')[1]}" in found["message"]

@@ -1,4 +1,4 @@
-"""The network between two programs: passed on, cut in the middle of a transfer, held up, mended."""
+"""The TCP relay: forwarding, cutting, holding and restoring."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_what_passes_is_whole(relay: Relay) -> None:
 
 
 def test_a_cut_in_the_middle_of_a_transfer(relay: Relay) -> None:
-    """So many bytes come through and then none, also on new connections, until it is mended."""
+    """The given number of bytes passes and then none, until the relay is restored."""
     relay.cut(after_bytes=100_000)
     with pytest.raises((http.client.HTTPException, OSError)):
         _fetch(relay)
@@ -72,7 +72,7 @@ def test_a_cut_now_breaks_what_is_open(relay: Relay) -> None:
 
 
 def test_what_is_held_up_goes_on(relay: Relay) -> None:
-    """While the network loses everything nothing arrives; mended, the transfer ends whole."""
+    """Nothing arrives while the relay is held; the transfer completes once it is restored."""
     relay.hold()
     got: list[bytes] = []
     thread = threading.Thread(target=lambda: got.append(_fetch(relay)))

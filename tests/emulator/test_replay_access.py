@@ -40,7 +40,7 @@ def _said(placeholder: str, *keys: str) -> Callable[[Session], Json]:
 
 
 def _people(opened: Session) -> None:
-    """Make what recording 20 has from the start."""
+    """Create the objects that recording 20 assumes."""
     assert isinstance(opened, SecuredSession)
     core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
     for name in ("node-a", "node-b"):
@@ -89,7 +89,7 @@ ERROR_HOOKS = {"bad bearer token (401)": Hook(before=_bad_token)}
 
 
 def _node_world(opened: Session) -> None:
-    """Make what recording 21 has from the start: two nodes, their Pods, two Secrets."""
+    """Create the objects that recording 21 assumes: two nodes, their Pods, two Secrets."""
     core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
     unready = {"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]}
     for name in ("node-a", "node-b"):
@@ -115,19 +115,16 @@ def _played(recording: str, hooks: Mapping[str, Hook]) -> Iterator[Session]:
 
 @pytest.fixture(scope="module")
 def errors() -> Iterator[Session]:
-    """The recording of refusals, played once."""
     yield from _played(ERRORS, ERROR_HOOKS)
 
 
 @pytest.fixture(scope="module")
 def tokens() -> Iterator[Session]:
-    """The recording of tokens and reviews, played once."""
     yield from _played(TOKENS, TOKEN_HOOKS)
 
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[Session]:
-    """The recording of node identities, played once."""
     yield from _played(NODES, NODE_HOOKS)
 
 

@@ -61,7 +61,6 @@ HOOKS = {
 
 @pytest.fixture(scope="module")
 def played() -> Iterator[Session]:
-    """The recording, played once."""
     with aggregated() as opened:
         yield opened.play(RECORDING, HOOKS)
 
@@ -73,7 +72,7 @@ def test_exchange_as_recorded(played: Session, name: str) -> None:
 
 
 def test_the_aggregated_server_gets_no_credentials() -> None:
-    """What a client sends to prove who it is, or to pose as somebody, ends at the front."""
+    """The client's credentials and identity headers are not forwarded."""
     with aggregated() as opened:
         opened.make("POST", SERVICES, opened.service())
         external = {"type": "ExternalName", "externalName": "localhost"}

@@ -1,7 +1,6 @@
-"""What kubectl, Helm and kubelet were seen to ask is answered with the recorded status, in order.
+"""The recorded requests of kubectl, Helm and kubelet get the recorded statuses, in order.
 
-The recording holds methods, paths and statuses. What the clients wrote is filled in here, as they
-write it: a session in which a read does not find what the write before it left would differ.
+The recording has only methods, paths and statuses; the request bodies are supplied here.
 """
 
 from __future__ import annotations

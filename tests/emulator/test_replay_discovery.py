@@ -1,4 +1,4 @@
-"""What the recording of discovery shows of health, versions and a definition that is new."""
+"""Replays the health checks and the new CRD of the discovery recording."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_exchange(played: Session, name: str) -> None:
 
 @pytest.mark.parametrize("path", ["/apis", "/openapi/v3"])
 def test_a_client_is_not_sent_what_it_has(path: str) -> None:
-    """304 answers a client that shows what it was given, until a definition changes that."""
+    """A conditional request gets 304 until a CRD changes the document."""
     asked = next(one for one in exchanges(RECORDING) if one["name"] == CACHED)["request"]
     with secured() as session:
         headers = {**ADMIN, "Accept": asked["headers"]["Accept"] if path == "/apis" else "*/*"}
@@ -61,7 +61,7 @@ def test_a_client_is_not_sent_what_it_has(path: str) -> None:
 
 
 def unless_changed(response: Any) -> Json:
-    """Return the header with which a client asks for what is newer than an answer."""
+    """Return the conditional request header for a response."""
     headers = {name.lower(): value for name, value in response.headers}
     if "etag" in headers:
         return {"If-None-Match": headers["etag"]}

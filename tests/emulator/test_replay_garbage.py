@@ -45,7 +45,7 @@ def _gone(opened: Session, path: str) -> bool:
 
 
 def _soon(key: str, path: str, act: Callable[[Session], None] | None = None) -> Hook:
-    """Return a hook that acts, and says that a path was gone in no time."""
+    """Return a hook that acts and then asserts that a path is gone."""
 
     def observe(opened: Session) -> dict[str, Any]:
         if act:
@@ -196,7 +196,6 @@ HOOKS = {
 
 @pytest.fixture(scope="module")
 def played() -> Iterator[Session]:
-    """The recording, played once."""
     with session(controllers=True) as opened:
         yield opened.play(RECORDING, HOOKS)
 

@@ -26,7 +26,6 @@ def _agent(opened: Session) -> None:
 
 @pytest.fixture(scope="module")
 def played() -> Iterator[Session]:
-    """The recording, played once."""
     with secured() as opened:
         yield opened.play(RECORDING, {"allowed: same node": Hook(before=_agent)})
 

@@ -1,4 +1,4 @@
-"""What webhooks are sent and what their answers do, as recorded on a real server."""
+"""Replays the requests and outcomes of admission webhooks."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class HookedSession(SecuredSession):
     hook: RecordedHook = field(kw_only=True)
 
     def configure(self, kind: str, webhook: Json) -> None:
-        """Leave this webhook alone in the server."""
+        """Make this the only webhook."""
         for plural in ("validatingwebhookconfigurations", "mutatingwebhookconfigurations"):
             self.make("DELETE", f"{GROUP}/{plural}")
         document = {"metadata": {"name": "rig-wh"}, "webhooks": [webhook]}
@@ -173,13 +173,11 @@ def _played(recording: str, hooks: Mapping[str, Hook]) -> Iterator[Session]:
 
 @pytest.fixture(scope="module")
 def requests() -> Iterator[Session]:
-    """The recording of requests, played once."""
     yield from _played(REQUESTS, REQUEST_HOOKS)
 
 
 @pytest.fixture(scope="module")
 def outcomes() -> Iterator[Session]:
-    """The recording of outcomes, played once."""
     yield from _played(OUTCOMES, _outcome_hooks())
 
 

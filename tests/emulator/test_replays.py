@@ -1,7 +1,4 @@
-"""The API server's recordings, played on the emulated one: each answer is compared with the real.
-
-What a recording takes for granted is made before its exchange, or while a watch is open.
-"""
+"""Replays the API server's recordings; hooks create the objects that they assume."""
 
 from __future__ import annotations
 

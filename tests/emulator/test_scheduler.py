@@ -1,4 +1,4 @@
-"""Which node a Pod lands on, and what is said when it lands on none."""
+"""Node selection and unschedulable Pods."""
 
 from __future__ import annotations
 
@@ -54,7 +54,6 @@ def test_the_emptier_node_is_taken(cluster: Cluster) -> None:
 
 
 def condition(pod: Json) -> Json:
-    """Return a Pod's PodScheduled condition."""
     return next(c for c in pod["status"]["conditions"] if c["type"] == "PodScheduled")
 
 

@@ -1,4 +1,4 @@
-"""Rest, judged from outside: what threads do shows, whether somebody looks just then or not."""
+"""Idle detection."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _PATIENCE_SECONDS = 30.0
 
 
 def test_work_between_two_looks_is_seen() -> None:
-    """A thread that works in short bursts is not at rest in the calm between two of them."""
+    """A thread that works in short bursts is not idle between them."""
     pause, bursts = threading.Event(), list[int]()
 
     def work() -> None:
@@ -26,7 +26,7 @@ def test_work_between_two_looks_is_seen() -> None:
 
 
 def test_what_the_caller_knows_to_be_busy_counts() -> None:
-    """A process whose threads all sleep is not at rest while its owner says that it is busy."""
+    """The process is not idle while `busy` is true."""
     left = [3]
 
     def busy() -> bool:
@@ -38,5 +38,5 @@ def test_what_the_caller_knows_to_be_busy_counts() -> None:
 
 
 def test_patience_ends() -> None:
-    """What never comes to rest is given up."""
+    """The wait returns False on timeout."""
     assert not wait_for_rest(lambda: True, patience_seconds=0.01)

@@ -1,4 +1,4 @@
-"""What holds for any history of writes: pages are one moment, watches add up to the state."""
+"""Property tests of paginated lists and watches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of built-in classes is a copy, and is held against its source here."""
+"""`types.json` is up to date."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
-"""How `emulator/kinds/types.json` is made: the field names and types of the built-in kinds, from
-the official client.
+"""Generates `emulator/kinds/types.json` from the official client's models.
 
-`python -m tests.emulator.type_table` writes the table again; `test_types_table.py` holds the
-copy against its source.
+Run `python -m tests.emulator.type_table` to update it.
 """
 
 from __future__ import annotations

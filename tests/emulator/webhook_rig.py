@@ -1,7 +1,6 @@
-"""A webhook server for recordings: answers by path as the recorded one did, and keeps what it got.
+"""The recordings' webhook server: it responds by path and logs its requests.
 
-Recorded addresses stay in the recordings; what our server says of its own address is brought back
-to them before anything is compared.
+Its address is replaced by the recorded one before a comparison.
 """
 
 from __future__ import annotations
@@ -64,7 +63,6 @@ class RecordedHook:
 
     @property
     def address(self) -> str:
-        """Return host:port."""
         return self.server.url.removeprefix("https://")
 
     def _handle(self, request: Request) -> Response:

@@ -1,4 +1,4 @@
-"""A hub per test, and clients of the standard library that show an answer as it is."""
+"""Hub fixtures and a plain HTTP client."""
 
 from __future__ import annotations
 
@@ -31,7 +31,6 @@ class Answer:
 
     @property
     def json(self) -> Any:
-        """The body as a JSON value."""
         return json.loads(self.body)
 
 
@@ -75,7 +74,6 @@ def ask(
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """Return a clock that stands still unless moved."""
     return ManualClock()
 
 
@@ -99,5 +97,4 @@ def content_url(hub: HuggingFaceHub) -> str:
 
 
 def tree_url(hub: HuggingFaceHub) -> str:
-    """Return the listing's URL."""
     return f"{hub.url}/api/models/org/model/tree/main?recursive=true"

@@ -1,4 +1,4 @@
-"""Who may see what: tokens, private and gated repositories, and what strangers are told."""
+"""Access to public, private and gated repositories."""
 
 from __future__ import annotations
 

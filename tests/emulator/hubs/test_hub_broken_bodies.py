@@ -1,4 +1,4 @@
-"""Bodies that go wrong at a byte, and connections that break, as a client sees them."""
+"""Damaged bodies and broken connections, as a client sees them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,6 @@ SIZE = len(DATA)
 
 @pytest.fixture
 def hub(hub: HuggingFaceHub) -> HuggingFaceHub:
-    """Serve one large and one small file."""
     return with_model(hub)
 
 

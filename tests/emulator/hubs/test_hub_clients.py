@@ -177,7 +177,7 @@ def test_tokens_open_private_and_gated_repositories(hub: HuggingFaceHub, tmp_pat
 def test_refusals_become_the_library_s_exceptions(
     hub: HuggingFaceHub, tmp_path: Path, file: str, token: str, error: type[Exception]
 ) -> None:
-    """What the hub refuses is understood as what it is."""
+    """The library maps each error response to its own exception."""
     hub.add_token("hf_bob", "bob")
     hub.add_repository("org/public", FILES)
     hub.add_repository("org/private", FILES, private=True)
@@ -197,7 +197,7 @@ def test_refusals_become_the_library_s_exceptions(
 def test_snapshot_over_tls(
     clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both hosts serve HTTPS with certificates of one authority, and strangers look missing."""
+    """Both hosts serve HTTPS with certificates of one authority."""
     authority = Authority("hub-ca")
     ca = tmp_path / "ca.pem"
     ca.write_text(authority.certificate_pem)

@@ -1,4 +1,4 @@
-"""Which requests a fault strikes, and answers that are wrong as a whole."""
+"""Selection of requests by fault rules, and injected statuses."""
 
 from __future__ import annotations
 
@@ -16,12 +16,11 @@ from tests.emulator.hubs.conftest import ask, content_url, tree_url, with_model
 
 @pytest.fixture
 def hub(hub: HuggingFaceHub) -> HuggingFaceHub:
-    """Serve one large and one small file."""
     return with_model(hub)
 
 
 def test_rule_picks_place_path_method_and_count(hub: HuggingFaceHub) -> None:
-    """A rule strikes only what it names, lets some pass first, and stops after its count."""
+    """A rule applies only to matching requests, after `skip` and at most `times` times."""
     rule = hub.faults.add(Status(503), at="resolve", path="*.json", method="GET", skip=1, times=2)
     url = f"{hub.url}/org/model/resolve/main"
     assert ask(f"{url}/sub/a.txt").status == 200

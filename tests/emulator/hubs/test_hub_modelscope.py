@@ -1,4 +1,4 @@
-"""The ModelScope hub: envelopes, listings that are cut, and refs as git tells them."""
+"""The ModelScope hub's access rules and git refs."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def api(
 
 
 def test_who_sees_what(scope: ModelScopeHub) -> None:
-    """A private repository asks strangers to log in and others to go away."""
+    """A private repository answers 401 without a valid token and 404 to other users."""
     queries = ("commits?Ref=master", "repo/files?Revision=master", "repo?FilePath=config.json")
     for query in queries:
         seen = {
@@ -64,7 +64,7 @@ def basic(token: str) -> str:
 
 
 def test_refs_need_the_same_rights(scope: ModelScopeHub) -> None:
-    """Git's question is answered to those who may read, with the token as a password."""
+    """The ref advertisement needs a reader's token as the Basic password."""
     url = f"{scope.url}/org/private.git/info/refs?service=git-upload-pack"
     assert ask(url).status == 401
     assert ask(url).headers["www-authenticate"].startswith("Basic ")

@@ -22,7 +22,6 @@ DATA = bytes(range(256)) * 4000
 
 @pytest.fixture
 def proxy(clock: ManualClock) -> Iterator[Proxy]:
-    """Serve a proxy that knows no special names."""
     with Proxy(clock=clock) as running:
         yield running
 
@@ -65,7 +64,7 @@ def test_bodies_go_up_too(hub: HuggingFaceHub, proxy: Proxy, session: requests.S
 def test_broken_answer_stays_broken(
     hub: HuggingFaceHub, proxy: Proxy, session: requests.Session
 ) -> None:
-    """What the origin cuts short does not look whole behind the proxy."""
+    """A response that the origin truncates is still truncated behind the proxy."""
     hub.add_repository("org/model", {"a.txt": DATA})
     hub.faults.add(Reset(offset=500_000))
     with pytest.raises((requests.ConnectionError, requests.exceptions.ChunkedEncodingError)):
@@ -98,7 +97,7 @@ def test_tls_is_tunnelled_under_real_names(clock: ManualClock, tmp_path: Path) -
 
 
 def test_unreachable_origins(proxy: Proxy, session: requests.Session) -> None:
-    """A place that cannot be reached is 502, on both ways."""
+    """An unreachable origin is 502, forwarded or tunnelled."""
     with socket.socket() as taken:  # bound and not listening: nobody else can take the port
         taken.bind(("127.0.0.1", 0))
         port = taken.getsockname()[1]
@@ -110,7 +109,7 @@ def test_unreachable_origins(proxy: Proxy, session: requests.Session) -> None:
 
 
 def test_requests_that_are_not_for_a_proxy(proxy: Proxy) -> None:
-    """A client that takes the proxy for a server, or names no port that is one, is told."""
+    """An origin-form target is 400, an invalid CONNECT port 502."""
     assert ask(f"{proxy.url}/path").status == 400
     parts = urlsplit(proxy.url)
     with socket.create_connection((parts.hostname, parts.port), PATIENCE_SECONDS) as sock:

@@ -110,7 +110,7 @@ def test_folder_is_read_whole(tmp_path: Path) -> None:
 
 
 def test_folders_that_cannot_be_served(tmp_path: Path) -> None:
-    """Each unfit folder is one line that names it and says why."""
+    """The error for each unusable folder is one line with its name and the reason."""
     hollow = tmp_path / "hollow"
     (hollow / "deep").mkdir(parents=True)
     file = tmp_path / "file"
@@ -143,7 +143,7 @@ def test_folders_that_cannot_be_served(tmp_path: Path) -> None:
 
 
 def test_unreadable_files_and_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What the system will not let be read is an error; root, whom it lets, is stood in for."""
+    """A permission error is reported; it is mocked, because root never gets one."""
     (tmp_path / "secret").write_bytes(b"x")
 
     def refuse(*_: object, **__: object) -> None:
@@ -175,7 +175,7 @@ def test_contents_agree(tmp_path: Path, size: int) -> None:
 
 
 def test_repositories_that_cannot_be(hub: HuggingFaceHub) -> None:
-    """Names that are none, and names taken, are refused; so are refs to nothing."""
+    """Invalid and duplicate names are rejected, as are refs to unknown commits."""
     for name in ("", "a/b/c", "/b", "a/"):
         with pytest.raises(HubError, match="owner/name"):
             hub.add_repository(name, FILES)
