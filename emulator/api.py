@@ -251,7 +251,7 @@ class Api:
         self.check_verb(target, "delete")
         outcome = self._deletion.delete(caller, target, options)
         if target.resource.collection == _DEFINITIONS and not options.dry_run:
-            self._definitions.refuse_new(target.name)
+            self._definitions.serve(target.name)
         return outcome
 
     def delete_collection(

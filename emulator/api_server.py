@@ -13,9 +13,10 @@ import msgspec
 import yaml
 
 from emulator import k8s_wire, tables
+from emulator.access.authentication import ANONYMOUS
 from emulator.aggregation import Aggregation
 from emulator.api import Api
-from emulator.contracts import Access, Caller, Json, Outcome, Patch, Target
+from emulator.contracts import Caller, Json, Outcome, Patch, Target
 from emulator.decoding import (
     JSON,
     PROTOBUF,
@@ -32,7 +33,7 @@ from emulator.discovery.handler import Discovery
 from emulator.errors import ApiError, bad_request, failure, internal, not_allowed, not_emulated
 from emulator.http_server import Request, Response
 from emulator.routes import Route, parse
-from emulator.watch_body import WatchBody
+from emulator.watching import WatchBody
 
 _LOG = logging.getLogger(__name__)
 _PLAIN_404 = b"404 page not found\n"
@@ -89,9 +90,9 @@ class ApiServer:
 
     def _answer(self, request: Request, audit: str) -> Response:
         known = self._authenticator
-        caller = known.authenticate(request) if known else _anonymous(request)
+        caller = known.authenticate(request) if known else ANONYMOUS
         route = parse(request.method, request.path, request.query)
-        self._api.authorize(_access(caller, route))
+        self._api.authorize(route.access(caller))
         behind = self._aggregation
         forwarded = behind.forward(caller, request, audit) if behind else None
         if forwarded is not None:
@@ -233,22 +234,6 @@ class _Tables:
         return table
 
 
-def _access(caller: Caller, route: Route) -> Access:
-    if not route.plural:
-        return Access(caller, route.verb, path=route.path)
-    return Access(
-        caller=caller,
-        verb=route.verb,
-        group=route.group,
-        version=route.version,
-        plural=route.plural,
-        subresource=route.subresource,
-        namespace=route.namespace,
-        name=route.name,
-        field_selector=route.parameter("fieldSelector"),
-    )
-
-
 def _check_verb(target: Target, route: Route) -> None:
     """Refuse combinations of verb and path that no resource has. Raises ApiError 400, 404, 405."""
     resource = target.resource
@@ -271,11 +256,6 @@ def _unsupported_method() -> ApiError:
 
 def _content_type(request: Request) -> str:
     return media_type(request.headers.get("Content-Type"))
-
-
-def _anonymous(request: Request) -> Caller:
-    agent = request.headers.get("User-Agent") or ""
-    return Caller("system:anonymous", ("system:unauthenticated",), user_agent=agent)
 
 
 def _warning_headers(warnings: Sequence[str]) -> list[tuple[str, str]]:

@@ -35,17 +35,12 @@ class Client:
         self.api = api
         self.caller = caller
 
-    def as_caller(self, caller: Caller) -> Client:
-        """Return a client of the same server for somebody else."""
-        return Client(self.api, caller)
-
     # reading
 
     def get(
         self, api_version: str, kind: str, name: str, *, namespace: str = "", subresource: str = ""
     ) -> Json:
-        target = self._target(api_version, kind, namespace, name)
-        target = Target(target.resource, target.namespace, name, subresource)
+        target = self._target(api_version, kind, namespace, name, subresource)
         self._ask("get", target)
         return copied(self.api.get(target))
 
@@ -142,8 +137,7 @@ class Client:
         subresource: str = "",
     ) -> Json:
         """Patch an object; a mapping is a JSON merge patch."""
-        resource = self.api.resource_of(api_version, kind)
-        target = Target(resource, namespace, name, subresource)
+        target = self._target(api_version, kind, namespace, name, subresource)
         self._ask("patch", target)
         sent = patch if isinstance(patch, Patch) else Patch(MERGE, copied(dict(patch)))
         return copied(self.api.patch(self.caller, target, sent).object)
@@ -185,8 +179,10 @@ class Client:
 
     # internals
 
-    def _target(self, api_version: str, kind: str, namespace: str, name: str = "") -> Target:
-        return Target(self.api.resource_of(api_version, kind), namespace, name)
+    def _target(
+        self, api_version: str, kind: str, namespace: str, name: str = "", subresource: str = ""
+    ) -> Target:
+        return Target(self.api.resource_of(api_version, kind), namespace, name, subresource)
 
     def _target_of(self, object_: Json, namespace: str = "") -> Target:
         resource = self.api.resource_of(object_["apiVersion"], object_["kind"])

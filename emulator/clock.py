@@ -190,9 +190,7 @@ class ManualClock:
     def _wake(self, waiter: _Waiter) -> None:
         with waiter.condition:
             with self._lock:
-                gone = (
-                    waiter not in self._waiters
-                )  # an earlier thread of this step notified it already
+                gone = waiter not in self._waiters  # an earlier thread has notified it
             if not gone:
                 waiter.condition.notify_all()
         if not gone:

@@ -33,8 +33,7 @@ from emulator.faults.relay import Relay
 from emulator.folders import remove_folder
 from emulator.hubs.hub import Hub
 from emulator.hubs.huggingface import HuggingFaceHub
-from emulator.hubs.modelscope import ModelScopeHub
-from emulator.hubs.modelscope_api import ModelScopeQuirks
+from emulator.hubs.modelscope_api import ModelScopeHub, ModelScopeQuirks
 from emulator.kubelet.node_objects import NodeDescription
 from emulator.mounts import MountTable, NodeKernelMounts
 from emulator.node import ALLOCATABLE, Node, NodeOptions

@@ -23,6 +23,17 @@ def copied(value: Value) -> Value:
     return cast(Value, msgspec.json.decode(msgspec.json.encode(value)))
 
 
+def new_condition(kind: str, status: str, reason: str, message: str, since: str) -> Json:
+    """Return a status condition; `since` is its lastTransitionTime."""
+    return {
+        "type": kind,
+        "status": status,
+        "lastTransitionTime": since,
+        "reason": reason,
+        "message": message,
+    }
+
+
 def condition_of(object_: Json, kind: str) -> Json:
     """Return a condition of an object's status; an empty one, of status "", when it has none."""
     conditions = (object_.get("status") or {}).get("conditions") or ()

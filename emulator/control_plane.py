@@ -7,8 +7,9 @@ import json
 from collections.abc import Mapping
 from typing import Self
 
+from emulator.access.accounts import PREFIX
 from emulator.access.features import full_version
-from emulator.access.security import Security, SecurityOptions
+from emulator.access.security import Security
 from emulator.admission import AdmissionChain, NodeRestriction, Policies, Webhooks
 from emulator.aggregation import Aggregation
 from emulator.aggregation.front_proxy import FrontProxy
@@ -17,7 +18,7 @@ from emulator.api_server import ApiServer
 from emulator.certificates import Authority, server_context
 from emulator.client import Client
 from emulator.contracts import Caller, Clock, Json, Target
-from emulator.discovery.handler import Discovery, ServerInfo
+from emulator.discovery.handler import Discovery
 from emulator.errors import ApiError, failure
 from emulator.faults.requests import RequestFaults
 from emulator.http_server import Request, Response, Server
@@ -29,7 +30,6 @@ from emulator.scheduler import Scheduler
 from emulator.state import State
 
 _HOSTS = ("127.0.0.1", "localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc")
-_ACCOUNT_PREFIX = "system:serviceaccount:"
 _TOKEN_SECONDS = 10 * 365 * 86400
 _KUBELET_PATHS = {"configz", "healthz"}
 _PLAIN_TEXT = "text/plain; charset=utf-8"
@@ -56,7 +56,7 @@ class ControlPlane:
         state.admission = AdmissionChain(
             NodeRestriction(state.store), Policies(state), self.webhooks
         )
-        self.security = Security(state, SecurityOptions(kubernetes=kubernetes))
+        self.security = Security(state, kubernetes)
         state.bookmarks_at_rest = self.security.features.bookmarks_at_rest
         self.api = Api(state, root_ca=self.authority.certificate_pem)
         self.paper_nodes = PaperNodes(self.api, clock, full_version(kubernetes))
@@ -77,8 +77,10 @@ class ControlPlane:
 
     def start(self) -> Self:
         self._server.start()
-        info = ServerInfo(self._kubernetes, f"127.0.0.1:{self._server.port}")
-        discovery = Discovery(self.api, info, self.security.signer, self.aggregation)
+        address = f"127.0.0.1:{self._server.port}"
+        discovery = Discovery(
+            self.api, self._kubernetes, address, self.security.signer, self.aggregation
+        )
         self._front = ApiServer(
             self.api,
             self.security.authenticator,
@@ -134,9 +136,9 @@ class ControlPlane:
 
     def _token(self, user: str, pod: tuple[str, str] | None) -> str:
         """Return a token that outlives any test: whoever reads a file once cannot renew it."""
-        if not user.startswith(_ACCOUNT_PREFIX):
+        if not user.startswith(PREFIX):
             return self.security.user_token(user)
-        namespace, _, name = user.removeprefix(_ACCOUNT_PREFIX).partition(":")
+        namespace, _, name = user.removeprefix(PREFIX).partition(":")
         bound = pod[1] if pod is not None else ""
         return self.security.account_token(namespace, name, pod=bound, seconds=_TOKEN_SECONDS)
 

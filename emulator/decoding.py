@@ -12,7 +12,6 @@ import yaml
 from emulator import k8s_wire
 from emulator.contracts import DeleteOptions, Json, ListOptions, Resource, WriteOptions
 from emulator.errors import (
-    ApiError,
     Cause,
     bad_request,
     failure,
@@ -108,8 +107,7 @@ def _unrecognized(resource: Resource, body: bytes, reason: str) -> str:
     short = (f"{text[:30]} ..." if len(text) > 30 else text) if text else "<empty>"
     return (
         f"the object provided is unrecognized (must be of type {resource.kind}): couldn't get "
-        f"version/kind; "
-        f"json parse error: {reason} ({short})"
+        f"version/kind; json parse error: {reason} ({short})"
     )
 
 
@@ -183,7 +181,7 @@ def write_options(route: Route, kind: str, complaints: tuple[str, ...] = ()) -> 
             Cause("fieldManager", "FieldValueTooLong", "Too long: may not be more than 128 bytes")
         )
     if faults:
-        raise _options_fault(kind, faults)
+        raise invalid("meta.k8s.io", kind, "", faults)
     return WriteOptions(
         dry_run=bool(route.query.get("dryRun")),
         field_manager=manager,
@@ -196,18 +194,13 @@ def write_options(route: Route, kind: str, complaints: tuple[str, ...] = ()) -> 
 def check_patch_options(route: Route, content_type: str) -> None:
     """Raise ApiError 422 for parameters that only an apply may have."""
     if route.flag("force") is not None and content_type != APPLY:
-        raise _options_fault(
-            "PatchOptions", [refused_field("force", "may not be specified for non-apply patch")]
-        )
+        cause = refused_field("force", "may not be specified for non-apply patch")
+        raise invalid("meta.k8s.io", "PatchOptions", "", [cause])
 
 
 def _dry_run_faults(values: tuple[str, ...]) -> Iterator[Cause]:
     if values and any(value != "All" for value in values):
         yield not_supported("dryRun", list(values), ("All",))
-
-
-def _options_fault(kind: str, faults: list[Cause]) -> ApiError:
-    return invalid("meta.k8s.io", kind, "", faults)
 
 
 def delete_options(route: Route, body: bytes, content_type: str) -> DeleteOptions:
@@ -235,7 +228,7 @@ def read_delete_options(sent: Json) -> DeleteOptions:
         text = "orphanDependents and deletionPropagation cannot be both set"
         faults.append(invalid_value("propagationPolicy", wire["propagationPolicy"], text))
     if faults:
-        raise _options_fault("DeleteOptions", faults)
+        raise invalid("meta.k8s.io", "DeleteOptions", "", faults)
     preconditions = wire.get("preconditions") or {}
     policy = wire.get("propagationPolicy") or ""
     if not policy and wire.get("orphanDependents") is not None:

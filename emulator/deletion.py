@@ -192,15 +192,13 @@ def check_preconditions(kind: Kind, options: DeleteOptions, metadata: Json) -> N
     if options.uid and options.uid != metadata["uid"]:
         text = (
             f"the UID in the precondition ({options.uid}) does not match the UID in record "
-            f"({metadata['uid']}). "
-            "The object might have been deleted and then recreated"
+            f"({metadata['uid']}). The object might have been deleted and then recreated"
         )
         raise conflict(group, kind.resource.kind, name, text)
     version = metadata["resourceVersion"]
     if options.resource_version and options.resource_version != version:
         text = (
-            f"the ResourceVersion in the precondition ({options.resource_version}) does not "
-            f"match the "
-            f"ResourceVersion in record ({version}). The object might have been modified"
+            f"the ResourceVersion in the precondition ({options.resource_version}) does not match "
+            f"the ResourceVersion in record ({version}). The object might have been modified"
         )
         raise conflict(group, kind.resource.kind, name, text)

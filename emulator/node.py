@@ -18,6 +18,7 @@ from emulator.disk import DEFAULT_SIZE_BYTES, EmulatedDisk
 from emulator.errors import ApiError
 from emulator.kubelet.agent import Kubelet, Machine
 from emulator.kubelet.calls import Deadlines
+from emulator.kubelet.configz import configuration
 from emulator.kubelet.node_objects import NodeDescription
 from emulator.kubelet.pods import Runtime
 from emulator.kubelet.publishing import VolumePath
@@ -119,7 +120,7 @@ class Node:
 
     def configz(self) -> Json | None:
         """Return what the configz endpoint shows; None while no kubelet runs."""
-        return self._kubelet.configz() if self._kubelet is not None else None
+        return configuration(self.configuration) if self._kubelet is not None else None
 
     def start_kubelet(self) -> None:
         """Start kubelet unless it is running; this also brings back a removed node."""
@@ -131,7 +132,6 @@ class Node:
                 runtime=self._runtime,
                 pod_network=self.address.rpartition(".")[0],
                 minor=int(self._facts.version.split(".")[1]),
-                configuration=self.configuration,
                 deadlines=self._deadlines,
             )
             self._kubelet = Kubelet(self._client, self._client.api.clock, self._facts, machine)

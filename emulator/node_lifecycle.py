@@ -14,7 +14,7 @@ from typing import Any
 
 from emulator import predicates
 from emulator.client import Client
-from emulator.contracts import Clock, DeleteOptions, Json, condition_of
+from emulator.contracts import Clock, DeleteOptions, Json, condition_of, new_condition
 from emulator.errors import ApiError
 from emulator.events import Recorder
 from emulator.follow import Follower, FollowingController
@@ -208,14 +208,9 @@ class NodeLifecycle(FollowingController):
         return None
 
     def _disrupt(self, pod: Json, reason: str, message: str) -> None:
-        condition = {
-            "type": "DisruptionTarget",
-            "status": "True",
-            "lastProbeTime": None,
-            "lastTransitionTime": time(self._clock.now()),
-            "reason": reason,
-            "message": message,
-        }
+        condition = new_condition(
+            "DisruptionTarget", "True", reason, message, time(self._clock.now())
+        )
 
         def add(current: Json) -> None:
             conditions = current["status"].get("conditions") or []

@@ -11,6 +11,7 @@ import threading
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
 
 import msgspec
 
@@ -37,6 +38,7 @@ class Event:
         return self._line
 
 
+@dataclass(eq=False, slots=True)
 class Change:
     """One write as watches see it.
 
@@ -45,34 +47,20 @@ class Change:
     that many watches compute and encode once.
     """
 
-    __slots__ = (
-        "collection",
-        "events",
-        "fields",
-        "key",
-        "namespace",
-        "object",
-        "previous",
-        "type",
-        "version",
+    type: str
+    collection: CollectionKey
+    key: str
+    version: int
+    previous: Json | None
+    object: Json
+    fields: dict[str, tuple[Mapping[str, str] | None, Mapping[str, str]]] = field(
+        default_factory=dict
     )
+    events: dict[tuple[str, str], Event] = field(default_factory=dict)
 
-    def __init__(
-        self,
-        type_: str,
-        collection: CollectionKey,
-        key: str,
-        version: int,
-        states: tuple[Json | None, Json],
-    ) -> None:
-        self.type = type_
-        self.collection = collection
-        self.key = key
-        self.namespace = key.partition("/")[0]
-        self.version = version
-        self.previous, self.object = states
-        self.fields: dict[str, tuple[Mapping[str, str] | None, Mapping[str, str]]] = {}
-        self.events: dict[tuple[str, str], Event] = {}
+    @property
+    def namespace(self) -> str:
+        return self.key.partition("/")[0]
 
     def departed(self) -> Json:
         """Return the object of a DELETED event: the previous state, at this version."""
@@ -89,11 +77,11 @@ SELECTED_BY = ("metadata.name", "spec.nodeName")
 
 
 def _interests(change: Change) -> Iterator[Interest]:
-    for field in SELECTED_BY:
-        part, name = field.split(".")
+    for path in SELECTED_BY:
+        part, name = path.split(".")
         for state in (change.object, change.previous):
             if state is not None:
-                yield (field, str((state.get(part) or {}).get(name, "")))
+                yield (path, str((state.get(part) or {}).get(name, "")))
 
 
 def encoded_event(type_: str, object_: Json) -> bytes:
@@ -109,13 +97,12 @@ def versioned(object_: Json, version: int) -> Json:
 class ObjectCollection:
     """All objects of one resource, ordered as etcd orders their keys, and their latest changes."""
 
-    def __init__(self, key: CollectionKey, version: int, history: int) -> None:
+    def __init__(self, key: CollectionKey, version: int) -> None:
         self.key = key
         self.oldest = version  # a watch or list from before this version is too old
         self.keys: list[str] = []
         self.objects: dict[str, Json] = {}
         self.changes: deque[Change] = deque()
-        self.history = history
         self.moved = False  # whether anything was written since the server began
         self._listeners: dict[Interest, list[Listener]] = {}
 
@@ -139,7 +126,7 @@ class ObjectCollection:
         """Record a change and notify the listeners."""
         self.moved = True
         self.changes.append(change)
-        if len(self.changes) > self.history:
+        if len(self.changes) > HISTORY:
             self.oldest = self.changes.popleft().version
         for interest in dict.fromkeys((EVERYTHING, *_interests(change))):
             for listener in tuple(self._listeners.get(interest, ())):
@@ -178,19 +165,18 @@ class ObjectCollection:
 class ObjectStore:
     """Collections under one version counter. Thread-safe; listeners must not block."""
 
-    def __init__(self, history: int = HISTORY) -> None:
+    def __init__(self) -> None:
         self.lock = threading.RLock()
         self.moved = threading.Condition(self.lock)  # notified at each new version
         self.version = 1
         self.taps: list[Callable[[Change], None]] = []  # hear every change, as controllers must
-        self._history = history
         self._collections: dict[CollectionKey, ObjectCollection] = {}
 
     def open(self, key: CollectionKey) -> None:
         """Create a collection unless it exists."""
         with self.lock:
             if key not in self._collections:
-                self._collections[key] = ObjectCollection(key, self.version, self._history)
+                self._collections[key] = ObjectCollection(key, self.version)
 
     def drop(self, key: CollectionKey) -> None:
         """Remove a collection; its listeners get None."""
@@ -235,7 +221,7 @@ class ObjectStore:
             if expected is None:
                 insort(collection.keys, place)
             type_ = "ADDED" if expected is None else "MODIFIED"
-            self._publish(collection, Change(type_, key, place, self.version, (expected, object_)))
+            self._publish(collection, Change(type_, key, place, self.version, expected, object_))
             return object_
 
     def remove(self, key: CollectionKey, expected: Json) -> Json | None:
@@ -250,7 +236,7 @@ class ObjectStore:
             del collection.objects[place]
             del collection.keys[bisect_left(collection.keys, place)]
             gone = versioned(expected, self.version)
-            self._publish(collection, Change("DELETED", key, place, self.version, (expected, gone)))
+            self._publish(collection, Change("DELETED", key, place, self.version, expected, gone))
             return gone
 
     def rewrite(self, key: CollectionKey, change: Callable[[Json], Json]) -> None:

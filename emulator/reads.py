@@ -12,7 +12,6 @@ from dataclasses import dataclass
 
 from emulator.contracts import Json, ListOptions, ListResult, Target
 from emulator.errors import (
-    ApiError,
     Cause,
     bad_request,
     expired,
@@ -27,13 +26,10 @@ from emulator.state import State, collection_of
 
 _TOO_OLD_PAGE = (
     "The provided continue parameter is too old to display a consistent list result. You can "
-    "start a new list "
-    "without the continue parameter, or use the continue token in this response to retrieve the "
-    "remainder of the "
-    "results. Continuing with the provided token results in an inconsistent list - objects that "
-    "were created, "
-    "modified, or deleted between the time the first chunk was returned and now may show up in "
-    "the list."
+    "start a new list without the continue parameter, or use the continue token in this response "
+    "to retrieve the remainder of the results. Continuing with the provided token results in an "
+    "inconsistent list - objects that were created, modified, or deleted between the time the "
+    "first chunk was returned and now may show up in the list."
 )
 _TOKEN_VERSION = "meta.k8s.io/v1"  # noqa: S105 - a format's name
 
@@ -75,7 +71,7 @@ class Reads:
                 raise state.registry.missing(target.resource.group, target.resource.version)
             version = state.store.version if page.version is None else page.version
             keys, objects = _contents(collection, target, page, state.store.version)
-            found, position = _take(keys, objects, (chosen, limit))
+            found, position = _take(keys, objects, chosen, limit)
         rest = len(keys) - position
         more = limit and rest > 0
         converted = (
@@ -131,10 +127,9 @@ def _contents(
 
 
 def _take(
-    keys: Sequence[str], objects: dict[str, Json], how: tuple[Selection, int]
+    keys: Sequence[str], objects: dict[str, Json], chosen: Selection, limit: int
 ) -> tuple[list[Json], int]:
     """Return the selected objects up to the limit (0: all), and how many keys were used up."""
-    chosen, limit = how
     if not chosen:
         taken = keys[:limit] if limit else keys
         return [objects[key] for key in taken], len(taken)
@@ -193,19 +188,13 @@ def parsed_version(text: str, field: str = "") -> int:
 
 def check_list_options(options: ListOptions, *, watch: bool) -> None:
     """Raise ApiError 422 for parameters that do not go together."""
-    faults = [*_option_faults(options, watch=watch)]
+    faults = _watch_option_faults(options) if watch else _option_faults(options)
     if faults:
-        raise list_options_fault(faults)
+        raise invalid("meta.k8s.io", "ListOptions", "", faults)
 
 
-def list_options_fault(faults: Sequence[Cause]) -> ApiError:
-    return invalid("meta.k8s.io", "ListOptions", "", faults)
-
-
-def _option_faults(options: ListOptions, *, watch: bool) -> list[Cause]:
+def _option_faults(options: ListOptions) -> list[Cause]:
     field, match = "resourceVersionMatch", options.resource_version_match
-    if watch:
-        return _watch_option_faults(options)
     if options.send_initial_events is not None:
         return [refused_field("sendInitialEvents", "sendInitialEvents is forbidden for list")]
     if not match:

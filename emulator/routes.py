@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import parse_qs, unquote
 
+from emulator.contracts import Access, Caller
+
 _VERBS = {
     "GET": "get",
     "HEAD": "get",
@@ -32,6 +34,22 @@ class Route:
     name: str = ""
     subresource: str = ""
     rest: str = ""  # what follows a subresource, as for a proxied path
+
+    def access(self, caller: Caller) -> Access:
+        """Return the authorization attributes of this request."""
+        if not self.plural:
+            return Access(caller, self.verb, path=self.path)
+        return Access(
+            caller=caller,
+            verb=self.verb,
+            group=self.group,
+            version=self.version,
+            plural=self.plural,
+            subresource=self.subresource,
+            namespace=self.namespace,
+            name=self.name,
+            field_selector=self.parameter("fieldSelector"),
+        )
 
     def parameter(self, name: str) -> str:
         """Return a query parameter's first value, "" when it is not there."""

@@ -6,9 +6,11 @@ when a node or a Pod changes.
 
 from __future__ import annotations
 
+from functools import partial
+
 from emulator import predicates
 from emulator.client import Client
-from emulator.contracts import Clock, Json
+from emulator.contracts import Clock, Json, new_condition
 from emulator.errors import ApiError
 from emulator.events import Recorder
 from emulator.follow import Follower, FollowingController
@@ -21,22 +23,18 @@ class Scheduler(FollowingController):
     """The cluster's scheduler, on one thread of its own."""
 
     def __init__(self, client: Client, clock: Clock) -> None:
+        self._pods: dict[str, Json] = {}
+        self._nodes: dict[str, Json] = {}
         super().__init__(
             clock,
             "scheduler",
-            Follower(client, ("v1", "Node"), self._node_seen, name="scheduler:nodes"),
-            Follower(client, ("v1", "Pod"), self._pod_seen, name="scheduler:pods"),
+            Follower(
+                client, ("v1", "Node"), partial(self._note, self._nodes), name="scheduler:nodes"
+            ),
+            Follower(client, ("v1", "Pod"), partial(self._note, self._pods), name="scheduler:pods"),
         )
         self._client = client
         self._recorder = Recorder(client, clock, _NAME)
-        self._pods: dict[str, Json] = {}
-        self._nodes: dict[str, Json] = {}
-
-    def _node_seen(self, kind: str, node: Json) -> None:
-        self._note(self._nodes, kind, node)
-
-    def _pod_seen(self, kind: str, pod: Json) -> None:
-        self._note(self._pods, kind, pod)
 
     def _note(self, known: dict[str, Json], kind: str, obj: Json) -> None:
         with self._condition:
@@ -90,14 +88,9 @@ class Scheduler(FollowingController):
 
     def _refuse(self, pod: Json, message: str) -> None:
         """Write the condition and the event of a Pod that fits nowhere, unless said already."""
-        condition = {
-            "type": "PodScheduled",
-            "status": "False",
-            "lastProbeTime": None,
-            "lastTransitionTime": time(self._clock.now()),
-            "reason": "Unschedulable",
-            "message": message,
-        }
+        condition = new_condition(
+            "PodScheduled", "False", "Unschedulable", message, time(self._clock.now())
+        )
         conditions: list[Json] = pod["status"].get("conditions") or []
         said: Json = next((c for c in conditions if c["type"] == "PodScheduled"), {})
         if said.get("message") == message:

@@ -59,7 +59,9 @@ def selectable_fields(kind: Kind, object_: Json) -> Mapping[str, str]:
 def selection(kind: Kind, label_selector: str, field_selector: str) -> Selection:
     """Compile both selectors for a kind. Raises ApiError 400."""
     return Selection(
-        tuple(label_tests(label_selector)), tuple(_field_terms(kind, field_selector)), kind
+        tuple(_Labels(label_selector).requirements()),
+        tuple(_field_terms(kind, field_selector)),
+        kind,
     )
 
 
@@ -75,11 +77,6 @@ def _field_terms(kind: Kind, text: str) -> list[tuple[str, str, bool]]:
             raise bad_request(f"field label not supported: {name}")
         terms.append((name, value, operator != "!="))
     return terms
-
-
-def label_tests(text: str) -> list[Test]:
-    """Compile a label selector. Raises ApiError 400."""
-    return _Labels(text).requirements()
 
 
 class _Labels:

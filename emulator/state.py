@@ -6,7 +6,6 @@ import random
 import uuid
 from collections import Counter
 from collections.abc import Callable
-from datetime import UTC, datetime
 
 from emulator.clock import wait_until
 from emulator.contracts import (
@@ -25,6 +24,7 @@ from emulator.kinds.kind import Kind
 from emulator.kinds.registry import KindRegistry
 from emulator.objects import CollectionKey, ObjectStore
 from emulator.patches import FieldPatcher
+from emulator.timestamps import time
 
 PATIENCE_SECONDS = 3.0
 HEARTBEAT_SECONDS = 10.0
@@ -71,8 +71,7 @@ class State:
 
     def later(self, seconds: float) -> str:
         """Return the time in some seconds as objects carry it."""
-        moment = datetime.fromtimestamp(self.clock.now() + seconds, UTC)
-        return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
+        return time(self.clock.now() + seconds)
 
     def uid(self, of: str = "") -> str:
         """Return a new uid; with a seed, the n-th one of the same `of` is always the same."""
@@ -89,9 +88,6 @@ class State:
         with self.store.lock:
             self._draws[what] += 1
             return random.Random(f"{self._seed} {what} {self._draws[what]}")  # noqa: S311 - no secret
-
-    def lookup(self, key: CollectionKey, namespace: str, name: str) -> Json | None:
-        return self.store.get(key, namespace, name)
 
     def stored(self, target: Target) -> Json:
         """Return the stored object a target names. Raises ApiError 404."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from emulator.contracts import Caller, Json, Outcome, Patch, Target, WriteOptions
+from emulator.contracts import Caller, Json, Outcome, Patch, Target, WriteOptions, new_condition
 from emulator.decoding import read_delete_options
 from emulator.deletion import Deletion, check_preconditions
 from emulator.errors import not_allowed, not_emulated, not_found
@@ -163,14 +163,13 @@ class PodPosts:
         before = self._state.stored(target)
         check_preconditions(self._state.kind(target.resource), deleting, before["metadata"])
         self._judge(caller, target, eviction, options, tracked=False)
-        condition = {
-            "type": "DisruptionTarget",
-            "status": "True",
-            "lastProbeTime": None,
-            "lastTransitionTime": self._state.now(),
-            "reason": "EvictionByEvictionAPI",
-            "message": "Eviction API: evicting",
-        }
+        condition = new_condition(
+            "DisruptionTarget",
+            "True",
+            "EvictionByEvictionAPI",
+            "Eviction API: evicting",
+            self._state.now(),
+        )
         status = replace(target, subresource="status")
 
         def change(pod: Json) -> None:

@@ -49,11 +49,9 @@ def not_acceptable() -> Exception:
 
 def listed(resource: Resource, result: ListResult) -> Json:
     """Return a page as a List object."""
-    metadata: Json = {"resourceVersion": result.resource_version}
-    if result.continue_token or resource.custom:
-        metadata["continue"] = result.continue_token
-    if result.remaining is not None:
-        metadata["remainingItemCount"] = result.remaining
+    metadata = _page_metadata(result)
+    if resource.custom:
+        metadata.setdefault("continue", "")
     items: Sequence[Json] = result.items
     if not resource.custom:
         # Items of built-in lists omit kind and apiVersion.

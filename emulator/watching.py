@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from emulator.contracts import Json, ListOptions, Target
 from emulator.errors import expired
 from emulator.kinds.kind import Kind
-from emulator.objects import Change, Event, ObjectCollection
+from emulator.objects import Change, Event, ObjectCollection, encoded_event
 from emulator.reads import check_list_options, parsed_version
 from emulator.selectors import Selection, selectable_fields, selection
 from emulator.state import State, collection_of
@@ -188,3 +188,32 @@ def _selected(chosen: Selection, kind: Kind, change: Change) -> tuple[bool, bool
     now = change.type != "DELETED" and chosen.matches(change.object, fields[1])
     before_matches = change.previous is not None and chosen.matches(change.previous, fields[0])
     return now, before_matches
+
+
+class WatchBody:
+    """Iterates on the connection's thread; `close` may come from any other, and more than once."""
+
+    def __init__(
+        self,
+        stream: ServerWatch,
+        shape: Callable[[Json], Json] | None,
+        encode: Callable[[str, Json], bytes] = encoded_event,
+    ) -> None:
+        """Send events as they are, sharing their bytes, or each object through `shape`."""
+        self._stream = stream
+        self._events = iter(stream)
+        self._shape = shape
+        self._encode = encode
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self
+
+    def __next__(self) -> bytes:
+        event = next(self._events)
+        if self._shape is None:
+            return event.line()
+        shown = event.object if event.type == "ERROR" else self._shape(event.object)
+        return self._encode(event.type, shown)
+
+    def close(self) -> None:
+        self._stream.close()

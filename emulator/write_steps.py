@@ -68,7 +68,7 @@ class WriteSteps:
             self._state.patcher.track(write.target, old, object_, self.field_write(write))
         if old is None:
             name = object_["metadata"].get("name", "")
-            given = Admitting(write.caller, self._state.lookup, lambda: self._state.suffix(name))
+            given = Admitting(write.caller, self._state.store.get, lambda: self._state.suffix(name))
             write.kind.admit(object_, given)
         if admission is None or write.silent:
             return object_

@@ -77,7 +77,7 @@ class Writes:
             cause = required("fieldManager", "is required for apply patch")
             raise invalid("meta.k8s.io", "PatchOptions", "", [cause])
         write = Write(caller, target, kind, options, [], "UPDATE", applied=applies)
-        stored = state.lookup(collection_of(target.resource), target.namespace, target.name)
+        stored = state.store.get(collection_of(target.resource), target.namespace, target.name)
         if stored is None and applies and not target.subresource:
             state.authorize(Access.to(target, caller, "create"))
             return self._applied_creation(replace(write, operation="CREATE"), patch)
@@ -169,7 +169,7 @@ class Writes:
         _check_size(object_)
         key = collection_of(write.target.resource)
         if write.options.dry_run:
-            if state.lookup(key, metadata.get("namespace", ""), metadata["name"]) is not None:
+            if state.store.get(key, metadata.get("namespace", ""), metadata["name"]) is not None:
                 raise already_exists(write.target.resource, metadata["name"])
             return object_
         stored = state.store.put(key, kind.store_form(object_), None)
@@ -182,7 +182,7 @@ class Writes:
         target = write.target
         if not target.resource.namespaced:
             return
-        namespace = self._state.lookup(("", "namespaces"), "", target.namespace)
+        namespace = self._state.store.get(("", "namespaces"), "", target.namespace)
         if namespace is None:
             raise not_found(
                 self._state.registry.find("", "v1", "namespaces").resource, target.namespace
@@ -271,9 +271,8 @@ def _check_uid(target: Target, given: Json, old: Json) -> None:
         )
         text = (
             f"StorageError: invalid object, Code: 4, Key: /registry/{place}, ResourceVersion: 0, "
-            f"AdditionalErrorMsg: "
-            f"Precondition failed: UID in precondition: {given['uid']}, UID in object meta: "
-            f"{old['uid']}"
+            f"AdditionalErrorMsg: Precondition failed: UID in precondition: {given['uid']}, UID in "
+            f"object meta: {old['uid']}"
         )
         raise conflict(resource.group, resource.plural, target.name, text)
 
@@ -293,15 +292,9 @@ def _same(old: Json, new: Json) -> bool:
     """Return whether a write changes nothing; times in managedFields alone are no change."""
     if old == new:
         return True
-    if not _equal_but_metadata(old, new):
+    if {**old, "metadata": None} != {**new, "metadata": None}:
         return False
     return _without_times(old["metadata"]) == _without_times(new["metadata"])
-
-
-def _equal_but_metadata(old: Json, new: Json) -> bool:
-    return {name: part for name, part in old.items() if name != "metadata"} == {
-        name: part for name, part in new.items() if name != "metadata"
-    }
 
 
 def _without_times(metadata: Json) -> Json:

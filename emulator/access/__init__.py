@@ -1,5 +1,5 @@
 """Authentication, tokens, access reviews and RBAC. `Security` puts them together."""
 
-from emulator.access.security import Security, SecurityOptions
+from emulator.access.security import Security
 
-__all__ = ["Security", "SecurityOptions"]
+__all__ = ["Security"]

@@ -132,17 +132,7 @@ class RequestAuthenticator:
             return access_denied(access, reason)
         route = parse(request.method, request.path, request.query)
         mode = {"serviceaccounts": "serviceaccount"}.get(access.plural, "user-info")
-        asked = Access(
-            caller,
-            f"impersonate-on:{mode}:{route.verb}",
-            route.group,
-            route.version,
-            route.plural,
-            route.subresource,
-            route.namespace,
-            route.name,
-            "" if route.plural else route.path,
-        )
+        asked = replace(route.access(caller), verb=f"impersonate-on:{mode}:{route.verb}")
         return access_denied(asked, reason)
 
 
@@ -173,18 +163,8 @@ def _impersonations(caller: Caller, wanted: Caller) -> list[Access]:
         uid = Access(caller, "impersonate", _AUTHENTICATION, "v1", "uids", name=wanted.uid)
         asked.append(uid)
     for key, values in wanted.extra.items():
-        for value in values:
-            asked.append(
-                Access(
-                    caller,
-                    "impersonate",
-                    _AUTHENTICATION,
-                    "v1",
-                    "userextras",
-                    subresource=key,
-                    name=value,
-                )
-            )
+        extras = Access(caller, "impersonate", _AUTHENTICATION, "v1", "userextras", key)
+        asked += [replace(extras, name=value) for value in values]
     return asked
 
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import secrets
-from dataclasses import dataclass
 
 from emulator.access import bootstrap
 from emulator.access.accounts import (
     AUTHENTICATED,
-    PREFIX,
     BoundObject,
     ServiceAccounts,
     TokenRequest,
@@ -33,22 +31,14 @@ from emulator.state import State
 ISSUER = "https://kubernetes.default.svc.cluster.local"
 
 
-@dataclass(frozen=True, slots=True)
-class SecurityOptions:
-    """Which version is played, and under which name tokens are issued."""
-
-    kubernetes: str = "1.30"
-    issuer: str = ISSUER
-
-
 class Security:
     """Authentication, authorization, tokens and reviews of one cluster. Thread-safe."""
 
-    def __init__(self, state: State, options: SecurityOptions = SecurityOptions()) -> None:
+    def __init__(self, state: State, kubernetes: str) -> None:
         """Install the authorizer in `state`; call this before the `Api` is constructed."""
-        self.features = Features.of(options.kubernetes)
-        self.signer = Signer(options.issuer)
-        self.audiences = (options.issuer,)
+        self.features = Features.of(kubernetes)
+        self.signer = Signer(ISSUER)
+        self.audiences = (ISSUER,)
         self.accounts = ServiceAccounts(self.signer, state, self.features)
         self.credentials = Credentials(self.accounts, self.audiences)
         self.rbac = Rbac(state.store)
@@ -76,12 +66,6 @@ class Security:
             resource = api.resource("rbac.authorization.k8s.io", "v1", plural)
             api.create(ADMIN, Target(resource, "", document["metadata"]["name"]), document)
 
-    def add_user(self, name: str, *groups: str) -> str:
-        """Return a new static token for a user."""
-        token = secrets.token_urlsafe(32)
-        self.credentials.add(token, Caller(name, (*groups, AUTHENTICATED)))
-        return token
-
     def account_token(
         self,
         namespace: str,
@@ -108,17 +92,11 @@ class Security:
         grant = TokenRequest(namespace, owner, audiences or self.audiences, seconds, bound)
         return self.accounts.issue(grant)[0]
 
-    def user_token(self, user: str, pod: tuple[str, str] | None = None) -> str:
-        """Return a token for a user name: an account's when it is one, else a new user's.
-
-        `admin` is the cluster administrator. Raises LookupError for an account that is not there.
-        """
-        if user.startswith(PREFIX):
-            namespace, _, name = user.removeprefix(PREFIX).partition(":")
-            return self.account_token(namespace, name, pod=pod[1] if pod else "")
-        if user == "admin":
-            return self.add_user(ADMIN.name, "system:masters")
-        return self.add_user(user)
+    def user_token(self, user: str) -> str:
+        """Return a new static token for a user; `admin` is the cluster administrator."""
+        token = secrets.token_urlsafe(32)
+        self.credentials.add(token, ADMIN if user == "admin" else Caller(user, (AUTHENTICATED,)))
+        return token
 
     def _found(self, plural: str, namespace: str, name: str) -> Json:
         found = self._state.store.get(("", plural), namespace, name)

@@ -7,7 +7,6 @@ import gzip
 import http.client
 import json
 import ssl
-from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -22,14 +21,6 @@ from emulator.services import Address, Routes, ServiceFault
 DEFAULT_TIMEOUT_SECONDS = 10
 
 
-@dataclass(frozen=True, slots=True)
-class WebhookEndpoint:
-    """Where a webhook is reached, and how messages show it."""
-
-    address: Address
-    url: str
-
-
 class WebhookClient:
     """Posts reviews. `routes` maps (namespace, service) to the (host, port) that stands for it."""
 
@@ -39,14 +30,13 @@ class WebhookClient:
 
     def post(self, client: Json, review: Json, timeout_seconds: int) -> Any:
         """Return the JSON that a webhook answers. Raises ReviewFault with the reason otherwise."""
-        url, name = _url(client)
-        full = f"{url}?timeout={timeout_seconds}s"
-        endpoint = self._endpoint(client, full, name)
+        url = f"{_url(client)}?timeout={timeout_seconds}s"
+        address = self._address(client, url)
         try:
-            status, headers, body = _exchange(endpoint, client, review, timeout_seconds)
+            status, headers, body = _exchange(address, url, client, review, timeout_seconds)
         except services.FAILURES as fault:
-            text = services.reason(fault, endpoint.address)
-            raise ReviewFault(f'failed to call webhook: Post "{full}": {text}') from None
+            text = services.reason(fault, address)
+            raise ReviewFault(f'failed to call webhook: Post "{url}": {text}') from None
         if not 200 <= status < 300:
             raise ReviewFault(f"failed to call webhook: {_status_reason(status, headers, body)}")
         try:
@@ -54,52 +44,44 @@ class WebhookClient:
         except ValueError as fault:
             raise ReviewFault(f"failed to call webhook: {fault}") from None
 
-    def _endpoint(self, client: Json, url: str, name: str) -> WebhookEndpoint:
+    def _address(self, client: Json, url: str) -> Address:
         parts = urlsplit(url)
-        port = parts.port or 443
+        name, port = parts.hostname or "", parts.port or 443
         service = client.get("service")
         if not service:
-            host = parts.hostname or ""
-            return WebhookEndpoint(Address(host, port, host), url)
+            return Address(name, port, name)
         try:
             host, port = services.resolve(
                 self._reader, self._routes, service["namespace"], service["name"], port
             )
         except ServiceFault as fault:
             raise ReviewFault(f'failed to call webhook: Post "{url}": {fault}') from None
-        return WebhookEndpoint(Address(host, port, name), url)
+        return Address(host, port, name)
 
 
-def _url(client: Json) -> tuple[str, str]:
-    """Return the URL of a webhook without query, and the host name in it."""
+def _url(client: Json) -> str:
     service = client.get("service")
-    if service:
-        name = services.server_name(service["namespace"], service["name"])
-        return f"https://{name}:{service.get('port', 443)}{service.get('path') or ''}", name
-    url = str(client.get("url", ""))
-    return url, urlsplit(url).hostname or ""
+    if not service:
+        return str(client.get("url", ""))
+    name = services.server_name(service["namespace"], service["name"])
+    return f"https://{name}:{service.get('port', 443)}{service.get('path') or ''}"
 
 
 def _exchange(
-    endpoint: WebhookEndpoint, client: Json, review: Json, timeout_seconds: int
+    address: Address, url: str, client: Json, review: Json, timeout_seconds: int
 ) -> tuple[int, http.client.HTTPMessage, bytes]:
-    parts = urlsplit(endpoint.url)
+    parts = urlsplit(url)
     body = msgspec.json.encode(review)
-    connection = services.connect(endpoint.address, _trusting(client), timeout_seconds)
+    connection = services.connect(address, _trusting(client), timeout_seconds)
     try:
-        connection.putrequest(
-            "POST", f"{parts.path or '/'}?{parts.query}", skip_host=True, skip_accept_encoding=True
-        )
-        for name, value in (
-            ("Host", parts.netloc),
-            ("User-Agent", "kube-apiserver-admission"),
-            ("Content-Length", str(len(body))),
-            ("Accept", "application/json, */*"),
-            ("Content-Type", "application/json"),
-            ("Accept-Encoding", "gzip"),
-        ):
-            connection.putheader(name, value)
-        connection.endheaders(body)
+        headers = {
+            "Host": parts.netloc,
+            "User-Agent": "kube-apiserver-admission",
+            "Accept": "application/json, */*",
+            "Content-Type": "application/json",
+            "Accept-Encoding": "gzip",
+        }
+        connection.request("POST", f"{parts.path or '/'}?{parts.query}", body, headers)
         response = connection.getresponse()
         content = response.read()
         if response.headers.get("Content-Encoding") == "gzip":

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from urllib.parse import urlsplit
 
-from emulator.admission.conditions import fault
-from emulator.admission.matching import GROUP
+from emulator.admission.matching import GROUP, fault
 from emulator.contracts import Attributes, Json
 from emulator.errors import ApiError, Cause, invalid, invalid_value
 

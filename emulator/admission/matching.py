@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 from emulator import predicates
+from emulator.admission import review
+from emulator.cel.functions import EvaluationError
+from emulator.cel.parser import CompileError, Expression, compile_expression
 from emulator.contracts import Attributes, Json, Resource
+from emulator.errors import forbidden
 from emulator.objects import ObjectStore
 from emulator.state import State
 
@@ -71,16 +76,12 @@ def _rule_matches(rule: Json, attributes: Attributes, resource: Resource) -> boo
         _listed(rule.get("operations"), attributes.operation)
         and _listed(rule.get("apiGroups"), resource.group)
         and _listed(rule.get("apiVersions"), resource.version)
-        and (scope == "*" or (scope == "Namespaced") == _is_namespaced(attributes))
+        and (scope == "*" or (scope == "Namespaced") == resource.namespaced)
         and any(
             _resource_matches(pattern, resource.plural, attributes.target.subresource)
             for pattern in rule.get("resources") or ()
         )
     )
-
-
-def _is_namespaced(attributes: Attributes) -> bool:
-    return attributes.target.resource.namespaced
 
 
 def _listed(values: Sequence[str] | None, wanted: str) -> bool:
@@ -123,3 +124,45 @@ def selects(selector: Json, labels: dict[str, str]) -> bool:
     return (selector.get("matchLabels") or {}).items() <= labels.items() and all(
         predicates.holds(one, labels) for one in selector.get("matchExpressions") or ()
     )
+
+
+_VARIABLES: dict[str, Json | None] = dict.fromkeys(("object", "oldObject", "request"))
+
+
+@lru_cache(maxsize=1024)
+def _compiled(text: str) -> Expression:
+    return compile_expression(text, _VARIABLES)
+
+
+def fault(expression: str) -> str:
+    """Return why an expression cannot be compiled, or ""."""
+    try:
+        _compiled(expression)
+    except CompileError as caught:
+        return str(caught)
+    return ""
+
+
+def hold(match: Match, attributes: Attributes) -> bool:
+    """Return whether all conditions are true.
+
+    One false condition decides. Otherwise an evaluation error raises ApiError 403, or skips the
+    webhook if its failurePolicy is Ignore.
+    """
+    conditions = match.webhook.get("matchConditions") or ()
+    if not conditions:
+        return True
+    sent = review.request(attributes, match.resource, "")["request"]
+    variables = {"object": sent["object"], "oldObject": sent["oldObject"], "request": sent}
+    failure = ""
+    for condition in conditions:
+        try:
+            if _compiled(condition["expression"]).eval(variables) is not True:
+                return False
+        except (CompileError, EvaluationError) as caught:
+            failure = failure or f'match condition "{condition["name"]}" failed: {caught}'
+    if not failure:
+        return True
+    if match.webhook.get("failurePolicy", "Fail") == "Ignore":
+        return False
+    raise forbidden(attributes.target.resource, attributes.target.name, failure)

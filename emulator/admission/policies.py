@@ -11,8 +11,7 @@ from functools import lru_cache
 from typing import Any
 
 from emulator.admission import review
-from emulator.admission.conditions import hold
-from emulator.admission.matching import GROUP, Match, matching
+from emulator.admission.matching import GROUP, Match, hold, matching
 from emulator.cel.functions import EvaluationError
 from emulator.cel.parser import CompileError, Expression, compile_expression
 from emulator.contracts import Attributes, Json
@@ -52,7 +51,7 @@ class Policies:
             policy = self._state.store.get(_POLICIES, "", binding["spec"].get("policyName", ""))
             match = self._match(policy, binding, attributes) if policy is not None else None
             if policy is not None and match is not None:
-                self._judge(policy, binding, (match, attributes), warn)
+                self._judge(policy, binding, match, attributes, warn)
 
     def _match(self, policy: Json, binding: Json, attributes: Attributes) -> Match | None:
         """Return the match if both the policy and its binding select the request."""
@@ -79,10 +78,10 @@ class Policies:
         self,
         policy: Json,
         binding: Json,
-        seen: tuple[Match, Attributes],
+        match: Match,
+        attributes: Attributes,
         warn: Callable[[str], None],
     ) -> None:
-        match, attributes = seen
         scope = self._scope(policy, match, attributes)
         actions = binding["spec"].get("validationActions") or ()
         names = (

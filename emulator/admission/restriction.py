@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 from emulator.access.node import LEASES, node_name
 from emulator.contracts import Attributes, Json
-from emulator.errors import ApiError, forbidden
+from emulator.errors import forbidden
 from emulator.objects import ObjectStore
 
 _RESTRICTED_PREFIX = "node-restriction.kubernetes.io/"
@@ -47,7 +47,7 @@ class NodeRestriction:
         }.get(attributes.target.resource.collection)
         reason = judge(node, attributes) if judge else ""
         if reason:
-            raise _refused(attributes, reason)
+            raise forbidden(attributes.target.resource, _name(attributes), reason)
         return None
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
@@ -127,10 +127,6 @@ def _pod_audiences(pod: Json, drivers: Iterable[Json]) -> Iterable[str]:
     for driver in drivers:
         for request in (driver.get("spec") or {}).get("tokenRequests") or ():
             yield request.get("audience", "")
-
-
-def _refused(attributes: Attributes, reason: str) -> ApiError:
-    return forbidden(attributes.target.resource, _name(attributes), reason)
 
 
 def _name(attributes: Attributes) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 
 from emulator.access.answers import user_info
 from emulator.contracts import Attributes, Json, Resource
-from emulator.errors import ApiError
+from emulator.errors import ApiError, shown
 
 _API_VERSION = "admission.k8s.io/v1"
 
@@ -65,9 +65,7 @@ def verdict(answer: Any, uid: str, *, mutating: bool) -> Verdict:
     if not isinstance(response, dict):
         raise _invalid("webhook response was absent")
     if response.get("uid") != uid:
-        raise _invalid(
-            f"expected response.uid={_quoted(uid)}, got {_quoted(response.get('uid', ''))}"
-        )
+        raise _invalid(f"expected response.uid={shown(uid)}, got {shown(response.get('uid', ''))}")
     if answer.get("apiVersion") != _API_VERSION or answer.get("kind") != "AdmissionReview":
         found = f"{answer.get('apiVersion', '')}, Kind={answer.get('kind', '')}"
         raise _invalid(
@@ -87,7 +85,7 @@ def denial(webhook: str, status: Json | None) -> ApiError:
     result["code"] = max(int(result.get("code") or 0), 400)
     result["status"] = "Failure"
     why = result.get("message") or result.get("reason")
-    denied = f"admission webhook {_quoted(webhook)} denied the request"
+    denied = f"admission webhook {shown(webhook)} denied the request"
     result["message"] = f"{denied}: {why}" if why else f"{denied} without explanation"
     return ApiError(result)
 
@@ -106,7 +104,7 @@ def _patch(response: Json, *, mutating: bool) -> Any:
     if not encoded:
         return None
     if kind != "JSONPatch":
-        raise _invalid(f"webhook returned invalid response.patchType of {_quoted(kind)}")
+        raise _invalid(f"webhook returned invalid response.patchType of {shown(kind)}")
     try:
         return json.loads(base64.b64decode(encoded, validate=True))
     except (binascii.Error, ValueError) as fault:
@@ -115,10 +113,6 @@ def _patch(response: Json, *, mutating: bool) -> Any:
 
 def _invalid(reason: str) -> ReviewFault:
     return ReviewFault(f"received invalid webhook response: {reason}")
-
-
-def _quoted(text: Any) -> str:
-    return json.dumps(text, ensure_ascii=False)
 
 
 def _kind(content: Json | None, resource: Resource) -> Json:

@@ -6,7 +6,6 @@ where a real server calls them in parallel. Timeouts use real time, whatever clo
 
 from __future__ import annotations
 
-import copy
 import json
 import uuid
 from collections.abc import Callable
@@ -14,11 +13,10 @@ from dataclasses import replace
 
 from emulator.admission import configuration, review
 from emulator.admission.calling import DEFAULT_TIMEOUT_SECONDS, WebhookClient
-from emulator.admission.conditions import hold
-from emulator.admission.matching import GROUP, Match, matching
+from emulator.admission.matching import GROUP, Match, hold, matching
 from emulator.admission.review import ReviewFault, Verdict
 from emulator.contracts import Attributes, Json
-from emulator.errors import ApiError, bad_request, failure
+from emulator.errors import ApiError, failure
 from emulator.patches.documents import json_patch
 from emulator.services import Routes
 from emulator.state import State
@@ -94,11 +92,6 @@ class Webhooks:
         try:
             if not hold(match, attributes):
                 return None
-            if attributes.dry_run and match.webhook.get("sideEffects") not in {
-                "None",
-                "NoneOnDryRun",
-            }:
-                raise bad_request(f'admission webhook "{name}" does not support dry run')
             verdict = self._call(match, attributes, mutating=mutating)
         except ReviewFault as fault:
             if match.webhook.get("failurePolicy", "Fail") == "Ignore":
@@ -114,7 +107,7 @@ class Webhooks:
         uid = str(uuid.uuid4())
         sent = review.request(attributes, match.resource, uid)
         timeout = int(match.webhook.get("timeoutSeconds") or DEFAULT_TIMEOUT_SECONDS)
-        answer = self._caller.post(match.webhook["clientConfig"], copy.copy(sent), timeout)
+        answer = self._caller.post(match.webhook["clientConfig"], sent, timeout)
         return review.verdict(answer, uid, mutating=mutating)
 
 

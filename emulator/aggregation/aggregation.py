@@ -21,7 +21,9 @@ _TEXT = [
     ("X-Content-Type-Options", "nosniff"),
 ]
 _OPENAPI = "/openapi/v3/apis/"
-_FORWARDED = frozenset(("host", "x-forwarded-host", "x-forwarded-proto", "x-forwarded-uri"))
+_FORWARDED = frozenset(
+    ("host", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-forwarded-uri")
+)
 
 
 class Aggregation:
@@ -34,7 +36,7 @@ class Aggregation:
         self._backends = Backends(self._store, routes, proxy)
         self._local = LocalServices(client)
         self.specifications = Specifications(self._backends, self._services)
-        self._availability = Availability(client, clock, (self._backends, self._local), routes)
+        self._availability = Availability(client, clock, self._backends, self._local, routes)
 
     def start(self) -> None:
         """Publish the front proxy's ConfigMap and start the availability controller."""
@@ -109,9 +111,7 @@ class Aggregation:
         kept = [
             (key, value)
             for key, value in passed_on(request.headers.items())
-            if not names_somebody(key)
-            and key.lower() not in _FORWARDED
-            and key.lower() != "x-forwarded-for"
+            if not names_somebody(key) and key.lower() not in _FORWARDED
         ]
         headers = [
             ("Host", host),

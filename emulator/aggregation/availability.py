@@ -14,7 +14,7 @@ from typing import Any
 from emulator.aggregation.backends import BackendFault, Backends
 from emulator.aggregation.local import DEFINITIONS, LocalServices
 from emulator.client import Client
-from emulator.contracts import Clock, Json, condition_of
+from emulator.contracts import Clock, Json, condition_of, new_condition
 from emulator.errors import ApiError
 from emulator.objects import Change, ObjectStore
 from emulator.services import Routes, ServiceFault
@@ -34,12 +34,13 @@ class Availability:
         self,
         client: Client,
         clock: Clock,
-        parts: tuple[Backends, LocalServices],
+        backends: Backends,
+        local: LocalServices,
         routes: Routes,
     ) -> None:
         """`client` acts as the API server itself."""
         self._client, self._clock = client, clock
-        self._backends, self._local = parts
+        self._backends, self._local = backends, local
         self._store: ObjectStore = client.api.store
         self._routes = routes
         self._wake = threading.Condition()
@@ -139,13 +140,13 @@ class Availability:
             self._local.keep(name)
             return True
         reason, message = self._state(found["spec"], name)
-        condition = {
-            "type": "Available",
-            "status": "True" if reason == "Passed" else "False",
-            "lastTransitionTime": time(self._clock.now()),
-            "reason": reason,
-            "message": message,
-        }
+        condition = new_condition(
+            "Available",
+            "True" if reason == "Passed" else "False",
+            reason,
+            message,
+            time(self._clock.now()),
+        )
         self._write(found, condition)
         return reason == "Passed" or reason in _WAITING
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NoReturn
 
 from emulator.cel.functions import (
     FUNCTIONS,
@@ -25,8 +25,7 @@ from emulator.cel.functions import (
     indexed,
     truth,
 )
-
-Json = dict[str, Any]
+from emulator.contracts import Json
 
 _TOKEN = re.compile(
     r"\s*(?:(?P<float>\d+\.\d+(?:[eE][+-]?\d+)?)|(?P<int>0x[0-9a-fA-F]+|\d+)(?P<unsigned>[uU])?"
@@ -60,9 +59,7 @@ class CompiledNode:
 
     eval: Eval
     schema: Json | None = None
-    path: tuple[CompiledNode, str] | None = (
-        None  # operand and field, when the part is a field access
-    )
+    path: tuple[CompiledNode, str] | None = None  # operand and field of a field access
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +92,7 @@ class _CelParser:
         self.kind = self.text = ""
         self.advance()
 
-    def fail(self, message: str, at: int | None = None) -> None:
+    def fail(self, message: str, at: int | None = None) -> NoReturn:
         """Raise a CompileError that points at a column."""
         column = self.start if at is None else at
         dots = "." * column
@@ -112,7 +109,6 @@ class _CelParser:
         if found is None:
             self.start = self.position + len(rest) - len(rest.lstrip())
             self.fail(f"Syntax error: token recognition error at: '{self.source[self.start]}'")
-            return
         self.kind = next(
             name for name in ("float", "int", "string", "name", "op") if found[name] is not None
         )
@@ -230,7 +226,6 @@ class _CelParser:
         arguments = [one.eval for one in self.arguments()]
         if function is None:
             self.fail(f"undeclared reference to '{name}', or not emulated", at)
-            raise AssertionError
         receiver = operand.eval
         return CompiledNode(call(name, function, [receiver, *arguments]))
 
@@ -264,10 +259,9 @@ class _CelParser:
         self.advance()
         if kind == "name":
             return self.name(text)
-        if kind in _READS:
-            return _constant(_READS[kind](text))
-        self.fail(f"Syntax error: mismatched input '{text}' expecting {_STARTS}")
-        raise AssertionError
+        if kind not in _READS:
+            self.fail(f"Syntax error: mismatched input '{text}' expecting {_STARTS}")
+        return _constant(_READS[kind](text))
 
     def name(self, name: str) -> CompiledNode:
         """A literal word, a function call or a variable."""
@@ -280,7 +274,6 @@ class _CelParser:
             function = FUNCTIONS.get(name)
             if function is None:
                 self.fail(f"undeclared reference to '{name}', or not emulated", at)
-                raise AssertionError
             return CompiledNode(call(name, function, [one.eval for one in self.arguments()]))
         if name not in self.schemas:
             self.fail(f"undeclared reference to '{name}' (in container '')", at)
@@ -293,7 +286,6 @@ class _CelParser:
         self.expect(")")
         if argument.path is None:
             self.fail("invalid argument to has() macro")
-            raise AssertionError
         operand, field = argument.path
         evaluate = operand.eval
 

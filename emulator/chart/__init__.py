@@ -11,7 +11,6 @@ import pickle
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
-from typing import Any
 
 import yaml
 
@@ -20,10 +19,10 @@ from emulator.chart.evaluation import Renderer
 from emulator.chart.functions import Value
 from emulator.chart.syntax import Node, parse
 from emulator.chart.values import LOADER, check, given, laid_over, mapping
+from emulator.contracts import Json
 
 __all__ = ["ChartError", "given", "render"]
 
-Json = dict[str, Any]
 
 _INSTALL_ORDER = (
     "Namespace", "ResourceQuota", "LimitRange", "Secret", "ConfigMap", "StorageClass",

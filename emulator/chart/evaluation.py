@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from emulator.chart.errors import ChartError
-from emulator.chart.functions import FUNCTIONS, Value, holds, printed
+from emulator.chart.functions import FUNCTIONS, Value, printed
 from emulator.chart.syntax import (
     Block,
     Call,
@@ -86,7 +86,7 @@ class Renderer:
         value = self._value(node.expression, scope)
         if node.keyword == "range":
             yield from self._range(name, node, value, scope)
-        elif holds(value):
+        elif value:
             inner = scope.inner(value if node.keyword == "with" else scope.dot)
             inner.variables.update(dict.fromkeys(node.variables, value))
             yield from self._walk(name, node.body, inner)
@@ -95,7 +95,7 @@ class Renderer:
 
     def _range(self, name: str, node: Block, value: Value, scope: _Scope) -> Iterator[str]:
         """Walk a list in order, or a map by its sorted keys."""
-        if not holds(value):
+        if not value:
             yield from self._walk(name, node.otherwise, scope.inner(scope.dot))
             return
         if not isinstance(value, Mapping | list):
@@ -157,7 +157,7 @@ class Renderer:
         value: Value = None
         for argument in call.arguments:
             value = self._value(argument, scope)
-            if holds(value) is (call.function == "or"):
+            if bool(value) is (call.function == "or"):
                 break
         return value
 

@@ -30,11 +30,6 @@ def printed(value: Value) -> str:
     return str(value)
 
 
-def holds(value: Value) -> bool:
-    """Return whether a value counts as something: not nil, false, zero or empty."""
-    return bool(value)
-
-
 def _to_yaml(value: Value) -> str:
     text = yaml.safe_dump(value, default_flow_style=False, width=10**9, allow_unicode=True)
     return text.removesuffix("\n").removesuffix("\n...")
@@ -54,26 +49,21 @@ def _squote(*values: Value) -> str:
 
 def _printf(pattern: str, *values: Value) -> str:
     """Format the verbs %s, %v, %d, %q and %%; Go's other verbs are refused."""
-    pieces, rest = [], list(values)
-    head, *tails = pattern.split("%")
-    pieces.append(head)
-    escaped = False
-    for tail in tails:
-        if escaped:
-            pieces.append("%" + tail)
-            escaped = False
-        elif not tail:
-            escaped = True
-        elif tail[0] in "svdq":
-            if not rest:
-                raise ChartError(f"printf {pattern!r} has more verbs than values")
-            value = rest.pop(0)
-            pieces.append((_quote(value) if tail[0] == "q" else printed(value)) + tail[1:])
-        else:
+    rest = list(values)
+
+    def expand(verb: re.Match[str]) -> str:
+        if verb[0] == "%%":
+            return "%"
+        if verb[0] not in {"%s", "%v", "%d", "%q"}:
             raise ChartError(f"printf {pattern!r}: only %s, %v, %d, %q and %% are supported")
+        if not rest:
+            raise ChartError(f"printf {pattern!r} has more verbs than values")
+        return _quote(rest.pop(0)) if verb[0] == "%q" else printed(rest.pop(0))
+
+    text = re.sub("%.?", expand, pattern)
     if rest:
         raise ChartError(f"printf {pattern!r} has more values than verbs")
-    return "".join(pieces)
+    return text
 
 
 def _equal(first: Value, *others: Value) -> bool:
@@ -119,7 +109,7 @@ def _merged(into: dict[str, Value], *others: Mapping[str, Value]) -> dict[str, V
         for key, value in other.items():
             if isinstance(into.get(key), dict) and isinstance(value, Mapping):
                 _merged(into[key], value)
-            elif not holds(into.get(key)):
+            elif not into.get(key):
                 into[key] = value
     return into
 
@@ -127,10 +117,10 @@ def _merged(into: dict[str, Value], *others: Mapping[str, Value]) -> dict[str, V
 FUNCTIONS: Mapping[str, Callable[..., Value]] = {
     "quote": _quote,
     "squote": _squote,
-    "default": lambda preset, value=None: value if holds(value) else preset,
-    "coalesce": lambda *values: next((value for value in values if holds(value)), None),
-    "empty": lambda value: not holds(value),
-    "not": lambda value: not holds(value),
+    "default": lambda preset, value=None: value or preset,
+    "coalesce": lambda *values: next((value for value in values if value), None),
+    "empty": lambda value: not value,
+    "not": lambda value: not value,
     "ternary": lambda yes, no, chosen: yes if chosen else no,
     "required": _required,
     "fail": _fail,

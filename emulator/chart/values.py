@@ -12,8 +12,8 @@ import yaml
 
 from emulator.chart.errors import ChartError
 from emulator.chart.functions import Value
+from emulator.contracts import Json
 
-Json = dict[str, Any]
 # libyaml's where the wheel has it: every installation reads the chart anew.
 LOADER = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 

@@ -1,7 +1,6 @@
 """Fault injection into a running cluster: text commands and their HTTP endpoint."""
 
-from emulator.control.commands import run, usage
+from emulator.control.commands import CommandError, run, usage
 from emulator.control.endpoint import Endpoint
-from emulator.control.values import CommandError
 
 __all__ = ["CommandError", "Endpoint", "run", "usage"]

@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import Self
 
 from emulator.cluster import Cluster
-from emulator.control.commands import run, usage
-from emulator.control.values import CommandError
+from emulator.control.commands import CommandError, run, usage
 from emulator.http_server import Request, Response, Server
 
 _TEXT = ("Content-Type", "text/plain; charset=utf-8")

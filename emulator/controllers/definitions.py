@@ -5,8 +5,8 @@ A CRD is established synchronously, so that its creator can use it at once.
 
 from __future__ import annotations
 
-from emulator.contracts import Caller, DeleteOptions, Json, ListOptions, Target
-from emulator.controllers.worklist import Worklist
+from emulator.contracts import Caller, DeleteOptions, Json, ListOptions, Target, new_condition
+from emulator.controllers.loop import Worklist
 from emulator.deletion import Deletion
 from emulator.kinds.custom import Custom
 from emulator.kinds.definitions import CLEANUP, terminate
@@ -59,10 +59,10 @@ class DefinitionController:
 
         self._writes.modify(CONTROLLER, target, change)
         if conflict is None:
-            self._serve(name)
+            self.serve(name)
 
-    def _serve(self, name: str) -> None:
-        """Serve the stored CRD, unless it has been deleted meanwhile."""
+    def serve(self, name: str) -> None:
+        """Serve the stored CRD, if it still exists; a terminating one refuses creates."""
         with self._state.store.lock:
             definition = self._state.store.get(_COLLECTION, "", name)
             if definition is not None:
@@ -119,20 +119,8 @@ class DefinitionController:
             held = known.pop(type_, None)
             same = held is not None and held["status"] == status
             since = held["lastTransitionTime"] if held is not None and same else self._state.now()
-            conditions.append(
-                {
-                    "type": type_,
-                    "status": status,
-                    "lastTransitionTime": since,
-                    "reason": reason,
-                    "message": message,
-                }
-            )
+            conditions.append(new_condition(type_, status, reason, message, since))
         return [*conditions, *known.values()]
-
-    def refuse_new(self, name: str) -> None:
-        """Refuse new instances of a definition that is being deleted, from now on."""
-        self._serve(name)
 
     def hear(self, change: Change) -> None:
         """Enqueue terminating CRDs and the CRDs of deleted objects."""

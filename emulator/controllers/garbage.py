@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from emulator.contracts import Caller, DeleteOptions, Json, Target, WriteOptions
-from emulator.controllers.worklist import Worklist
+from emulator.controllers.loop import Worklist
 from emulator.deletion import FOREGROUND, ORPHAN, Deletion
-from emulator.kinds.kind import Kind
 from emulator.objects import Change
 from emulator.state import State, collection_of
 from emulator.writes import Writes
@@ -50,9 +50,9 @@ class GarbageCollector:
             self._dependents.get(reference["uid"], set()).discard(uid)
         if change.type == "DELETED":
             self._places.pop(uid, None)
-            self.work.extend(sorted(self._dependents.get(uid, ())))
+            self.work.add(*sorted(self._dependents.get(uid, ())))
             # An owner that waits for its dependents has one less.
-            self.work.extend(reference["uid"] for reference in before)
+            self.work.add(*(reference["uid"] for reference in before))
             return
         self._places[uid] = (change.collection, metadata.get("namespace", ""), metadata["name"])
         owners = metadata.get("ownerReferences", ())
@@ -61,7 +61,7 @@ class GarbageCollector:
         if owners or metadata.get("deletionTimestamp"):
             self.work.add(uid)
         if metadata.get("deletionTimestamp") and FOREGROUND in metadata.get("finalizers", ()):
-            self.work.extend(sorted(self._dependents.get(uid, ())))
+            self.work.add(*sorted(self._dependents.get(uid, ())))
 
     def look(self, uid: str) -> None:
         found = self._object(uid)
@@ -74,13 +74,10 @@ class GarbageCollector:
             return None
         (group, plural), namespace, name = place
         object_ = self._state.store.get((group, plural), namespace, name)
-        kind = self._kind_of(object_["apiVersion"], object_["kind"]) if object_ else None
-        if object_ is None or kind is None or object_["metadata"]["uid"] != uid:
+        if object_ is None or object_["metadata"]["uid"] != uid:
             return None
-        return Target(kind.resource, namespace, name), object_
-
-    def _kind_of(self, api_version: str, kind: str) -> Kind | None:
-        return self._state.registry.find_kind(api_version, kind)
+        kind = self._state.registry.find_kind(object_["apiVersion"], object_["kind"])
+        return (Target(kind.resource, namespace, name), object_) if kind else None
 
     def _judge(self, target: Target, object_: Json) -> None:
         metadata = object_["metadata"]
@@ -89,7 +86,7 @@ class GarbageCollector:
             if ORPHAN in finalizers:
                 self._orphan(target, metadata)
             elif FOREGROUND in finalizers and not self._blocked(metadata["uid"]):
-                self._drop_finalizer(target, FOREGROUND)
+                self._remove(target, "finalizers", lambda one: one == FOREGROUND)
             return
         references = metadata.get("ownerReferences", [])
         if references:
@@ -100,7 +97,7 @@ class GarbageCollector:
         dangling: list[str] = []
         elsewhere: list[Json] = []
         for reference in references:
-            kind = self._kind_of(reference["apiVersion"], reference["kind"])
+            kind = self._state.registry.find_kind(reference["apiVersion"], reference["kind"])
             if kind is None:
                 solid += 1  # of an unknown kind nobody can say that it is gone
                 continue
@@ -123,13 +120,8 @@ class GarbageCollector:
         if not owners.dangling and not owners.waiting:
             return
         if owners.solid:
-            gone = set(owners.dangling)
-
-            def drop(held: Json) -> None:
-                _keep_owners(held, lambda reference: reference["uid"] not in gone)
-
-            if gone:
-                self._writes.modify(COLLECTOR, target, drop)
+            if owners.dangling:
+                self._remove(target, "ownerReferences", lambda one: one["uid"] in owners.dangling)
             return
         for reference in owners.elsewhere:
             self._report(target, object_, reference)
@@ -159,22 +151,17 @@ class GarbageCollector:
         for dependent in sorted(self._dependents.get(uid, ())):
             found = self._object(dependent)
             if found is not None:
+                self._remove(found[0], "ownerReferences", lambda one: one["uid"] == uid)
+        self._remove(target, "finalizers", lambda one: one == ORPHAN)
 
-                def release(held: Json) -> None:
-                    _keep_owners(held, lambda reference: reference["uid"] != uid)
+    def _remove(self, target: Target, field: str, matches: Callable[[Any], bool]) -> None:
+        """Remove the matching items from a list in an object's metadata."""
 
-                self._writes.modify(COLLECTOR, found[0], release)
-        self._drop_finalizer(target, ORPHAN)
+        def change(object_: Json) -> None:
+            if left := [one for one in object_["metadata"].pop(field, ()) if not matches(one)]:
+                object_["metadata"][field] = left
 
-    def _drop_finalizer(self, target: Target, finalizer: str) -> None:
-        def drop(held: Json) -> None:
-            left = [one for one in held["metadata"].get("finalizers", ()) if one != finalizer]
-            if left:
-                held["metadata"]["finalizers"] = left
-            else:
-                held["metadata"].pop("finalizers", None)
-
-        self._writes.modify(COLLECTOR, target, drop)
+        self._writes.modify(COLLECTOR, target, change)
 
     def _report(self, target: Target, object_: Json, reference: Json) -> None:
         """Record the OwnerRefInvalidNamespace event."""
@@ -206,13 +193,3 @@ class GarbageCollector:
             "reportingComponent": "garbage-collector-controller",
         }
         self._writes.create(COLLECTOR, Target(events, target.namespace), body, WriteOptions())
-
-
-def _keep_owners(object_: Json, keep: Callable[[Json], bool]) -> None:
-    left = [
-        reference for reference in object_["metadata"].get("ownerReferences", ()) if keep(reference)
-    ]
-    if left:
-        object_["metadata"]["ownerReferences"] = left
-    else:
-        object_["metadata"].pop("ownerReferences", None)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 import threading
-from collections import deque
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from emulator.clock import wait_until
-from emulator.controllers.worklist import Worklist
+from emulator.errors import ApiError
 from emulator.objects import Change
 from emulator.state import State
 
@@ -107,3 +108,45 @@ def _matters(change: Change) -> bool:
     return (
         change.type == "DELETED" or "deletionTimestamp" in metadata or "ownerReferences" in metadata
     )
+
+
+_LOG = logging.getLogger(__name__)
+_RACES = 5  # lost in a row before a key has to wait
+
+
+class Worklist:
+    """An ordered set of keys; used on the controllers' thread alone."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._keys: dict[str, None] = {}
+        self._refused: dict[str, None] = {}
+
+    def add(self, *keys: str) -> None:
+        self._keys.update(dict.fromkeys(keys))
+
+    def drain(self, look: Callable[[str], None]) -> None:
+        """Reconcile until the queue is empty; keep failed keys for a retry."""
+        races: Counter[str] = Counter()
+        while self._keys:
+            key = next(iter(self._keys))
+            del self._keys[key]
+            try:
+                look(key)
+            except ApiError as error:
+                races[key] += 1
+                if error.code in (404, 409) and races[key] < _RACES:
+                    self._keys[key] = None  # somebody else was faster: look again at what is now
+                    continue
+                _LOG.info("controller=%s key=%s refused=%s", self._name, key, error.message)
+                self._refused[key] = None
+
+    @property
+    def refused(self) -> bool:
+        """Return whether a key has failed, for example on an unreachable webhook."""
+        return bool(self._refused)
+
+    def revive(self) -> None:
+        """Enqueue the failed keys again."""
+        self._keys.update(self._refused)
+        self._refused.clear()

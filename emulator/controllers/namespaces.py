@@ -5,8 +5,16 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 
-from emulator.contracts import Caller, DeleteOptions, Json, ListOptions, Target, WriteOptions
-from emulator.controllers.worklist import Worklist
+from emulator.contracts import (
+    Caller,
+    DeleteOptions,
+    Json,
+    ListOptions,
+    Target,
+    WriteOptions,
+    new_condition,
+)
+from emulator.controllers.loop import Worklist
 from emulator.deletion import Deletion
 from emulator.errors import ApiError
 from emulator.objects import Change
@@ -20,10 +28,8 @@ CONTROLLER = Caller(
 )
 _ROOT_CA_TEXT = (
     "Contains a CA bundle that can be used to verify the kube-apiserver when using internal "
-    "endpoints such as the "
-    "internal service IP or kubernetes.default.svc. No other usage is guaranteed across "
-    "distributions of Kubernetes "
-    "clusters."
+    "endpoints such as the internal service IP or kubernetes.default.svc. No other usage is "
+    "guaranteed across distributions of Kubernetes clusters."
 )
 
 
@@ -117,15 +123,8 @@ class NamespaceController:
         conditions = []
         for type_, (calm_reason, calm) in _CALM.items():
             reason, trouble = troubles.get(type_, ("", ""))
-            conditions.append(
-                {
-                    "type": type_,
-                    "status": "True" if trouble else "False",
-                    "lastTransitionTime": self._state.now(),
-                    "reason": reason if trouble else calm_reason,
-                    "message": trouble or calm,
-                }
-            )
+            state = ("True", reason, trouble) if trouble else ("False", calm_reason, calm)
+            conditions.append(new_condition(type_, *state, self._state.now()))
         return conditions
 
     def _left(self, name: str) -> tuple[str, str]:

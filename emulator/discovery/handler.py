@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import threading
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from email.utils import formatdate
 from urllib.parse import parse_qs
 
@@ -33,35 +32,26 @@ _TEXT = "text/plain; charset=utf-8"
 _HEALTH_CHECKS = ("ping", "log", "etcd")
 
 
-@dataclass(frozen=True, slots=True)
-class ServerInfo:
-    """How the server presents itself: the version it plays, and host:port where it is reached."""
-
-    kubernetes: str = "1.30"
-    address: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class _Media:
-    """What an Accept header asks for, in its order."""
-
-    types: list[str] = field(default_factory=list)
-
-    @classmethod
-    def of(cls, request: Request) -> _Media:
-        header = request.headers.get("Accept") or "*/*"
-        return cls([part.strip().replace(" ", "") for part in header.split(",")])
+def _accepted(request: Request) -> list[str]:
+    """Return the media types of the Accept header, in order."""
+    return (request.headers.get("Accept") or "*/*").replace(" ", "").split(",")
 
 
 class Discovery:
     """The handler of the non-resource paths. Thread-safe."""
 
     def __init__(
-        self, api: Api, info: ServerInfo, keys: Signer, aggregation: Aggregation | None = None
+        self,
+        api: Api,
+        kubernetes: str,
+        address: str,
+        keys: Signer,
+        aggregation: Aggregation | None = None,
     ) -> None:
         """`address` is the server's host:port; `aggregation` adds the extension servers."""
-        self._api, self._info, self._keys, self._aggregation = api, info, keys, aggregation
-        self._documents = Documents(api, full_version(info.kubernetes))
+        self._api, self._keys, self._aggregation = api, keys, aggregation
+        self._kubernetes, self._address = kubernetes, address
+        self._documents = Documents(api, full_version(kubernetes))
         self._lock = threading.Lock()
         self._index = b""
         self._changed = 0
@@ -97,7 +87,7 @@ class Discovery:
     def _version(self, rest: Sequence[str], request: Request) -> Response | None:
         if rest:
             return None
-        minor = Features.of(self._info.kubernetes).minor
+        minor = Features.of(self._kubernetes).minor
         version: Json = {"major": "1", "minor": str(minor)}
         if minor >= 33:
             version |= {
@@ -107,7 +97,7 @@ class Discovery:
                 "minCompatibilityMinor": str(minor - 1),
             }
         version |= {
-            "gitVersion": full_version(self._info.kubernetes),
+            "gitVersion": full_version(self._kubernetes),
             "gitCommit": "0" * 40,
             "gitTreeState": "clean",
             "buildDate": "1970-01-01T00:00:00Z",
@@ -134,7 +124,7 @@ class Discovery:
         return _json(
             {
                 "issuer": self._keys.issuer,
-                "jwks_uri": f"https://{self._info.address}/openid/v1/jwks",
+                "jwks_uri": f"https://{self._address}/openid/v1/jwks",
                 "response_types_supported": ["id_token"],
                 "subject_types_supported": ["public"],
                 "id_token_signing_alg_values_supported": ["RS256"],
@@ -145,13 +135,13 @@ class Discovery:
         if rest != ["v1", "jwks"]:
             return None
         media_type = "application/jwk-set+json"
-        if not {media_type, "*/*", "application/*"} & set(_Media.of(request).types):
+        if not {media_type, "*/*", "application/*"} & set(_accepted(request)):
             raise _not_acceptable(media_type)
         return _json(self._keys.key_set(), media_type)
 
     def _openapi(self, rest: Sequence[str], request: Request) -> Response | None:
         if rest == ["v2"]:
-            if not _OPENAPI_V2_PROTOBUF_ASKED.isdisjoint(_Media.of(request).types):
+            if not _OPENAPI_V2_PROTOBUF_ASKED.isdisjoint(_accepted(request)):
                 return _cacheable(self._documents.swagger_protobuf(), _OPENAPI_V2_PROTOBUF, request)
             swagger = self._documents.swagger()
             if self._aggregation is not None:
@@ -191,7 +181,7 @@ class Discovery:
             aggregated = _aggregated(request, [Group("", [Version("v1", core)])])
             if aggregated is not None:
                 return aggregated
-            address = {"clientCIDR": "0.0.0.0/0", "serverAddress": self._info.address}
+            address = {"clientCIDR": "0.0.0.0/0", "serverAddress": self._address}
             return _json(
                 {"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": [address]}
             )
@@ -254,7 +244,7 @@ def _not_acceptable(media_type: str) -> ApiError:
 
 def _aggregated(request: Request, groups: Sequence[Group]) -> Response | None:
     """Return aggregated discovery when the client asks for it before anything else."""
-    for asked in _Media.of(request).types:
+    for asked in _accepted(request):
         for version in ("v2", "v2beta1"):
             media_type = _AGGREGATED.format(version=version)
             if asked == media_type:

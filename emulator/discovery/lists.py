@@ -75,10 +75,6 @@ def version_rank(version: str) -> tuple[int, int, int, str]:
     return ({"": 0, "beta": 1, "alpha": 2}[stage or ""], -int(major), -int(minor or 0), "")
 
 
-def _ordered(resources: Sequence[Resource]) -> list[Resource]:
-    return sorted(resources, key=lambda resource: resource.plural)
-
-
 def _subresources(resource: Resource) -> list[tuple[str, tuple[str, str, str], tuple[str, ...]]]:
     """Return each subresource: its name, the (group, version, kind) it answers with, and its verbs.
 
@@ -99,7 +95,7 @@ def _subresources(resource: Resource) -> list[tuple[str, tuple[str, str, str], t
 
 def resource_list(resources: Sequence[Resource]) -> list[Json]:
     listed: list[Json] = []
-    for resource in _ordered(resources):
+    for resource in sorted(resources, key=lambda one: one.plural):
         entry: Json = {
             "name": resource.plural,
             "singularName": resource.singular or resource.kind.lower(),

@@ -26,10 +26,6 @@ class RemoteVersion:
     available: bool
     resources: tuple[Json, ...] = ()
 
-    @property
-    def api_version(self) -> str:
-        return f"{self.group}/{self.version}"
-
 
 @dataclass(frozen=True, slots=True)
 class Version:

@@ -216,14 +216,11 @@ class _RelayedConnection:
         with ExitStack() as stack:
             for end in (self._wake, self._woken, self._server, self.client):
                 if end is not None:
-                    stack.callback(_reset if self.broken and end is self.client else _end, end)
+                    reset = self.broken and end is self.client
+                    stack.callback(_reset if reset else socket.socket.close, end)
 
 
 def _reset(end: socket.socket) -> None:
     with suppress(OSError):
         end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
-    end.close()
-
-
-def _end(end: socket.socket) -> None:
     end.close()

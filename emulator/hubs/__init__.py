@@ -5,15 +5,12 @@ from emulator.hubs.content import Bytes, DiskFile, GeneratedFile
 from emulator.hubs.errors import HubError
 from emulator.hubs.faults import FaultRule, Faults
 from emulator.hubs.huggingface import HuggingFaceHub
-from emulator.hubs.huggingface_api import Options
-from emulator.hubs.modelscope import ModelScopeHub
-from emulator.hubs.modelscope_api import ModelScopeQuirks
+from emulator.hubs.modelscope_api import ModelScopeHub, ModelScopeQuirks
 from emulator.hubs.proxy import Proxy
 from emulator.hubs.repository import LfsRule, Repository
 from emulator.hubs.request_log import LoggedRequest, RequestLog
 from emulator.hubs.wrong_answers import (
     EXPIRED_URL,
-    After,
     Delay,
     Gzip,
     HtmlPage,
@@ -30,7 +27,6 @@ from emulator.hubs.wrong_answers import (
 
 __all__ = [
     "EXPIRED_URL",
-    "After",
     "BrokenChunks",
     "Bytes",
     "Close",
@@ -51,7 +47,6 @@ __all__ = [
     "ModelScopeHub",
     "ModelScopeQuirks",
     "NextLink",
-    "Options",
     "Overrun",
     "Proxy",
     "Redirect",

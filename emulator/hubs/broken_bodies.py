@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from emulator.http_server import Request, Response
-from emulator.hubs.faults import Strike
 from emulator.hubs.gate import Gate
 from emulator.hubs.replies import HubReply
 from emulator.hubs.wrong_answers import AnyAnswer
@@ -43,8 +42,7 @@ class Within:
 class _Spoiled(Within, ABC):
     """A response with the correct Content-Length and a damaged body."""
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [*reply.headers, ("Content-Length", str(reply.length))]
         return Response(reply.status, headers, self.body(reply))
 
@@ -94,10 +92,9 @@ class Stall(Within):
 
     seconds: float | None = None
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [*reply.headers, ("Content-Length", str(reply.length))]
-        body = _Stalled(self, reply, strike.gate)
+        body = _Stalled(self, reply, gate)
         return Response(reply.status, headers, body, live=True)
 
 
@@ -134,8 +131,7 @@ class Overrun(AnyAnswer):
 
     extra: bytes = b"overrun"
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
 
         def send(sock: socket.socket) -> None:
             sock.sendall(_head(reply, ("Content-Length", str(reply.length))))
@@ -149,8 +145,7 @@ class Overrun(AnyAnswer):
 class BrokenChunks(Within):
     """A body in chunks, in which garbage takes the place of a chunk's size."""
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
 
         def send(sock: socket.socket) -> None:
             sock.sendall(_head(reply, ("Transfer-Encoding", "chunked")))
@@ -164,7 +159,7 @@ class BrokenChunks(Within):
 class Hangup(AnyAnswer):
     """The connection is closed without a response."""
 
-    def spoil(self, strike: Strike) -> Response:
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         return Response(body=lambda _: None)
 
 

@@ -19,21 +19,15 @@ from emulator.hubs.replies import HubReply, Subject, content_reply, text_reply
 from emulator.hubs.repository import CommittedFile
 
 _PREFIX = "/lfs/"
+_URL_LIFETIME_SECONDS = 3600.0
+_RANGE_FROM_BYTES = 50_000_000_000  # as on real CDNs, a larger file is only served in ranges
 
 
 class ContentHost:
-    """Serves contents by signed URL.
+    """Serves contents by signed URL."""
 
-    Args:
-        lifetime_seconds: how long a signed URL works, on the clock.
-        range_from_bytes: files larger than this are only given out in ranges; a request for all
-            of one is answered 400, as large content networks do.
-    """
-
-    def __init__(self, clock: Clock, *, lifetime_seconds: float, range_from_bytes: int) -> None:
+    def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._lifetime_seconds = lifetime_seconds
-        self._range_from_bytes = range_from_bytes
         self._key = secrets.token_bytes(32)
         self._lock = threading.Lock()
         self._contents: dict[str, Content] = {}
@@ -44,7 +38,7 @@ class ContentHost:
         with self._lock:
             self._contents[digest] = file.content
         path = f"{_PREFIX}{digest}/{quote(file.path)}"
-        expires = int(self._clock.now() + self._lifetime_seconds)
+        expires = int(self._clock.now() + _URL_LIFETIME_SECONDS)
         signature = self._signature(path, expires)
         return f"{path}?Expires={expires}&Signature={signature}&Key-Pair-Id=EMULATOR"
 
@@ -63,7 +57,7 @@ class ContentHost:
         if content is None:
             return _refusal(404, "NoSuchKey", "The specified key does not exist")
         whole = request.method == "GET" and "Range" not in request.headers
-        if whole and content.size_bytes > self._range_from_bytes:
+        if whole and content.size_bytes > _RANGE_FROM_BYTES:
             return _refusal(400, "InvalidRequest", "A file this large is given out in ranges only")
         return content_reply(content, digest, request)
 

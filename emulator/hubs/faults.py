@@ -21,22 +21,13 @@ from emulator.hubs.gate import CountedRule, FaultRules, Gate
 from emulator.hubs.replies import HubReply, Subject
 
 
-@dataclass(frozen=True, slots=True)
-class Strike:
-    """One request that a fault strikes."""
-
-    request: Request
-    reply: HubReply
-    gate: Gate
-
-
 class Fault(Protocol):
     """A fault of one response."""
 
     def strikes(self, request: Request, reply: HubReply) -> bool:
         """Return whether the fault can apply to this response."""
 
-    def spoil(self, strike: Strike) -> Response:
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         """Return the faulty response."""
 
 
@@ -86,4 +77,4 @@ class Faults(FaultRules[FaultRule]):
         rule = self.pick(lambda rule: rule.fits(request, subject, reply))
         if rule is None:
             return reply.response()
-        return rule.fault.spoil(Strike(request, reply, self.gate))
+        return rule.fault.spoil(request, reply, self.gate)

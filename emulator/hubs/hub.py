@@ -25,9 +25,6 @@ from emulator.hubs.request_log import RequestLog
 NAME = "hub.test"
 """A name that stands in a hub's certificate and in no DNS: only a proxy can know where it leads."""
 
-_URL_LIFETIME_SECONDS = 3600.0
-_RANGE_FROM_BYTES = 50_000_000_000
-
 
 class Hub(ABC):
     """A hub and its content host, with injected `faults` and a log of `requests`.
@@ -48,9 +45,7 @@ class Hub(ABC):
         clock = clock or SystemClock()
         self.faults = Faults(clock)
         self.requests = RequestLog(clock)
-        self.content = ContentHost(
-            clock, lifetime_seconds=_URL_LIFETIME_SECONDS, range_from_bytes=_RANGE_FROM_BYTES
-        )
+        self.content = ContentHost(clock)
         self._lock = threading.Lock()
         self._turning = threading.Lock()  # a start waits for the stop before it
         self._repositories: dict[str, Repository] = {}

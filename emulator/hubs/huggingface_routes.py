@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from urllib.parse import unquote
 
 from emulator.hubs.replies import HubReply, json_reply
 
 API = ["api", "models"]
-RESOLVE_CACHE = ["api", "resolve-cache", "models"]
-_COMMIT = re.compile(r"[0-9a-f]{40}")
 
 
 class Problem(Exception):
@@ -55,15 +52,10 @@ def split(path: str) -> list[str]:
 
 def parse(segments: list[str]) -> HubPath:
     """Parse a path. Raises Problem 404 for an unknown one."""
-    if segments[:3] == RESOLVE_CACHE:
-        for size in (2, 1):  # owner and name, or a name alone
-            name, rest = "/".join(segments[3 : 3 + size]), segments[3 + size :]
-            if rest and _COMMIT.fullmatch(rest[0]):
-                return HubPath(name, "resolve", rest[0], "/".join(rest[1:]))
     in_api = segments[:2] == API
     segments = segments[2:] if in_api else segments
     verbs = {"revision", "tree"} if in_api else {"resolve"}
-    for size in (2, 1):
+    for size in (2, 1):  # owner and name, or a name alone
         name, rest = "/".join(segments[:size]), segments[size:]
         if rest and rest[0] in verbs:
             revision, path = _revision(rest[1:])

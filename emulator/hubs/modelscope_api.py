@@ -1,4 +1,4 @@
-"""The ModelScope hub's HTTP interface, as far as downloads need it: requests in, replies out.
+"""A ModelScope hub on loopback, with the endpoints that downloads need.
 
 - `GET /api/v1/models/{repo}/commits?Ref=`: the commit that a ref names now
 - `GET /api/v1/models/{repo}/repo/files?Revision=[&Root=][&Recursive=]`: files and folders
@@ -6,9 +6,8 @@
 - `GET /openapi/v1/users/me`: whether a token is known
 - `GET /{repo}.git/info/refs?service=git-upload-pack`: the refs, as git tells them
 
-Every JSON answer is an envelope with a code of its own. Two habits of the real hub make clients
-careful and are kept: a listing is cut at 3000 entries without a word, and, where that is switched
-on, a ref that does not exist is answered with the default branch's commit.
+Every JSON response is an envelope with its own code. Like the real hub, it silently truncates a
+listing at 3000 entries and can resolve an unknown ref to the default branch.
 """
 
 from __future__ import annotations
@@ -23,6 +22,7 @@ from urllib.parse import parse_qs, unquote
 
 from emulator.http_server import Request
 from emulator.hubs import git_refs
+from emulator.hubs.hub import Hub
 from emulator.hubs.replies import (
     HubReply,
     Subject,
@@ -31,7 +31,7 @@ from emulator.hubs.replies import (
     redirect_reply,
     text_reply,
 )
-from emulator.hubs.repository import Commit, CommittedFile, Repository
+from emulator.hubs.repository import Commit, Repository
 
 REVISION_NOT_FOUND = 10990101004
 NOT_ACCESSIBLE = 10010205001
@@ -66,29 +66,18 @@ class _Problem(Exception):
         return reply
 
 
-class ModelScopeApi:
-    """Answers requests from repositories and users that it is given.
+class ModelScopeHub(Hub):
+    """A ModelScope hub.
 
-    Args:
-        find_repository: the repository of a name.
-        find_user: the user of a token.
-        offer: the URL on the content host where a file is fetched.
-        default_branch: what HEAD follows.
+    Fault rules select `info` (commits), `tree` (listing), `resolve` (file), `whoami` or `git`.
     """
 
-    def __init__(
-        self,
-        find_repository: Callable[[str], Repository | None],
-        find_user: Callable[[str], str | None],
-        offer: Callable[[CommittedFile], str],
-        default_branch: str,
-        habits: ModelScopeQuirks,
-    ) -> None:
-        self._find_repository = find_repository
-        self._find_user = find_user
-        self._offer = offer
-        self._default_branch = default_branch
-        self._habits = habits
+    default_branch = "master"
+
+    def __init__(self, *, habits: ModelScopeQuirks | None = None, **options: Any) -> None:
+        """`options` are those of `Hub`."""
+        super().__init__(**options)
+        self._habits = habits or ModelScopeQuirks()
 
     def answer(self, request: Request) -> tuple[HubReply, Subject]:
         query = {name: values[0] for name, values in parse_qs(request.query).items()}
@@ -125,14 +114,14 @@ class ModelScopeApi:
         token = _token(request.headers.get("Authorization"))
         if token is None:
             return ""
-        user = self._find_user(token)
+        user = self.find_user(token)
         if user is None:
             raise _Problem(401, LOGIN_REQUIRED, "the token is not valid")
         return user
 
     def _repository(self, name: str, request: Request) -> Repository:
         user = self._user(request)
-        repository = self._find_repository(name)
+        repository = self.find_repository(name)
         closed = repository is not None and (repository.private or repository.gated)
         if repository is None or (closed and user not in repository.readers):
             if closed and not user:
@@ -141,9 +130,9 @@ class ModelScopeApi:
         return repository
 
     def _commit(self, repository: Repository, revision: str) -> Commit:
-        commit = repository.resolve(revision or self._default_branch)
+        commit = repository.resolve(revision or self.default_branch)
         if commit is None and self._habits.unknown_ref_is_default:
-            commit = repository.resolve(self._default_branch)
+            commit = repository.resolve(self.default_branch)
         if commit is None:
             raise _Problem(404, REVISION_NOT_FOUND, "the revision does not exist")
         return commit
@@ -173,7 +162,7 @@ class ModelScopeApi:
         if file is None:
             raise _Problem(404, 404, "the file does not exist")
         if file.lfs:
-            return redirect_reply(302, self._offer(file))
+            return redirect_reply(302, self.offer(file))
         return content_reply(file.content, file.etag, request)
 
     def _me(self, request: Request, query: Mapping[str, str]) -> HubReply:
@@ -186,7 +175,7 @@ class ModelScopeApi:
         if query.get("service") != "git-upload-pack":
             raise _Problem(403, 403, "only git-upload-pack is served")
         repository = self._repository(name, request)
-        return git_refs.advertisement(repository.refs(), f"refs/heads/{self._default_branch}")
+        return git_refs.advertisement(repository.refs(), f"refs/heads/{self.default_branch}")
 
 
 _Action: TypeAlias = Callable[[Request, Mapping[str, str]], HubReply]

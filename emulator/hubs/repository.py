@@ -108,12 +108,7 @@ class Ref:
 class Repository:
     """A model repository, whose branches can be committed to and moved while it is served.
 
-    Args:
-        name: `owner/name`, or a name alone.
-        private: only `readers` know that it exists.
-        gated: everybody sees it, only `readers` may have its files.
-        readers: users, as `HuggingFaceHub.add_token` names them.
-        lfs: which files are kept outside git.
+    `name` is `owner/name` or a bare name; `Hub.add_repository` describes the options.
     """
 
     def __init__(

@@ -11,7 +11,7 @@ from email.utils import format_datetime
 from typing import Any
 
 from emulator.http_server import Request, Response
-from emulator.hubs.faults import Strike
+from emulator.hubs.gate import Gate
 from emulator.hubs.replies import HubReply
 
 _PAGE = (
@@ -41,7 +41,7 @@ class Status(AnyAnswer):
     retry_after: int | str | datetime | None = None
     headers: Sequence[tuple[str, str]] = ()
 
-    def spoil(self, strike: Strike) -> Response:
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [("Content-Type", "text/plain; charset=utf-8"), *self.headers]
         if isinstance(self.retry_after, datetime):
             headers.append(("Retry-After", format_datetime(self.retry_after, usegmt=True)))
@@ -57,7 +57,7 @@ class HtmlPage(AnyAnswer):
     status: int = 200
     body: str = _PAGE
 
-    def spoil(self, strike: Strike) -> Response:
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [("Content-Type", "text/html; charset=utf-8")]
         return Response(self.status, headers, self.body.encode())
 
@@ -69,8 +69,8 @@ class Redirect(AnyAnswer):
     location: str = ""
     status: int = 302
 
-    def spoil(self, strike: Strike) -> Response:
-        return Response(self.status, [("Location", self.location or strike.request.target)])
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+        return Response(self.status, [("Location", self.location or request.target)])
 
 
 @dataclass(frozen=True)
@@ -79,21 +79,9 @@ class Delay(AnyAnswer):
 
     seconds: float | None = None
 
-    def spoil(self, strike: Strike) -> Response:
-        strike.gate.wait(self.seconds)
-        return strike.reply.response()
-
-
-@dataclass(frozen=True)
-class After(AnyAnswer):
-    """The right answer, after something has happened: a branch moved, a token withdrawn."""
-
-    action: Callable[[], object]
-
-    def spoil(self, strike: Strike) -> Response:
-        """Let it happen, then return the answer, which was made before."""
-        self.action()
-        return strike.reply.response()
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+        gate.wait(self.seconds)
+        return reply.response()
 
 
 class IgnoreRange:
@@ -102,8 +90,7 @@ class IgnoreRange:
     def strikes(self, request: Request, reply: HubReply) -> bool:
         return reply.status == 206
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         reply.status, reply.start, reply.length = 200, 0, reply.content.size_bytes
         reply.set_header("Content-Range", "")
         return reply.response()
@@ -121,8 +108,7 @@ class WrongRange(IgnoreRange):
     start_by: int = 0
     total_by: int = 0
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         start, total = reply.start + self.start_by, reply.content.size_bytes + self.total_by
         reply.set_header("Content-Range", f"bytes {start}-{start + reply.length - 1}/{total}")
         return reply.response()
@@ -134,8 +120,7 @@ class Resize(AnyAnswer):
 
     by: int
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         data = b"".join(reply.content.pieces(reply.start, reply.length))
         data = data + bytes(self.by) if self.by > 0 else data[: max(len(data) + self.by, 0)]
         return Response(reply.status, list(reply.headers), data)
@@ -144,8 +129,7 @@ class Resize(AnyAnswer):
 class Gzip(AnyAnswer):
     """The response is gzip-encoded although the client did not accept that."""
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         data = b"".join(reply.content.pieces(reply.start, reply.length))
         headers = [*reply.headers, ("Content-Encoding", "gzip")]
         return Response(reply.status, headers, gzip.compress(data, mtime=0))
@@ -154,8 +138,7 @@ class Gzip(AnyAnswer):
 class Unmeasured(AnyAnswer):
     """The response is chunked, without Content-Length."""
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         pieces = reply.content.pieces(reply.start, reply.length)
         return Response(reply.status, list(reply.headers), pieces)
 
@@ -169,8 +152,7 @@ class Rewrite(AnyAnswer):
     def strikes(self, request: Request, reply: HubReply) -> bool:
         return reply.header("Content-Type").startswith("application/json")
 
-    def spoil(self, strike: Strike) -> Response:
-        reply = strike.reply
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         value = json.loads(b"".join(reply.content.pieces(0, reply.content.size_bytes)))
         data = json.dumps(self.change(value)).encode()
         return Response(reply.status, list(reply.headers), data)
@@ -182,10 +164,10 @@ class NextLink(AnyAnswer):
 
     url: str
 
-    def spoil(self, strike: Strike) -> Response:
+    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         link = self.url if "<" in self.url else f'<{self.url}>; rel="next"'
-        strike.reply.set_header("Link", link)
-        return strike.reply.response()
+        reply.set_header("Link", link)
+        return reply.response()
 
 
 def mask_digests(entries: Any) -> Any:

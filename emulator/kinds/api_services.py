@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from emulator.contracts import Json, condition_of
+from emulator.contracts import Json, condition_of, new_condition
 from emulator.errors import Cause, invalid_value, required
 from emulator.kinds.builtin import Builtin
 from emulator.kinds.columns import AGE, NAME
@@ -19,13 +19,13 @@ class ApiServices(Builtin):
         super().begin(object_)
         if object_.get("spec", {}).get("service"):
             return
-        condition = {
-            "type": "Available",
-            "status": "True",
-            "lastTransitionTime": object_["metadata"]["creationTimestamp"],
-            "reason": "Local",
-            "message": "Local APIServices are always available",
-        }
+        condition = new_condition(
+            "Available",
+            "True",
+            "Local",
+            "Local APIServices are always available",
+            object_["metadata"]["creationTimestamp"],
+        )
         object_["status"] = {"conditions": [condition]}
 
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:

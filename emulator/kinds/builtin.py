@@ -20,9 +20,8 @@ class Profile:
     unconditional_update: bool = True
     returns_deleted: bool = False
     namer: Callable[[str], list[str]] = metadata.subdomain_faults
-    fields: Mapping[str, str] = field(
-        default_factory=dict
-    )  # selectable field -> dotted path; "?" ends a boolean
+    # Selectable field -> dotted path; a final "?" marks a boolean.
+    fields: Mapping[str, str] = field(default_factory=dict)
     status: Json | None = None  # status at creation, where the kind has one
 
 
@@ -54,8 +53,7 @@ class Builtin(Kind):
         if given != (self.resource.api_version, kind):
             raise bad_request(
                 f'{given[1]} in version "{given[0].rpartition("/")[2]}" cannot be handled as a '
-                f"{kind}: "
-                f"no kind {given[1]} is registered at this path"
+                f"{kind}: no kind {given[1]} is registered at this path"
             )
         try:
             cleaned, complaints = typed.decode(self.class_name, body)

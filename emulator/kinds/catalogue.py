@@ -142,10 +142,10 @@ GROUPS: dict[str, tuple[R, ...]] = {
     "rbac.authorization.k8s.io/v1": (
         R("clusterrolebindings", "ClusterRoleBinding", namespaced=False, profile=_RBAC,
           columns=columns.BINDINGS, rules=RoleBindings),
-        R("clusterroles", "ClusterRole", namespaced=False, profile=_RBAC, columns=columns.ROLES),
+        R("clusterroles", "ClusterRole", namespaced=False, profile=_RBAC),
         R("rolebindings", "RoleBinding", profile=_RBAC, columns=columns.BINDINGS,
           rules=RoleBindings),
-        R("roles", "Role", profile=_RBAC, columns=columns.ROLES),
+        R("roles", "Role", profile=_RBAC),
     ),
     "apiextensions.k8s.io/v1": (
         R("customresourcedefinitions", "CustomResourceDefinition", "crd crds", namespaced=False,

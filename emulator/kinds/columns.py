@@ -11,10 +11,9 @@ from emulator.kinds.kind import PrinterColumn
 
 NAME_TEXT = (
     "Name must be unique within a namespace. Is required when creating resources, although some "
-    "resources may allow a "
-    "client to request the generation of an appropriate name automatically. Name is primarily "
-    "intended for creation "
-    "idempotence and configuration definition. Cannot be updated. More info: "
+    "resources may allow a client to request the generation of an appropriate name automatically. "
+    "Name is primarily intended for creation idempotence and configuration definition. Cannot be "
+    "updated. More info: "
     "https://kubernetes.io/docs/concepts/overview/working-with-objects/names#names"
 )
 CREATED_TEXT = (
@@ -173,11 +172,10 @@ def _count(field: str) -> Callable[[Json], int]:
 
 
 DATA_TEXT = (
-    "Data contains the configuration data. Each key must consist of alphanumeric characters, "
-    "'-', '_' or '.'. Values "
-    "with non-UTF-8 byte sequences must use the BinaryData field. The keys stored in Data must "
-    "not overlap with the "
-    "keys in the BinaryData field, this is enforced during validation process."
+    "Data contains the configuration data. Each key must consist of alphanumeric characters, '-', "
+    "'_' or '.'. Values with non-UTF-8 byte sequences must use the BinaryData field. The keys "
+    "stored in Data must not overlap with the keys in the BinaryData field, this is enforced "
+    "during validation process."
 )
 HOLDER_TEXT = (
     "holderIdentity contains the identity of the holder of a current lease. If Coordinated "
@@ -290,7 +288,6 @@ DAEMON_SETS: Sequence[PrinterColumn] = (
     _text("Available", _count("numberAvailable")),
     AGE,
 )
-ROLES: Sequence[PrinterColumn] = (NAME, CREATED_AT)
 BINDINGS: Sequence[PrinterColumn] = (
     NAME,
     _text("Role", lambda one: f"{one['roleRef'].get('kind')}/{one['roleRef'].get('name')}"),

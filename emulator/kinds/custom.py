@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from emulator.contracts import Json, Resource, copied
@@ -18,7 +19,7 @@ from emulator.errors import (
     shown,
 )
 from emulator.kinds import metadata, structural, typed, validation
-from emulator.kinds.columns import CREATED_TEXT, NAME, age
+from emulator.kinds.columns import AGE, NAME, age
 from emulator.kinds.jsonpath import Path
 from emulator.kinds.kind import Admitting, Kind, PrinterColumn
 from emulator.kinds.rules import Rules
@@ -106,8 +107,7 @@ class Custom(Kind):
         if body.get("apiVersion") != resource.api_version:
             error = bad_request(
                 f"the API version in the data ({body.get('apiVersion', '')}) does not match the "
-                f"expected API version "
-                f"({resource.api_version})"
+                f"expected API version ({resource.api_version})"
             )
             unknown = sorted(body.keys() - {"apiVersion", "kind", "metadata"})
             raise ApiError(error.status, warnings=[f'unknown field "{name}"' for name in unknown])
@@ -204,9 +204,8 @@ def missing_kind(resource: Resource, text: str) -> str:
     """Return what the server says of a body without a kind, whose raw text is given."""
     short = f"{text[:30]} ..." if len(text) > 30 else text
     return (
-        f"the object provided is unrecognized (must be of type {resource.kind}): Object 'Kind' "
-        f"is missing in "
-        f"'{text}' ({short})"
+        f"the object provided is unrecognized (must be of type {resource.kind}): Object 'Kind' is "
+        f"missing in '{text}' ({short})"
     )
 
 
@@ -237,14 +236,7 @@ def _scale_faults(object_: Json, path: tuple[str, ...]) -> Iterator[Cause]:
 
 def _columns(declared: list[Json] | None) -> tuple[PrinterColumn, ...]:
     if not declared:
-        created = PrinterColumn(
-            "Age",
-            "date",
-            lambda one, now: age(one["metadata"].get("creationTimestamp"), now),
-            "",
-            CREATED_TEXT,
-        )
-        return (NAME, created)
+        return (NAME, replace(AGE, type="date"))
     return (NAME, *map(_column, declared))
 
 

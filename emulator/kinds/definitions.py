@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from emulator.contracts import Json, copied
+from emulator.contracts import Json, copied, new_condition
 from emulator.errors import Cause, invalid_value, required
 from emulator.kinds import structural, validation
 from emulator.kinds.builtin import Builtin
@@ -67,15 +67,7 @@ def terminate(object_: Json, now: str, reason: str, message: str) -> None:
         and status["conditions"][-1]["reason"] == reason
     ):
         return
-    conditions.append(
-        {
-            "type": "Terminating",
-            "status": "True",
-            "lastTransitionTime": now,
-            "reason": reason,
-            "message": message,
-        }
-    )
+    conditions.append(new_condition("Terminating", "True", reason, message, now))
     status["conditions"] = conditions
 
 

@@ -26,7 +26,6 @@ class UnsupportedPathError(ValueError):
 
 class Path:
     def __init__(self, text: str) -> None:
-        self.text = text
         self._steps: list[Step] = []
         position = 0
         escaped = text.replace("\\.", "\0")
@@ -39,16 +38,11 @@ class Path:
             self._steps.append(_step(found))
             position = found.end()
 
-    def find(self, value: Any) -> list[Any]:
-        """Return everything the path finds in a value, in order."""
+    def first(self, value: Any) -> Any:
+        """Return the first thing the path finds, None when it finds nothing."""
         found = [value]
         for step in self._steps:
             found = [below for one in found for below in step(one)]
-        return found
-
-    def first(self, value: Any) -> Any:
-        """Return the first thing the path finds, None when it finds nothing."""
-        found = self.find(value)
         return found[0] if found else None
 
 
@@ -56,7 +50,7 @@ def _step(found: re.Match[str]) -> Step:
     if found["field"] is not None:
         return _field(found["field"])
     if found["quoted"] is not None:
-        return _field(found["quoted"].replace("\0", "."))
+        return _field(found["quoted"])
     if found["index"] is not None:
         return _index(int(found["index"]))
     if found["all"] is not None:

@@ -30,10 +30,6 @@ class KindRegistry:
         with self._lock:
             return tuple(self._kinds.values())
 
-    def serve(self, kind: Kind) -> None:
-        with self._lock:
-            self._kinds[_key(kind.resource)] = kind
-
     def replace(self, group: str, plural: str, kinds: Iterable[Custom]) -> None:
         """Serve exactly these versions of a CRD."""
         with self._lock:
@@ -43,11 +39,8 @@ class KindRegistry:
             self._kinds.update({_key(kind.resource): kind for kind in kinds})
 
     def kind(self, resource: Resource) -> Kind:
-        """Return the rules of a resource. Raises ApiError 404 when it is no longer served."""
-        found = self._kinds.get(_key(resource))
-        if found is None:
-            raise self.missing(resource.group, resource.version)
-        return found
+        """Return the strategy of a resource. Raises ApiError 404 when it is no longer served."""
+        return self.find(*_key(resource))
 
     def find(self, group: str, version: str, plural: str) -> Kind:
         """Return the rules of a resource by name. Raises ApiError 404, or 501 (`unserved`)."""

@@ -48,8 +48,7 @@ class CsiDrivers(Builtin):
             return []
         return [
             "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to "
-            "true to prevent "
-            "possible logging of tokens in volume attributes"
+            "true to prevent possible logging of tokens in volume attributes"
         ]
 
 

@@ -206,19 +206,8 @@ def _bare(class_name: str) -> str:
 
 
 def _mismatch(value: Any, at: tuple[str, str], go_type: str) -> UndecodableError:
-    match value:
-        case bool():
-            found = "bool"
-        case int():
-            found = "number"
-        case float():
-            found = f"number {value}"
-        case str():
-            found = "string"
-        case list():
-            found = "array"
-        case _:
-            found = "object"
+    names = {bool: "bool", int: "number", float: f"number {value}", str: "string", list: "array"}
+    found = names.get(type(value), "object")
     field = re.sub(r"\[\d+\]", "", at[1])
     return UndecodableError(
         f"json: cannot unmarshal {found} into Go struct field {_bare(at[0])}.{field} of type "

@@ -14,9 +14,7 @@ from emulator.contracts import Json
 from emulator.errors import Cause, duplicate, invalid_value, not_supported, required, type_invalid
 from emulator.kinds.typed import UndecodableError, moment
 
-Path = tuple[
-    str, str
-]  # the field as causes name it, and as sentences name it: relative to what is validated
+Path = tuple[str, str]  # the field of a cause, and the relative one in its message
 
 
 def validate(schema: Json, value: Any, field: str = "") -> list[Cause]:

@@ -11,7 +11,6 @@ import threading
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from emulator import predicates
 from emulator.client import Client
@@ -21,7 +20,6 @@ from emulator.errors import ApiError
 from emulator.events import Recorder
 from emulator.follow import Follower
 from emulator.kubelet.calls import Deadlines, PluginCalls
-from emulator.kubelet.configz import configuration
 from emulator.kubelet.node_objects import NodeDescription, NodeObjects
 from emulator.kubelet.pod_volumes import ObjectVolumes, PodVolumes
 from emulator.kubelet.pods import PodContext, PodWorker, Runtime
@@ -43,7 +41,6 @@ class Machine:
     runtime: Runtime
     pod_network: str  # the first three numbers of its Pods' addresses
     minor: int
-    configuration: dict[str, Any] = field(default_factory=dict)
     deadlines: Deadlines = field(default_factory=Deadlines)
 
 
@@ -117,9 +114,6 @@ class Kubelet:
 
     def flicker(self) -> None:
         self._plugins.flicker()
-
-    def configz(self) -> dict[str, Any]:
-        return configuration(self._machine.configuration)
 
     def _take_over(self, pods: Mapping[str, Json]) -> None:
         """Wait for the plugins and tear down orphaned volumes, before any Pod is handled."""

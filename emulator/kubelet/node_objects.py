@@ -7,7 +7,7 @@ appear in CSINode.spec.drivers, in the Node's annotation and, for their topology
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -137,8 +137,8 @@ class NodeObjects:
             drivers = [d for d in csinode["spec"].get("drivers") or () if d["name"] != driver]
             csinode["spec"]["drivers"] = [*drivers, entry]
 
-        self._change("v1", "Node", annotate)
-        self._change("storage.k8s.io/v1", "CSINode", enter)
+        self._client.modify("v1", "Node", self.name, annotate)
+        self._client.modify("storage.k8s.io/v1", "CSINode", self.name, enter)
 
     def remove_driver(self, driver: str) -> None:
         """Take a driver off the CSINode and the Node's annotation; its labels stay."""
@@ -150,11 +150,8 @@ class NodeObjects:
         def forget(node: Json) -> None:
             _set_node_id(node["metadata"], driver, "")
 
-        self._change("storage.k8s.io/v1", "CSINode", leave)
-        self._change("v1", "Node", forget)
-
-    def _change(self, api_version: str, kind: str, edit: Callable[[Json], None]) -> None:
-        self._client.modify(api_version, kind, self.name, edit)
+        self._client.modify("storage.k8s.io/v1", "CSINode", self.name, leave)
+        self._client.modify("v1", "Node", self.name, forget)
 
     def _new_node(self) -> Json:
         name = self.name
@@ -217,8 +214,7 @@ class NodeObjects:
             ],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": self._facts.kubelet_port}},
             "nodeInfo": {
-                "machineID": "", "systemUUID": "", "bootID": "", "kernelVersion": "",
-                "kubeProxyVersion": "", "operatingSystem": "linux", "architecture": "amd64",
+                 "operatingSystem": "linux", "architecture": "amd64",
                 "osImage": "gpustack-delivery emulator", "containerRuntimeVersion": "emulated://1.0.0",
                 "kubeletVersion": self._facts.version,
             },

@@ -51,10 +51,6 @@ class ObjectVolumes:
         return False
 
 
-def _nobody() -> None:
-    """Hear of a change and do nothing."""
-
-
 class PodVolumes:
     """The volumes of one Pod; `changed` is called when one of them has come or gone."""
 
@@ -67,7 +63,7 @@ class PodVolumes:
         uid: str,
     ) -> None:
         """Recover the volumes that an earlier kubelet left on disk, as uncertain."""
-        self.changed: Callable[[], None] = _nobody
+        self.changed: Callable[[], None] = lambda: None
         self._publisher = publisher
         self._objects = objects
         self._clock = clock

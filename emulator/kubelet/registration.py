@@ -13,13 +13,13 @@ import re
 import stat
 import threading
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from emulator.clock import wait_until
 from emulator.contracts import Clock
-from emulator.errors import ApiError
+from emulator.errors import ApiError, shown
 from emulator.kubelet.calls import CallError, Driver, HungUp, PluginCalls, RegistrationClient
 from emulator.kubelet.folder import FolderWatch
 from emulator.kubelet.node_objects import NodeObjects
@@ -40,7 +40,7 @@ class _Socket:
     identity: tuple[int, int]  # inode and modification time: a socket made anew is another one
     retries: Retries
     driver: str = ""  # the CSI driver that was registered through it
-    settled: bool = field(default=False)
+    settled: bool = False
 
 
 class Plugins:
@@ -171,7 +171,7 @@ class Plugins:
                 f"plugin validation failed with err: validation failed for CSI Driver {info.name} "
                 f"at endpoint {endpoint}: kubernetes.io/csi: ValidatePlugin for CSI driver "
                 f'"{info.name}" failed. None of the versions specified '
-                f"[{' '.join(map(_quoted, info.supported_versions))}] are supported. err={fault}"
+                f"[{' '.join(map(shown, info.supported_versions))}] are supported. err={fault}"
             )
         driver = Driver(self._line, info.name, Path(endpoint))
         with self._changed:
@@ -220,7 +220,3 @@ def _version_fault(versions: list[str]) -> str | None:
         return "could not find any versions"
     (major, *_), highest = max(numbers)
     return None if major == 1 else f"highest supported version reported is {highest}, must be v1.x"
-
-
-def _quoted(text: str) -> str:
-    return f'"{text}"'

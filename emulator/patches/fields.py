@@ -9,32 +9,24 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from typing import Any
 
 from emulator.contracts import Json
+from emulator.errors import shown
 
 Path = tuple[str, ...]
 
 
+@dataclass(slots=True)
 class FieldSet:
     """A set of paths below one point."""
 
-    __slots__ = ("children", "members")
-
-    def __init__(self) -> None:
-        self.members: set[str] = set()
-        self.children: dict[str, FieldSet] = {}
+    members: set[str] = field(default_factory=set)
+    children: dict[str, FieldSet] = field(default_factory=dict)
 
     def __bool__(self) -> bool:
         return bool(self.members or self.children)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, FieldSet) and (self.members, self.children) == (
-            other.members,
-            other.children,
-        )
-
-    __hash__ = None  # type: ignore[assignment]  # grows while it is built
 
     @classmethod
     def from_wire(cls, fields: Json) -> FieldSet:
@@ -82,15 +74,13 @@ class FieldSet:
             yield from self.children[element].paths((*prefix, element))
 
     def union(self, other: FieldSet) -> FieldSet:
-        result = FieldSet()
-        result.members = self.members | other.members
+        result = FieldSet(self.members | other.members)
         for element in self.children.keys() | other.children.keys():
             result.children[element] = self.below(element).union(other.below(element))
         return result
 
     def difference(self, other: FieldSet) -> FieldSet:
-        result = FieldSet()
-        result.members = self.members - other.members
+        result = FieldSet(self.members - other.members)
         for element, child in self.children.items():
             rest = child.difference(other.below(element))
             if rest:
@@ -98,8 +88,7 @@ class FieldSet:
         return result
 
     def intersection(self, other: FieldSet) -> FieldSet:
-        result = FieldSet()
-        result.members = self.members & other.members
+        result = FieldSet(self.members & other.members)
         for element in self.children.keys() & other.children.keys():
             shared = self.children[element].intersection(other.children[element])
             if shared:
@@ -109,8 +98,7 @@ class FieldSet:
     def without(self, path: Path) -> FieldSet:
         """Return the set without a path and without everything below it."""
         head, rest = path[0], path[1:]
-        result = FieldSet()
-        result.members, result.children = set(self.members), dict(self.children)
+        result = FieldSet(set(self.members), dict(self.children))
         if not rest:
             result.members.discard(head)
         child = result.children.pop(head, None)
@@ -137,21 +125,17 @@ def member(name: str) -> str:
 
 def item(keys: Json) -> str:
     """Return the path element of an item in a keyed list."""
-    return "k:" + _compact({name: keys[name] for name in sorted(keys)})
+    return "k:" + shown({name: keys[name] for name in sorted(keys)})
 
 
 def value(content: Any) -> str:
     """Return the path element of an item in a set."""
-    return "v:" + _compact(content)
+    return "v:" + shown(content)
 
 
 def text(path: Path) -> str:
     """Return a path as conflict messages show it: `.spec.items[key="k1"].value`."""
     return "".join(map(_element_text, path))
-
-
-def _compact(content: Any) -> str:
-    return json.dumps(content, separators=(",", ":"), ensure_ascii=False)
 
 
 def _element_text(element: str) -> str:
@@ -160,5 +144,5 @@ def _element_text(element: str) -> str:
         return f".{content}"
     if kind == "k":
         keys = json.loads(content)
-        return "[" + ",".join(f"{name}={_compact(keys[name])}" for name in sorted(keys)) + "]"
+        return "[" + ",".join(f"{name}={shown(keys[name])}" for name in sorted(keys)) + "]"
     return f"[={content}]"

@@ -73,8 +73,6 @@ def _merge_value(target: Any, patch: Any, name: str, parent: str) -> Any:
         if name in builtin.STRATEGIC_SETS:
             held = target if isinstance(target, list) else []
             return [*held, *(item for item in patch if item not in held)]
-        if not any(isinstance(item, dict) for item in patch):
-            return list(patch)
     return _settled(patch)
 
 

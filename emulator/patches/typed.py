@@ -133,9 +133,7 @@ def merge(live: Any, config: Any, shape: MergeShape) -> Any:
         return copied(live)
     form = shape.form(config)
     if config is None and live is not ABSENT and shape.form(live) != LEAF:
-        return copied(
-            live
-        )  # null takes nothing away from a container: only no longer saying a field does
+        return copied(live)  # null does not clear a container; omitting the field does
     if live is ABSENT or shape.form(live) != form or form == LEAF:
         return copied(config)
     return _merge_maps(live, config, shape) if form == MAP else _merge_lists(live, config, shape)

@@ -13,15 +13,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from emulator.access import Security, SecurityOptions
+from emulator.access import Security
 from emulator.admission import AdmissionChain, NodeRestriction, Policies, Webhooks
 from emulator.api import Api
 from emulator.api_server import ApiServer
-from emulator.contracts import Caller, Clock
-from emulator.discovery.handler import Discovery, ServerInfo
+from emulator.contracts import Caller, Clock, Json
+from emulator.discovery.handler import Discovery
 from emulator.http_server import Request, Response
 from emulator.state import State
-from tests.emulator.replay import FOLDER, Hook, Json, Session, SteppingClock
+from tests.emulator.replay import FOLDER, Hook, Session, SteppingClock
 from tests.emulator.rig import DEFINITIONS
 
 VERSION = "1.36.2"
@@ -164,11 +164,11 @@ def secured(
     state = State(clock)
     webhooks = Webhooks(state)
     state.admission = AdmissionChain(NodeRestriction(state.store), Policies(state), webhooks)
-    security = Security(state, SecurityOptions(VERSION))
+    security = Security(state, VERSION)
     api = Api(state)
     try:
         security.install(api)
-        discovery = Discovery(api, ServerInfo(VERSION, ADDRESS), security.signer)
+        discovery = Discovery(api, VERSION, ADDRESS, security.signer)
         server = ApiServer(api, Certified(security), discovery)
         opened = kind(
             api,

@@ -16,8 +16,8 @@ from emulator.api_server import ApiServer
 from emulator.certificates import Authority, server_context
 from emulator.client import Client
 from emulator.clock import ManualClock
-from emulator.contracts import Caller
-from emulator.discovery.handler import Discovery, ServerInfo
+from emulator.contracts import Caller, Json
+from emulator.discovery.handler import Discovery
 from emulator.http_server import Request, Response, Server
 from tests.emulator.access_rig import (
     ADDRESS,
@@ -28,7 +28,7 @@ from tests.emulator.access_rig import (
     secured,
 )
 from tests.emulator.comparison import differences
-from tests.emulator.replay import Hook, Json
+from tests.emulator.replay import Hook
 
 RECORDED_PORT = "19443"
 SERVICES = "/apis/apiregistration.k8s.io/v1/apiservices"
@@ -217,8 +217,9 @@ def aggregated(hosts: tuple[str, ...] = ("agg.default.svc",)) -> Iterator[Aggreg
         stack.callback(opened.backend.server.stop)
         opened.aggregation.start()
         stack.callback(opened.aggregation.stop)
-        info = ServerInfo(VERSION, ADDRESS)
-        discovery = Discovery(opened.api, info, opened.security.signer, opened.aggregation)
+        discovery = Discovery(
+            opened.api, VERSION, ADDRESS, opened.security.signer, opened.aggregation
+        )
         authenticator = Certified(opened.security)
         opened.server = _Reached(opened.api, authenticator, discovery, opened.aggregation)
         opened.rest()

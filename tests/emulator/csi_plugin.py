@@ -17,12 +17,11 @@ from typing import Any
 import grpc
 from google.protobuf.json_format import MessageToDict
 
-from emulator.contracts import Clock
+from emulator.contracts import Clock, Json
 from emulator.mounts import MountTable, NodeKernelMounts
 from emulator.node import Node
 from gpustack_delivery.csi_wire import csi_pb2, pluginregistration_pb2, service_handler
 
-Json = dict[str, Any]
 NAME = "rig.csi.example.io"
 
 

@@ -22,11 +22,10 @@ from typing import Any
 
 from emulator import Cluster
 from emulator.clock import ManualClock
-from emulator.contracts import DeleteOptions
+from emulator.contracts import DeleteOptions, Json
 from emulator.objects import Change
 from tests.emulator.csi_plugin import NAME, Plugin, Script, refuse_in_turn
 
-Json = dict[str, Any]
 _PASSING = frozenset(("ca.crt", "resourceVersion", "managedFields"))
 _NOW = DeleteOptions(grace_period_seconds=0)
 

@@ -12,10 +12,10 @@ from typing import Any
 
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
+from emulator.contracts import Json
 from emulator.node import Node
 from tests.emulator.csi_plugin import NAME, Plugin, Script
 
-Json = dict[str, Any]
 _GOLDEN = Path(__file__).parent / "golden"
 
 

@@ -20,12 +20,12 @@ import yaml
 
 from emulator.api import Api
 from emulator.api_server import ApiServer
+from emulator.contracts import Json
 from emulator.http_server import Headers, Request, Response
 from tests.emulator.comparison import Bindings, differences
 
 FOLDER = Path(__file__).parent
 NOW = 1_767_225_600.0
-Json = dict[str, Any]
 
 
 class SteppingClock:

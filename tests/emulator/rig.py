@@ -10,7 +10,7 @@ from typing import Any
 from emulator.api import Api
 from emulator.api_server import ApiServer
 from emulator.client import Client
-from emulator.contracts import Admission, Attributes, Caller
+from emulator.contracts import Admission, Attributes, Caller, Json
 from emulator.errors import failure
 from emulator.http_server import Request
 from emulator.state import State
@@ -20,7 +20,6 @@ ROOT_CA = "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n"
 MERGE = "application/merge-patch+json"
 WIDGETS = "/apis/rig.example.io/v1/namespaces/{}/widgets"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-Json = dict[str, Any]
 _OPEN = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from emulator import Cluster
+from emulator.client import Client
 from emulator.clock import ManualClock
 from emulator.contracts import Caller, Json
 from emulator.errors import ApiError
@@ -82,7 +83,7 @@ def test_an_apply_that_creates_needs_both_rights(cluster: Cluster) -> None:
     role = {"metadata": {"name": "patcher"}, "rules": [{**MAPS, "verbs": ["patch"]}]}
     cluster.client.create({"apiVersion": RBAC, "kind": "ClusterRole", **role})
     bind(cluster, "patcher", "alice")
-    alice = cluster.client.as_caller(Caller("alice"))
+    alice = Client(cluster.api, Caller("alice"))
     with pytest.raises(ApiError, match='"alice" cannot create resource "configmaps"'):
         alice.apply(config_map("c"))
     cluster.client.create(config_map("c"))

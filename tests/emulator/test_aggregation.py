@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from emulator.clock import ManualClock
+from emulator.contracts import Json
 from emulator.http_server import Request, Response
 from tests.emulator.access_rig import certificate
 from tests.emulator.aggregation_rig import (
@@ -19,7 +20,6 @@ from tests.emulator.aggregation_rig import (
     aggregated,
     answered,
 )
-from tests.emulator.replay import Json
 from tests.emulator.rig import DEFINITIONS, definition
 
 NAME = "v1.agg.example.io"

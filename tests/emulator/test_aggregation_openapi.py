@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.http_server import Request, Response
 from tests.emulator.access_rig import certificate
 from tests.emulator.aggregation_rig import ROOT, SERVICES, AggregatedSession, aggregated, answered
-from tests.emulator.replay import Json
 
 KEY = "apis/agg.example.io/v1"
 ENTRY = {"serverRelativeURL": f"/openapi/v3/{KEY}?hash=AB"}

@@ -8,19 +8,16 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from emulator import Cluster
 from emulator.clock import ManualClock
-from emulator.contracts import ListOptions, Target
+from emulator.contracts import Json, ListOptions, Target
 from emulator.errors import ApiError
 from emulator.faults import Refuse
 from emulator.gpu import GPU_LABELS, GPU_RESOURCES
 from emulator.node import NodeOptions
-
-Json = dict[str, Any]
 
 
 def test_everything_goes_with_stop() -> None:

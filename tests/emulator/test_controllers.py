@@ -74,7 +74,7 @@ def test_a_definition_that_is_gone_is_not_served_again(
     api_version, kind, name = "apiextensions.k8s.io/v1", "CustomResourceDefinition", "gones"
     client.create(definition(name, "Gone"))
     held = client.get(api_version, kind, f"{name}.rig.example.io")
-    serve, late = DefinitionController._serve, [True]
+    serve, late = DefinitionController.serve, [True]
 
     def serve_late(self: DefinitionController, found: str) -> None:
         if late:
@@ -84,7 +84,7 @@ def test_a_definition_that_is_gone_is_not_served_again(
             client.api.settle()
         serve(self, found)
 
-    monkeypatch.setattr(DefinitionController, "_serve", serve_late)
+    monkeypatch.setattr(DefinitionController, "serve", serve_late)
     if write == "update":
         client.update({**held, "metadata": {**held["metadata"], "labels": {"a": "b"}}})
     else:

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.discovery.lists import version_rank
 from emulator.http_server import Response
 from tests.emulator.access_rig import ADMIN, SecuredSession, secured
-from tests.emulator.replay import Json, exchanges
+from tests.emulator.replay import exchanges
 
 RECORDED = {exchange["name"]: exchange for exchange in exchanges("01-discovery")}
 AGGREGATED = "application/json;g=apidiscovery.k8s.io;v={};as=APIGroupDiscoveryList"

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
 from emulator import Cluster
 from emulator.clock import ManualClock
+from emulator.contracts import Json
 from emulator.events import Recorder
 
-Json = dict[str, Any]
 POD: Json = {
     "apiVersion": "v1",
     "kind": "Pod",

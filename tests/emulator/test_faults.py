@@ -5,13 +5,12 @@ from __future__ import annotations
 import http.client
 import threading
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
 from emulator import Cluster
 from emulator.clock import ManualClock
-from emulator.contracts import DeleteOptions
+from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from emulator.faults import Conflict, Delay, Gone, Hangup, Refuse, Silence
 from tests.emulator.csi_plugin import NAME
@@ -19,7 +18,6 @@ from tests.emulator.http_client import HttpClient, event
 from tests.emulator.kubelet_world import world
 from tests.emulator.webhook_rig import recorded_hook
 
-Json = dict[str, Any]
 MAPS = "/api/v1/namespaces/default/configmaps"
 WATCH = f"{MAPS}?watch=true"
 MERGE = "application/merge-patch+json"

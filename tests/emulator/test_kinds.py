@@ -9,12 +9,12 @@ import pytest
 
 from emulator.api import Api
 from emulator.client import Client
+from emulator.contracts import Json
 from emulator.errors import ApiError
 from emulator.state import State
 from tests.emulator.replay import SteppingClock
 from tests.emulator.rig import definition
 
-Json = dict[str, Any]
 TOKEN_MOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import threading
-from typing import Any
 
 import pytest
 
 from emulator.clock import ManualClock
-from emulator.contracts import DeleteOptions
+from emulator.contracts import DeleteOptions, Json
 from tests.emulator.csi_plugin import Script
 from tests.emulator.kubelet_world import World, anonymous, recorded, world
 
-Json = dict[str, Any]
 FILE = "33-csi-other-failures"
 
 

@@ -12,11 +12,11 @@ from urllib.error import HTTPError
 import pytest
 
 from emulator import Cluster
+from emulator.contracts import Json
 from emulator.kubelet.pods import EXIT_CODE, RUN_SECONDS
 from emulator.node import NodeOptions
 from tests.emulator.kubelet_world import World, anonymous, recorded, world
 
-Json = dict[str, Any]
 FILE = "35-kubelet-node-objects"
 
 

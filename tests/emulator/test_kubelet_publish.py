@@ -6,15 +6,14 @@ import errno
 import json
 import stat
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.kubelet.publishing import VolumePath, attachment_id
 from tests.emulator.csi_plugin import Call, Script
 from tests.emulator.kubelet_world import World, anonymous, recorded, world
 
-Json = dict[str, Any]
 FILE = "31-csi-publish-unpublish"
 
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
+from emulator.contracts import Json
 from emulator.kubelet.registration import _version_fault
 from tests.emulator.csi_plugin import NAME, Call, Refuse, Script, refuse_in_turn
 from tests.emulator.kubelet_world import anonymous, recorded, world
 
-Json = dict[str, Any]
 FILE = "30-csi-plugin-registration"
 
 

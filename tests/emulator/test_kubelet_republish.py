@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import base64
 import json
-from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from tests.emulator.csi_plugin import Script, refuse_in_turn
 from tests.emulator.kubelet_world import World, anonymous, recorded, world
 
-Json = dict[str, Any]
 FILE = "34-csi-requires-republish-and-tokens"
 TOKENS = "csi.storage.k8s.io/serviceAccount.tokens"
 REQUESTS = [{"audience": ""}, {"audience": "rig", "expirationSeconds": 600}]

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-from emulator.contracts import Attributes
+from emulator.contracts import Attributes, Json
 from emulator.errors import failure
 from tests.emulator.csi_plugin import Refuse, Script
 from tests.emulator.kubelet_world import world
-
-Json = dict[str, Any]
 
 
 def test_an_unpublish_that_leaves_the_mount_is_not_believed() -> None:

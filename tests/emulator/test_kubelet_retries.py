@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from itertools import pairwise
-from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from tests.emulator.csi_plugin import Refuse, Script, refuse_in_turn
 from tests.emulator.kubelet_world import World, anonymous, recorded, world
 
-Json = dict[str, Any]
 FILE = "32-csi-publish-retry-cadence"
 CODES = (
     "ABORTED", "UNAVAILABLE", "PERMISSION_DENIED", "FAILED_PRECONDITION", "INVALID_ARGUMENT",

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from emulator.contracts import Json
 from emulator.node import Node
 from tests.emulator.csi_plugin import Plugin, Script
 from tests.emulator.kubelet_world import World, anonymous, recorded, world
 
-Json = dict[str, Any]
 FILE = "41-node-lost"
 TOLERATES_20 = {
     "key": "node.kubernetes.io/unreachable",

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from tests.emulator.access_rig import SecuredSession, certificate, secured
-from tests.emulator.replay import Json
 
 GROUP = "/apis/admissionregistration.k8s.io/v1"
 MAPS = "/api/v1/namespaces/t1/configmaps"

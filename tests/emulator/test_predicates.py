@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.predicates import (
     quantity,
     requests,
@@ -14,8 +15,6 @@ from emulator.predicates import (
     toleration,
     why_not,
 )
-
-Json = dict[str, Any]
 
 
 def node(

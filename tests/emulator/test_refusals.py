@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from tests.emulator.access_rig import SecuredSession, certificate, secured
-from tests.emulator.replay import Json, exchanges
+from tests.emulator.replay import exchanges
 
 PODS = "/api/v1/namespaces/t1/pods"
 POD = f"{PODS}/p"

@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from tests.emulator.access_rig import SecuredSession, allow_agent, as_token, core, pod, secured
-from tests.emulator.replay import Hook, Json, Session, cases
+from tests.emulator.replay import Hook, Session, cases
 
 ERRORS, TOKENS, NODES = (
     "11-errors-authz", "20-tokens-and-reviews", "21-node-authorizer-and-noderestriction",

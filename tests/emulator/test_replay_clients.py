@@ -12,9 +12,10 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.http_server import Response
 from tests.emulator.access_rig import ADMIN, SecuredSession, secured
-from tests.emulator.replay import Json, cases, exchanges
+from tests.emulator.replay import cases, exchanges
 from tests.emulator.rig import WIDGETS, widget
 from tests.emulator.test_k8s_wire import TOKEN_REQUEST, WHO_AM_I, can_i
 from tests.emulator.test_replay_discovery import unless_changed

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from tests.emulator.access_rig import ADMIN, secured
-from tests.emulator.replay import Json, Session, cases, exchanges
+from tests.emulator.replay import Session, cases, exchanges
 from tests.emulator.rig import DEFINITIONS
 
 RECORDING = "01-discovery"

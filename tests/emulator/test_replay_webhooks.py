@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.http_server import Response
 from tests.emulator.access_rig import SecuredSession, allow_agent, core, pod, secured
 from tests.emulator.comparison import differences
-from tests.emulator.replay import Hook, Json, Session, cases, exchanges
+from tests.emulator.replay import Hook, Session, cases, exchanges
 from tests.emulator.webhook_rig import RecordedHook, recorded_hook
 
 REQUESTS, OUTCOMES = "22-admission-review-requests", "23-webhook-outcomes"

@@ -9,9 +9,8 @@ import pytest
 
 from emulator import Cluster
 from emulator.clock import ManualClock
+from emulator.contracts import Json
 from emulator.node import NodeOptions
-
-Json = dict[str, Any]
 
 
 @pytest.fixture

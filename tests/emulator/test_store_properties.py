@@ -11,12 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from emulator.api import Api
-from emulator.contracts import ADMIN, ListOptions, Target
+from emulator.contracts import ADMIN, Json, ListOptions, Target
 from emulator.errors import ApiError
 from emulator.state import State
 from tests.emulator.replay import SteppingClock
 
-Json = dict[str, Any]
 Step = tuple[str, str, str, str]  # what, namespace, name, label
 
 NAMESPACES = ("default", "kube-public")

@@ -14,7 +14,7 @@ from huggingface_hub.utils.tqdm import disable_progress_bars
 
 from emulator.certificates import Authority
 from emulator.clock import ManualClock
-from emulator.hubs import HuggingFaceHub, Options, Reset
+from emulator.hubs import HuggingFaceHub, Reset
 
 FILES = {
     "config.json": b'{"model_type": "tiny"}\n',
@@ -59,15 +59,12 @@ def write(folder: Path, files: dict[str, bytes]) -> Path:
     return folder
 
 
-@pytest.mark.parametrize("options", [Options(), Options(page_entries=3, relative_redirects=True)])
-def test_snapshot_has_the_same_bytes(clock: ManualClock, tmp_path: Path, options: Options) -> None:
-    """A folder served and downloaded again is the same, whatever the pages and redirects."""
-    source = write(tmp_path / "source", FILES)
-    with HuggingFaceHub(clock=clock, options=options) as hub:
-        hub.add_repository("org/model", source)
-        snapshot = huggingface_hub.snapshot_download(
-            "org/model", endpoint=hub.url, cache_dir=tmp_path / "cache", token=False
-        )
+def test_snapshot_has_the_same_bytes(hub: HuggingFaceHub, tmp_path: Path) -> None:
+    """A served folder is downloaded unchanged."""
+    hub.add_repository("org/model", write(tmp_path / "source", FILES))
+    snapshot = huggingface_hub.snapshot_download(
+        "org/model", endpoint=hub.url, cache_dir=tmp_path / "cache", token=False
+    )
     assert contents(Path(snapshot)) == FILES
 
 
@@ -127,6 +124,7 @@ def test_library_understands_the_listing(hub: HuggingFaceHub) -> None:
     repository = hub.add_repository("org/model", FILES)
     commit = repository.resolve("main")
     assert commit is not None
+    hub.page_entries = 3
     api = HfApi(endpoint=hub.url, token=False)
     for expand in (False, True):
         listing = list(api.list_repo_tree("org/model", recursive=True, expand=expand))
