@@ -21,8 +21,8 @@ from emulator.contracts import Caller, Clock, Json
 from emulator.discovery.handler import Discovery
 from emulator.http_server import Request, Response
 from emulator.state import State
-from tests.emulator.replay import FOLDER, Hook, Session, SteppingClock
-from tests.emulator.rig import DEFINITIONS
+from tests.emulator.replay import Hook, Session, SteppingClock
+from tests.emulator.rig import create_recorded_objects
 
 VERSION = "1.36.2"
 ADDRESS = "192.0.2.2:6443"
@@ -74,15 +74,6 @@ class SecuredSession(Session):
     _kind_alone: bool = False  # the recording kept nothing but the kind of an answer
     _no_body: bool = False
 
-    def make(self, method: str, path: str, body: Any = None, content_type: str = "") -> Json:
-        """Send one request as the admin; it has to succeed."""
-        headers = dict(ADMIN) | ({"Content-Type": content_type} if content_type else {})
-        response = self.send(method, path, body, headers)
-        assert isinstance(response.body, bytes)
-        assert response.status < 300, response.body
-        found: Json = json.loads(response.body)
-        return found
-
     def send(
         self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None
     ) -> Response:
@@ -110,7 +101,7 @@ class SecuredSession(Session):
         return json.loads(text)
 
     def _expected(self, recorded: Json) -> Json:
-        found: Json = _opened(super()._expected(recorded))
+        found: Json = normalized(super()._expected(recorded))
         return found
 
     def _received(self, response: Response) -> Json:
@@ -125,7 +116,7 @@ class SecuredSession(Session):
         text = json.dumps(received)
         for placeholder, known in self.tokens.items():
             text = text.replace(known, placeholder)
-        found: Json = _opened(json.loads(text))
+        found: Json = normalized(json.loads(text))
         return found
 
 
@@ -135,15 +126,15 @@ def _issued(body: Any) -> str:
     return token if isinstance(token, str) and _JWT.match(token) else ""
 
 
-def _opened(value: Any) -> Any:
+def normalized(value: Any) -> Any:
     """Normalize key ids, credential ids and the order of rules for comparison."""
     if isinstance(value, dict):
-        opened = {name: _KEY_IDS.get(name) or _opened(held) for name, held in value.items()}
+        opened = {name: _KEY_IDS.get(name) or normalized(held) for name, held in value.items()}
         for name in opened.keys() & {"resourceRules", "nonResourceRules"}:
             opened[name] = sorted(opened[name], key=_sorted_text)
         return opened
     if isinstance(value, list):
-        return [_opened(held) for held in value]
+        return [normalized(held) for held in value]
     if isinstance(value, str) and value.startswith("JTI="):
         return {"JTI": value.removeprefix("JTI=")}
     if isinstance(value, str) and value.startswith("X509SHA256="):
@@ -179,10 +170,7 @@ def secured(
             clock=clock,
             **more,
         )
-        for name in ("t1", "t2"):
-            opened.make("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
-        crd = json.loads((FOLDER / "golden" / "widgets.json").read_text("utf-8"))
-        opened.make("POST", DEFINITIONS, crd)
+        create_recorded_objects(opened)
         yield opened
     finally:
         api.close()
@@ -226,3 +214,12 @@ def as_token(placeholder: str) -> Callable[[Session], None]:
         opened.carry(opened.tokens[placeholder])
 
     return before
+
+
+def act_as_agent(opened: SecuredSession) -> None:
+    """Create the recordings' service account and its Pod, and use that Pod's token."""
+    core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
+    core(opened, "nodes", {"metadata": {"name": "node-a"}}, namespace="")
+    core(opened, "pods", pod("agent-a", "agent", "node-a"))
+    allow_agent(opened)
+    opened.carry(opened.security.account_token("t1", "agent", pod="agent-a"))

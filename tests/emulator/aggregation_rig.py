@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
@@ -25,6 +24,7 @@ from tests.emulator.access_rig import (
     VERSION,
     Certified,
     SecuredSession,
+    normalized,
     secured,
 )
 from tests.emulator.comparison import differences
@@ -107,7 +107,6 @@ class AggregatedSession(SecuredSession):
     aggregation: Aggregation = field(init=False)
     backend: Backend = field(init=False)
     stranger: Authority = field(default_factory=lambda: Authority("stranger"))
-    gate: threading.Condition = field(default_factory=threading.Condition)  # for streams
     _audits: list[str] = field(default_factory=list)
 
     def rest(self) -> None:
@@ -151,7 +150,7 @@ class AggregatedSession(SecuredSession):
         seen = [self._as_recorded(_shown(one)) for one in self.backend.requests]
         if [one["headers"]["Audit-Id"] for one in seen] != self._audits:
             found.append("the audit ids of the request and of its answer differ")
-        return found + differences(_opened(recorded), _opened(seen), self.bindings)
+        return found + differences(normalized(recorded), normalized(seen), self.bindings)
 
     def _body(self, request: Json) -> Any:
         body = super()._body(request)
@@ -184,19 +183,6 @@ def _shown(request: Request) -> Json:
         headers[name] = values[0] if len(values) == 1 else values
     headers.pop(CERTIFICATE, None)  # stands for what TLS would have found
     return {"method": request.method, "path": request.path, "headers": headers}
-
-
-def _opened(value: Any) -> Any:
-    """Compare the uid in a token's id as the uid it is, and of a certificate's id the kind."""
-    if isinstance(value, dict):
-        return {name: _opened(held) for name, held in value.items()}
-    if isinstance(value, list):
-        return [_opened(held) for held in value]
-    if isinstance(value, str) and value.startswith("JTI="):
-        return {"JTI": value.removeprefix("JTI=")}
-    if isinstance(value, str) and value.startswith("X509SHA256="):
-        return "X509SHA256"
-    return value
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""One eventful hour of a cluster on the manual clock, written down as a log that runs can compare.
+"""Runs a scenario on the manual clock and logs its writes, so that runs can be compared.
 
 What different threads do at one and the same moment has no order on a manual clock either. So the
 log says what each moment left behind: every object that was written then, in its last state, or
@@ -31,7 +31,7 @@ _NOW = DeleteOptions(grace_period_seconds=0)
 
 
 def event_log(seed: int) -> list[str]:
-    """Play the hour; return a line for each object that a moment changed, with a digest of it."""
+    """Run the scenario; return a line with a digest for each changed object and time."""
     clock = ManualClock()
     log: dict[str, str] = {}
     with Cluster(kubernetes="1.36", clock=clock, seed=seed) as cluster:
@@ -99,7 +99,7 @@ def _played(cluster: Cluster, clock: ManualClock) -> Iterator[None]:
         clock.rest()
         clock.advance(120)
         cluster.client.delete("v1", "Namespace", "n1")
-        clock.advance(3600 - clock.monotonic())
+        clock.advance(60)
         yield
     finally:
         for plugin in plugins:

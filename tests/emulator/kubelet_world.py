@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.contracts import Json
 from emulator.node import Node
-from tests.emulator.csi_plugin import NAME, Plugin, Script
-
-_GOLDEN = Path(__file__).parent / "golden"
+from tests.emulator.csi_plugin import NAME, Call, Plugin, Script
+from tests.emulator.replay import exchanges
 
 
 def recorded(file: str, name: str) -> Json:
     """Return one exchange of a recording."""
-    exchanges = json.loads((_GOLDEN / f"{file}.json").read_text("utf-8"))["exchanges"]
-    return next(exchange for exchange in exchanges if exchange["name"] == name)
+    return next(exchange for exchange in exchanges(file) if exchange["name"] == name)
 
 
 @dataclass
@@ -83,12 +79,16 @@ class World:
         assert self.cluster.settle()
         return created
 
-    def pod(self, name: str) -> Json | None:
-        """Return a Pod as it is now, None when it is gone."""
-        found = self.cluster.client.list(
-            "v1", "Pod", namespace="n1", fields=f"metadata.name={name}"
-        )
-        return found[0] if found else None
+    def pod(self, name: str) -> Json:
+        return self.cluster.client.get("v1", "Pod", name, namespace="n1")
+
+    def has_pod(self, name: str) -> bool:
+        return self.cluster.api.store.get(("", "pods"), "n1", name) is not None
+
+    def call_times(self, method: str) -> list[float]:
+        """Return when a method was called, counted from its first call."""
+        calls = self.plugin.named(method)
+        return [call.at - calls[0].at for call in calls]
 
     def delete_pod(self, name: str) -> None:
         """Delete a Pod and settle."""
@@ -164,3 +164,39 @@ def anonymous(value: Any) -> Any:
     value = re.sub(r"^.*?/kubelet/", "/kubelet/", value)
     value = re.sub(r"<uid-\d+>|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "<uid>", value)
     return re.sub(r"[0-9a-f]{64}", "<hash>", value)
+
+
+def calls_made(made: list[Call]) -> list[Json]:
+    """Return calls in the recording's form, without times."""
+    listed = []
+    for call in made:
+        one: Json = {
+            "call": call.method,
+            "deadline": min((1, 5, 120), key=lambda s: abs(s - call.seconds_left)),
+            "request": call.request,
+        }
+        if "target_path" in call.request:
+            one["onDiskAtCall"] = call.disk
+        listed.append(anonymous(one))
+    return listed
+
+
+def calls_recorded(exchange: Json, key: str = "calls") -> list[Json]:
+    """Return a recording's calls in the same form."""
+    listed = []
+    for call in exchange[key]:
+        if "call" not in call:
+            continue
+        one = {
+            "call": call["call"].rpartition("/")[2],
+            "deadline": round(call["deadline"]),
+            "request": call["request"],
+        }
+        if "onDiskAtCall" in call:
+            one["onDiskAtCall"] = call["onDiskAtCall"]
+        listed.append(anonymous(one))
+    return listed
+
+
+def event_summaries(events: list[Json]) -> list[tuple[str, str, int]]:
+    return [(event["reason"], event["message"], event["count"]) for event in events]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -94,6 +94,15 @@ def cases(recording: str) -> list[Any]:
     return parameters
 
 
+def all_cases(recordings: Iterable[str]) -> list[Any]:
+    """Return the `cases` of several recordings as (recording, name) parameters."""
+    return [
+        pytest.param(recording, *case.values, marks=case.marks, id=f"{recording} {case.id}")
+        for recording in recordings
+        for case in cases(recording)
+    ]
+
+
 @dataclass
 class Session:
     """One recording being played on one server."""
@@ -101,9 +110,7 @@ class Session:
     api: Api
     server: ApiServer
     bindings: Bindings = field(default_factory=lambda: Bindings(NOW))
-    callers: Mapping[str, Mapping[str, str]] = field(
-        default_factory=dict
-    )  # recorded name -> headers
+    callers: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # name -> headers
     found: dict[str, list[str]] = field(default_factory=dict)
 
     def send(
@@ -111,15 +118,9 @@ class Session:
     ) -> Response:
         """Send one request of our own, as the recording's clients do."""
         path, _, query = path.partition("?")
-        raw = (
-            b""
-            if body is None
-            else body
-            if isinstance(body, bytes)
-            else body.encode()
-            if isinstance(body, str)
-            else json.dumps(body).encode()
-        )
+        if not isinstance(body, bytes | str | None):
+            body = json.dumps(body)
+        raw = body.encode() if isinstance(body, str) else body or b""
         sent = dict(headers or {})
         if raw:
             sent.setdefault("Content-Type", "application/json")
@@ -129,9 +130,9 @@ class Session:
         )
 
     def make(self, method: str, path: str, body: Any = None, content_type: str = "") -> Json:
-        """Send one request that has to succeed, and return its body."""
+        """Send one request as the admin, assert success, and return its body."""
         headers = {"Content-Type": content_type} if content_type else {}
-        response = self.send(method, path, body, headers)
+        response = self.send(method, path, body, {**self.callers.get("", {}), **headers})
         assert isinstance(response.body, bytes)
         assert response.status < 300, response.body
         found: Json = json.loads(response.body)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -44,14 +43,17 @@ def session(*, controllers: bool = False) -> Iterator[Session]:
     )
     try:
         opened = Session(api, ApiServer(api, Everybody()))
-        for name in ("t1", "t2"):
-            opened.make("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
-        opened.make(
-            "POST", DEFINITIONS, json.loads((FOLDER / "golden" / "widgets.json").read_text("utf-8"))
-        )
+        create_recorded_objects(opened)
         yield opened
     finally:
         api.close()
+
+
+def create_recorded_objects(opened: Session) -> None:
+    """Create the namespaces and the CRD that all recordings assume."""
+    for name in ("t1", "t2"):
+        opened.make("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+    opened.make("POST", DEFINITIONS, (FOLDER / "golden" / "widgets.json").read_bytes())
 
 
 def definition(plural: str, kind: str, *, status: bool = True) -> dict[str, Any]:

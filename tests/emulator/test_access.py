@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -18,12 +17,6 @@ from tests.emulator.webhook_rig import recorded_hook
 
 RBAC = "rbac.authorization.k8s.io/v1"
 MAPS = {"apiGroups": [""], "resources": ["configmaps"]}
-
-
-@pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    with Cluster(clock=ManualClock()) as started:
-        yield started
 
 
 def bind(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -11,7 +12,7 @@ import pytest
 from emulator.clock import ManualClock
 from emulator.contracts import Json
 from emulator.http_server import Request, Response
-from tests.emulator.access_rig import certificate
+from tests.emulator.access_rig import ADMIN
 from tests.emulator.aggregation_rig import (
     RESOURCES,
     ROOT,
@@ -46,9 +47,7 @@ def _condition(opened: AggregatedSession) -> tuple[str, str, str]:
 
 
 def _get(opened: AggregatedSession, path: str, accept: str = "application/json") -> Json:
-    response = opened.send(
-        "GET", path, headers=certificate("admin", "system:masters") | {"Accept": accept}
-    )
+    response = opened.send("GET", path, headers=ADMIN | {"Accept": accept})
     assert response.status == 200, response.body
     assert isinstance(response.body, bytes)
     found: Json = json.loads(response.body)
@@ -56,7 +55,7 @@ def _get(opened: AggregatedSession, path: str, accept: str = "application/json")
 
 
 def _status_of(opened: AggregatedSession, method: str, path: str) -> int:
-    return opened.send(method, path, headers=certificate("admin", "system:masters")).status
+    return opened.send(method, path, headers=ADMIN).status
 
 
 def _advance(opened: AggregatedSession, seconds: float) -> None:
@@ -164,12 +163,12 @@ def _discovered(opened: AggregatedSession) -> Json:
 
 
 class _Endless:
-    """A stream that sends one line and then waits until it is closed."""
+    """A stream that sends one line and then blocks until it is closed."""
 
-    def __init__(self, session: AggregatedSession) -> None:
+    def __init__(self) -> None:
         self._lines = [b'{"type": "ADDED"}\n']
-        self._session = session
-        self.closed = False
+        self.closed = threading.Event()
+        self.close = self.closed.set
 
     def __iter__(self) -> _Endless:
         return self
@@ -177,21 +176,14 @@ class _Endless:
     def __next__(self) -> bytes:
         if self._lines:
             return self._lines.pop()
-        with self._session.gate:
-            while not self.closed:
-                self._session.gate.wait()
+        self.closed.wait()
         raise StopIteration
-
-    def close(self) -> None:
-        with self._session.gate:
-            self.closed = True
-            self._session.gate.notify_all()
 
 
 def test_a_watch_streams_and_ends_with_its_client(opened: AggregatedSession) -> None:
     """An event comes through while the watch is open; closing it here ends it there."""
     opened.serve()
-    stream = _Endless(opened)
+    stream = _Endless()
 
     def answer(request: Request) -> Response | None:
         if "watch=true" not in request.query:
@@ -199,17 +191,14 @@ def test_a_watch_streams_and_ends_with_its_client(opened: AggregatedSession) -> 
         return Response(200, [("Content-Type", "application/json")], stream, live=True)
 
     opened.backend.answer = answer
-    response = opened.send(
-        "GET", f"{GIZMOS}?watch=true", headers=certificate("admin", "system:masters")
-    )
+    response = opened.send("GET", f"{GIZMOS}?watch=true", headers=ADMIN)
     body: Any = response.body
     assert response.live
     assert next(body) == b'{"type": "ADDED"}\n'
     body.close()
     with pytest.raises(StopIteration):
         next(body)
-    with opened.gate:
-        assert opened.gate.wait_for(lambda: stream.closed, timeout=30)
+    assert stream.closed.wait(30)
 
 
 def test_definitions_bring_and_take_their_apiservices(opened: AggregatedSession) -> None:
@@ -242,7 +231,7 @@ def test_an_apiservice_that_cannot_be(opened: AggregatedSession, change: Json, c
     """A wrong APIService is refused with its field."""
     document = opened.service()
     document["spec"] |= change
-    response = opened.send("POST", SERVICES, document, certificate("admin", "system:masters"))
+    response = opened.send("POST", SERVICES, document, ADMIN)
     assert response.status == 422
     assert isinstance(response.body, bytes)
     assert cause in json.loads(response.body)["message"]

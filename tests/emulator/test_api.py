@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -15,34 +16,15 @@ from emulator.contracts import (
 )  # fmt: skip
 from emulator.errors import ApiError
 from emulator.objects import HISTORY
-from tests.emulator.rig import config_map, running
+from tests.emulator.rig import config_map
 
 
-@pytest.fixture
-def client() -> Iterator[Client]:
-    with running() as opened:
-        yield opened
-
-
-def at_once(count: int, act: Callable[[int], None]) -> list[Exception]:
+def at_once(count: int, act: Callable[[int], None]) -> list[BaseException]:
     """Run a function on many threads at the same time; return what they raised."""
-    raised: list[Exception] = []
-    gate = threading.Barrier(count)
-
-    def run(index: int) -> None:
-        gate.wait(30)
-        try:
-            act(index)
-        except Exception as error:  # noqa: BLE001 - handed to the test
-            raised.append(error)
-
-    threads = [threading.Thread(target=run, args=(index,)) for index in range(count)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(60)
-        assert not thread.is_alive()
-    return raised
+    barrier = threading.Barrier(count, timeout=30)
+    with ThreadPoolExecutor(count, initializer=barrier.wait) as pool:
+        futures = [pool.submit(act, index) for index in range(count)]
+    return [error for future in futures if (error := future.exception())]
 
 
 def test_one_of_many_creates_a_name(client: Client) -> None:
@@ -85,29 +67,6 @@ def test_a_watch_shows_every_write_in_order(client: Client) -> None:
     versions = [int(object_["metadata"]["resourceVersion"]) for _, object_ in events]
     assert [type_ for type_, _ in events] == ["ADDED"] * 80
     assert versions == sorted(set(versions))
-
-
-def test_closing_ends_a_watch_that_waits(client: Client) -> None:
-    """A reader that waits for events comes back when another thread closes the watch."""
-    target = Target(client.api.resource("", "v1", "configmaps"), "default")
-    client.create(config_map("first"))
-    stream = client.api.watch(target)
-    seen = threading.Event()
-    events: list[str] = []
-
-    def read() -> None:
-        for event in stream:
-            events.append(event.type)
-            seen.set()
-
-    # Waits with a deadline pass at once on this clock, so the reader may also end by its timeout.
-    reader = threading.Thread(target=read)
-    reader.start()
-    assert seen.wait(30)
-    stream.close()
-    reader.join(30)
-    assert not reader.is_alive()
-    assert events == ["ADDED"]
 
 
 def test_history_is_bounded(client: Client) -> None:

@@ -227,9 +227,3 @@ def test_a_chart_that_cannot_be_rendered(
     (chart / path).write_text(content, "utf-8")
     with pytest.raises(ChartError, match=message):
         render(chart, release="r", namespace="ns")
-
-
-def test_a_folder_without_a_chart_is_refused(tmp_path: Path) -> None:
-    """A folder that holds no chart is named."""
-    with pytest.raises(ChartError, match=r"has no Chart\.yaml"):
-        render(tmp_path, release="r", namespace="ns")

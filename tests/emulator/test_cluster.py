@@ -16,8 +16,6 @@ from emulator.clock import ManualClock
 from emulator.contracts import Json, ListOptions, Target
 from emulator.errors import ApiError
 from emulator.faults import Refuse
-from emulator.gpu import GPU_LABELS, GPU_RESOURCES
-from emulator.node import NodeOptions
 
 
 def test_everything_goes_with_stop() -> None:
@@ -138,17 +136,6 @@ def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
             for obj in cluster.client.list("v1", "ConfigMap", namespace="late")
         ]
         assert "c" in listed
-
-
-def test_gpu_nodes() -> None:
-    """Labels are put on by the administrator, and resources are the node's own."""
-    with Cluster() as cluster:
-        cluster.add_node(
-            "gpu", labels=dict(GPU_LABELS), options=NodeOptions(allocatable=GPU_RESOURCES)
-        )
-        node = cluster.client.get("v1", "Node", "gpu")
-        assert GPU_LABELS.items() <= node["metadata"]["labels"].items()
-        assert node["status"]["allocatable"]["nvidia.com/gpu"] == "8"
 
 
 def test_a_removed_node_gives_its_name_free() -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from emulator.__main__ import main
+from emulator.gpu import GPU_LABELS
 from tests.emulator.http_client import HttpClient
 from tests.emulator.webhook_rig import RecordedHook, recorded_hook
 
@@ -53,6 +54,9 @@ def test_up_says_how_to_reach_it_and_goes_on_a_signal(model: Path) -> None:
     with started("up", "--nodes", "2", "--gpu-labels", "--hub", f"{model}=org/name") as lines:
         kubeconfig = Path(lines[0])
         content = json.loads(kubeconfig.read_text("utf-8"))
+        node = HttpClient(kubeconfig).send("GET", "/api/v1/nodes/node-2")[1]
+        assert GPU_LABELS.items() <= node["metadata"]["labels"].items()
+        assert node["status"]["allocatable"]["nvidia.com/gpu"] == "8"
         server = content["clusters"][0]["cluster"]["server"]
         assert lines[1] == f"kubernetes v1.30 at {server}"
         url = f"{lines[2].split()[1]}/org/name/resolve/main/config.json"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
 
 import pytest
 
@@ -11,12 +10,6 @@ from emulator.client import Client
 from emulator.controllers.definitions import DefinitionController
 from emulator.errors import ApiError
 from tests.emulator.rig import Gatekeeper, config_map, definition, running
-
-
-@pytest.fixture
-def client() -> Iterator[Client]:
-    with running() as opened:
-        yield opened
 
 
 def test_refused_garbage_is_collected_later() -> None:

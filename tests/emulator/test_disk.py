@@ -34,16 +34,6 @@ def test_fill_below_what_is_stored_is_refused(disk: EmulatedDisk, tmp_path: Path
     assert disk.usage(tmp_path) == EmulatedUsage(10_000, 500)
 
 
-def test_a_second_filesystem_has_its_own_facts(disk: EmulatedDisk, tmp_path: Path) -> None:
-    """A filesystem placed at the cache answers for it, and the first one for all else."""
-    (tmp_path / "cache" / "file").write_bytes(b"x" * 100)
-    disk.place(tmp_path / "cache", "8:16", total_bytes=5000)
-    assert disk.device(tmp_path / "cache" / "file") == "8:16"
-    assert disk.device(tmp_path / "kubelet") != "8:16"
-    assert disk.usage(tmp_path / "cache") == EmulatedUsage(5000, 100)
-    assert disk.usage(tmp_path / "kubelet") == EmulatedUsage(1000, 0)
-
-
 def test_failures_on_request(disk: EmulatedDisk, tmp_path: Path) -> None:
     """A failure hits its operation below its folder, as often as asked, until healed."""
     file = tmp_path / "cache" / "file"
@@ -73,3 +63,13 @@ def test_errors_can_be_translated(tmp_path: Path) -> None:
     with pytest.raises(PortError, match="No such file") as caught:
         disk.sync_file(tmp_path / "missing")
     assert isinstance(caught.value.__cause__, FileNotFoundError)
+
+
+def test_a_second_filesystem_has_its_own_facts(disk: EmulatedDisk, tmp_path: Path) -> None:
+    """A filesystem placed at the cache answers for it, and the first one for all else."""
+    (tmp_path / "cache" / "file").write_bytes(b"x" * 100)
+    disk.place(tmp_path / "cache", "8:16", total_bytes=5000)
+    assert disk.device(tmp_path / "cache" / "file") == "8:16"
+    assert disk.device(tmp_path / "kubelet") != "8:16"
+    assert disk.usage(tmp_path / "cache") == EmulatedUsage(5000, 100)
+    assert disk.usage(tmp_path / "kubelet") == EmulatedUsage(1000, 0)

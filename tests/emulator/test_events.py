@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from emulator import Cluster
@@ -19,12 +17,6 @@ POD: Json = {
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    with Cluster(clock=ManualClock()) as built:
-        yield built
-
-
-@pytest.fixture
 def recorder(cluster: Cluster) -> Recorder:
     return Recorder(cluster.client, cluster.clock, "kubelet", "node-a")
 
@@ -36,28 +28,27 @@ def told(cluster: Cluster) -> list[tuple[str, int]]:
     return [(event["message"], event["count"]) for event in events]
 
 
-def advance(cluster: Cluster, seconds: float) -> None:
-    assert isinstance(cluster.clock, ManualClock)
-    cluster.clock.advance(seconds)
-
-
-def test_similar_events_are_combined(cluster: Cluster, recorder: Recorder) -> None:
+def test_similar_events_are_combined(
+    cluster: Cluster, clock: ManualClock, recorder: Recorder
+) -> None:
     """From the tenth message on they share one event with the latest text, until they pause."""
     for number in range(12):
         recorder.warning(POD, "FailedMount", f"{number:02} GiB")
     combined = ("(combined from similar events): 11 GiB", 3)
     assert told(cluster) == [(f"{number:02} GiB", 1) for number in range(9)] + [combined]
-    advance(cluster, 601)
+    clock.advance(601)
     recorder.warning(POD, "FailedMount", "12 GiB")
     assert ("12 GiB", 1) in told(cluster)
 
 
-def test_one_object_may_not_fill_the_cluster(cluster: Cluster, recorder: Recorder) -> None:
+def test_one_object_may_not_fill_the_cluster(
+    cluster: Cluster, clock: ManualClock, recorder: Recorder
+) -> None:
     """25 events at once, then one every five minutes; another object has its own allowance."""
     for _ in range(40):
         recorder.warning(POD, "FailedMount", "no")
     assert told(cluster) == [("no", 25)]
-    advance(cluster, 601)
+    clock.advance(601)
     for _ in range(5):
         recorder.warning(POD, "FailedMount", "no")
     assert told(cluster) == [("no", 27)]

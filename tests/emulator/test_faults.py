@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import threading
-from collections.abc import Iterator
 
 import pytest
 
@@ -13,9 +12,11 @@ from emulator.clock import ManualClock
 from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from emulator.faults import Conflict, Delay, Gone, Hangup, Refuse, Silence
+from spec_tests.waiting import eventually
 from tests.emulator.csi_plugin import NAME
 from tests.emulator.http_client import HttpClient, event
 from tests.emulator.kubelet_world import world
+from tests.emulator.rig import config_map
 from tests.emulator.webhook_rig import recorded_hook
 
 MAPS = "/api/v1/namespaces/default/configmaps"
@@ -24,18 +25,8 @@ MERGE = "application/merge-patch+json"
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    with Cluster(clock=ManualClock()) as started:
-        yield started
-
-
-@pytest.fixture
 def client(cluster: Cluster) -> HttpClient:
     return HttpClient(cluster.kubeconfig())
-
-
-def _map(name: str, **data: str) -> Json:
-    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}
 
 
 def _named(cluster: Cluster, name: str) -> list[Json]:
@@ -49,13 +40,13 @@ def test_a_refused_write_is_not_done(cluster: Cluster, client: HttpClient) -> No
     rule = cluster.faults.add(
         Refuse(503, retry_after=7), verb="create", resource="configmaps", times=2, skip=1
     )
-    assert client.send("POST", MAPS, _map("a"))[0] == 201
-    status, body = client.send("POST", MAPS, _map("b"))
+    assert client.send("POST", MAPS, config_map("a"))[0] == 201
+    status, body = client.send("POST", MAPS, config_map("b"))
     assert (status, body["reason"], body["code"]) == (503, "ServiceUnavailable", 503)
     assert client.send("GET", f"{MAPS}/a")[0] == 200
-    assert client.send("POST", MAPS, _map("b"))[0] == 503
+    assert client.send("POST", MAPS, config_map("b"))[0] == 503
     assert _named(cluster, "b") == []
-    assert client.send("POST", MAPS, _map("b"))[0] == 201
+    assert client.send("POST", MAPS, config_map("b"))[0] == 201
     assert rule.hits == 2
 
 
@@ -73,8 +64,8 @@ def test_faults_strike_by_user_name_and_kind_of_verb(cluster: Cluster) -> None:
 
 def test_an_injected_conflict_reads_like_a_real_one(cluster: Cluster, client: HttpClient) -> None:
     """The Status is the one of a write from an old version."""
-    client.send("POST", MAPS, _map("a"))
-    stale = {**_map("a"), "metadata": {"name": "a", "resourceVersion": "1"}}
+    client.send("POST", MAPS, config_map("a"))
+    stale = {**config_map("a"), "metadata": {"name": "a", "resourceVersion": "1"}}
     real = client.send("PUT", f"{MAPS}/a", stale)
     cluster.faults.add(Conflict(), verb="patch", resource="configmaps", times=1)
     assert client.send("PATCH", f"{MAPS}/a", {"data": {"k": "v"}}, MERGE) == real
@@ -88,11 +79,10 @@ def test_a_slow_write_takes_the_clusters_time(cluster: Cluster, client: HttpClie
     cluster.faults.add(Delay(5.0), verb="create")
     answers: list[int] = []
     thread = threading.Thread(
-        target=lambda: answers.append(client.send("POST", MAPS, _map("a"))[0])
+        target=lambda: answers.append(client.send("POST", MAPS, config_map("a"))[0])
     )
     thread.start()
-    while cluster.faults.waiting == 0:
-        cluster.clock.rest()
+    eventually(lambda: cluster.faults.waiting)
     cluster.clock.advance(4.9)
     assert _named(cluster, "a") == []
     cluster.clock.advance(0.2)
@@ -104,25 +94,25 @@ def test_a_lost_answer_may_hide_a_write(cluster: Cluster, client: HttpClient) ->
     """The connection ends without an answer, before or after the write."""
     cluster.faults.add(Hangup(), verb="create", times=1)
     with pytest.raises((http.client.HTTPException, OSError)):
-        client.send("POST", MAPS, _map("a"))
+        client.send("POST", MAPS, config_map("a"))
     assert _named(cluster, "a") == []
     cluster.faults.add(Hangup(done=True), verb="create", times=1)
     with pytest.raises((http.client.HTTPException, OSError)):
-        client.send("POST", MAPS, _map("a"))
+        client.send("POST", MAPS, config_map("a"))
     assert len(_named(cluster, "a")) == 1
 
 
 def test_a_restart_breaks_watches_and_keeps_objects(cluster: Cluster, client: HttpClient) -> None:
     """After the restart the address is the same, and a watch goes on from its last version."""
     url = cluster.url
-    client.send("POST", MAPS, _map("a"))
+    client.send("POST", MAPS, config_map("a"))
     version = client.send("GET", MAPS)[1]["metadata"]["resourceVersion"]
     with client.watch(f"{WATCH}&resourceVersion={version}") as watch:
         cluster.faults.stop_api_server()
         assert _ended(watch)
     with pytest.raises(OSError, match="refused"):
         client.send("GET", MAPS)
-    cluster.client.create(_map("b"), namespace="default")
+    cluster.client.create(config_map("b"), namespace="default")
     cluster.faults.start_api_server()
     assert cluster.url == url
     with client.watch(f"{WATCH}&resourceVersion={version}") as watch:
@@ -162,7 +152,7 @@ def test_a_silenced_watch_stays_open_and_tells_nothing(
     version = client.send("GET", MAPS)[1]["metadata"]["resourceVersion"]
     with client.watch(f"{WATCH}&resourceVersion={version}") as dead:
         assert cluster.faults.silence_watches("configmaps") == 1
-        cluster.client.create(_map("a"), namespace="default")
+        cluster.client.create(config_map("a"), namespace="default")
         with client.watch(f"{WATCH}&resourceVersion={version}") as alive:
             assert event(alive) is not None
         cluster.faults.clear()
@@ -171,7 +161,7 @@ def test_a_silenced_watch_stays_open_and_tells_nothing(
 
 def test_a_watch_that_is_silent_from_its_start(cluster: Cluster, client: HttpClient) -> None:
     """The watch opens with 200 and nothing comes, not even what is there already."""
-    client.send("POST", MAPS, _map("a"))
+    client.send("POST", MAPS, config_map("a"))
     cluster.faults.add(Silence(), verb="watch", resource="configmaps", times=1)
     with client.watch(WATCH) as watch:
         cluster.faults.clear()
@@ -191,7 +181,7 @@ def test_410_at_will(cluster: Cluster, client: HttpClient) -> None:
         assert (found["type"], found["object"]["code"]) == ("ERROR", 410)
         assert event(watch) is None
     version = client.send("GET", MAPS)[1]["metadata"]["resourceVersion"]
-    client.send("POST", MAPS, _map("a"))
+    client.send("POST", MAPS, config_map("a"))
     cluster.faults.forget_history()
     with client.watch(f"{WATCH}&resourceVersion={version}") as watch:
         found = event(watch)
@@ -232,13 +222,14 @@ def test_a_webhook_is_down_and_up(cluster: Cluster) -> None:
         cluster.apply(hook.configuration(clientConfig=hook.config({"service": service})))
         with pytest.raises(LookupError, match="no route stands for service"):
             cluster.faults.cut_service("default", "nothing")
-        cluster.client.create(_map("a"), namespace="default")
+        cluster.client.create(config_map("a"), namespace="default")
         cluster.faults.cut_service("default", "hook")
         with pytest.raises(ApiError, match="connection refused"):
-            cluster.client.create(_map("b"), namespace="default")
+            cluster.client.create(config_map("b"), namespace="default")
         cluster.faults.mend_service("default", "hook")
-        cluster.client.create(_map("b"), namespace="default")
+        cluster.client.create(config_map("b"), namespace="default")
         assert len(hook.requests) == 2
+        cluster.faults.cut_service("default", "hook")  # stop() must close its socket
 
 
 def test_csinode_flickers() -> None:

@@ -2,28 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from emulator.api import Api
 from emulator.client import Client
 from emulator.contracts import Json
 from emulator.errors import ApiError
-from emulator.state import State
-from tests.emulator.replay import SteppingClock
 from tests.emulator.rig import definition
+from tests.emulator.type_table import TABLE, rendered
 
 TOKEN_MOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
-
-
-@pytest.fixture(scope="module")
-def client() -> Iterator[Client]:
-    """Give an admin's client of one server for the module; tests use names of their own."""
-    api = Api(State(SteppingClock()))
-    yield Client(api)
-    api.close()
 
 
 def pod(name: str, **spec: Any) -> Json:
@@ -234,3 +223,8 @@ def test_versions_of_a_crd_are_views_of_one_object(client: Client) -> None:
     with client.watch("rig.example.io/v1beta1", "Twin") as watch:
         watch.close()
         assert [object_["apiVersion"] for _, object_ in watch] == ["rig.example.io/v1beta1"]
+
+
+def test_table_says_what_the_client_says() -> None:
+    """`types.json` is what the official client's models give; `type_table` writes it again."""
+    assert TABLE.read_text("utf-8") == rendered()

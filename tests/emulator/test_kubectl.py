@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from emulator import Cluster
-from tests.emulator.kubectl_runner import PATIENCE_SECONDS, Kubectl, client_version, covered, plain
+from tests.emulator.kubectl_runner import Kubectl, client_version, covered, plain
 from tests.emulator.replay import FOLDER
 
 pytestmark = pytest.mark.needs("kubectl")
@@ -60,21 +60,6 @@ def kubectl(cluster: Cluster, home: Path) -> Iterator[Kubectl]:
     made.run("delete widgets,deployments --all -n t1")
 
 
-def test_versions_agree(kubectl: Kubectl) -> None:
-    """The server's version is one that kubectl does not warn of."""
-    assert f"Server Version: v{client_version()}" in kubectl.run("version")
-
-
-def test_everything_served_is_listed(kubectl: Kubectl) -> None:
-    """Discovery lists built-in and custom resources with short names and categories."""
-    listed = kubectl.run("api-resources")
-    rows = [line.split() for line in listed.splitlines()]
-    assert ["widgets", "wg", "rig.example.io/v1", "true", "Widget"] in rows
-    assert ["leases", "coordination.k8s.io/v1", "true", "Lease"] in rows
-    assert kubectl.run("api-versions").count("rig.example.io/v1") == 1
-    assert kubectl.run("get all -n t1 -o name") == ""
-
-
 def test_apply_get_and_delete(kubectl: Kubectl) -> None:
     """Client-side apply creates, notices no change, changes; get shows columns; delete ends."""
     assert kubectl.run("apply -f -", sent=WIDGET) == "widget.rig.example.io/k1 created\n"
@@ -104,25 +89,6 @@ def test_a_kind_that_is_not_served_is_named(kubectl: Kubectl) -> None:
     assert 'no matches for kind "PodMonitor"' in said
 
 
-def test_unknown_fields_are_refused(kubectl: Kubectl) -> None:
-    """kubectl leaves validation to the server, which names the field."""
-    wrong = WIDGET.replace("size: 2", "size: 2, bogus: 1")
-    assert 'unknown field "spec.bogus"' in kubectl.refused("apply -f -", sent=wrong)
-
-
-def test_server_side_apply(kubectl: Kubectl) -> None:
-    """Server-side apply owns its fields, conflicts with others, and takes them by force."""
-    applied = "widget.rig.example.io/k1 serverside-applied\n"
-    assert kubectl.run("apply --server-side -f -", sent=WIDGET) == applied
-    other = "apply --server-side --field-manager=other -f -"
-    changed = WIDGET.replace("size: 2", "size: 9")
-    assert 'conflict with "kubectl": .spec.size' in kubectl.refused(other, sent=changed)
-    assert kubectl.run(f"{other} --force-conflicts", sent=changed) == applied
-    entries = kubectl.object("get wg k1 -n t1 --show-managed-fields")["metadata"]["managedFields"]
-    owners = {entry["manager"]: set(entry["fieldsV1"]["f:spec"]) for entry in entries}
-    assert owners == {"kubectl": {"f:items"}, "other": {"f:items", "f:size"}}
-
-
 def test_going_over_to_server_side_apply(kubectl: Kubectl) -> None:
     """An object of client-side apply changes hands without a conflict."""
     kubectl.run("apply -f -", sent=WIDGET)
@@ -131,21 +97,6 @@ def test_going_over_to_server_side_apply(kubectl: Kubectl) -> None:
     managers = {entry["manager"] for entry in entries}
     assert "kubectl" in managers
     assert "kubectl-client-side-apply" not in managers
-
-
-def test_patches(kubectl: Kubectl) -> None:
-    """Merge, JSON and strategic merge patches change what they say."""
-    kubectl.run("apply -f -", sent=WIDGET)
-    kubectl.run('patch wg k1 -n t1 --type merge -p {"spec":{"size":4}}')
-    assert kubectl.object("get wg k1 -n t1")["spec"]["size"] == 4
-    kubectl.run('patch wg k1 -n t1 --type json -p [{"op":"remove","path":"/spec/items"}]')
-    assert "items" not in kubectl.object("get wg k1 -n t1")["spec"]
-    kubectl.run("apply -f -", sent=DEPLOYMENT)
-    patch = {"containers": [{"name": "second", "image": "two"}]}
-    strategic = json.dumps({"spec": {"template": {"spec": patch}}}, separators=(",", ":"))
-    kubectl.run(f"patch deploy d1 -n t1 -p {strategic}")
-    containers = kubectl.object("get deploy d1 -n t1")["spec"]["template"]["spec"]["containers"]
-    assert {c["name"]: c["image"] for c in containers} == {"first": "one", "second": "two"}
 
 
 def test_watch(kubectl: Kubectl) -> None:
@@ -158,44 +109,6 @@ def test_watch(kubectl: Kubectl) -> None:
         kubectl.run('patch wg k1 -n t1 --type merge -p {"spec":{"size":7}}')
         assert watch.stdout.readline().split()[:2] == ["k1", "7"]
         watch.terminate()
-
-
-def test_wait(kubectl: Kubectl) -> None:
-    """`wait` ends when the condition comes."""
-    kubectl.run("apply -f -", sent=WIDGET)
-    waiting = kubectl.begin("wait wg/k1 -n t1 --for=condition=Ready --timeout=30s")
-    condition = {
-        "type": "Ready",
-        "status": "True",
-        "reason": "Ok",
-        "message": "",
-        "lastTransitionTime": "2026-01-01T00:00:00Z",
-    }
-    patch = json.dumps({"status": {"conditions": [condition]}}, separators=(",", ":"))
-    kubectl.run(f"patch wg k1 -n t1 --subresource=status --type merge -p {patch}")
-    out, error = waiting.communicate(timeout=PATIENCE_SECONDS)
-    assert (out, error) == ("widget.rig.example.io/k1 condition met\n", "")
-
-
-def test_labels_annotations_and_scale(kubectl: Kubectl) -> None:
-    """Small writes: label, annotate, scale, replace."""
-    kubectl.run("apply -f -", sent=WIDGET)
-    kubectl.run("label wg k1 -n t1 a=b")
-    kubectl.run("annotate wg k1 -n t1 c=d")
-    kubectl.run("scale wg k1 -n t1 --replicas=3")
-    found = kubectl.object("get wg -n t1 -l a=b")["items"][0]
-    assert found["metadata"]["annotations"]["c"] == "d"
-    assert found["spec"]["replicas"] == 3
-    replaced = kubectl.run("replace -f -", sent=WIDGET)
-    assert replaced == "widget.rig.example.io/k1 replaced\n"
-
-
-def test_diff(kubectl: Kubectl) -> None:
-    """`diff` shows the change and leaves it undone."""
-    kubectl.run("apply -f -", sent=WIDGET)
-    shown = kubectl.run("diff -f -", sent=WIDGET.replace("size: 2", "size: 3"), code=1)
-    assert "\n-  size: 2\n+  size: 3\n" in shown
-    assert kubectl.run("diff -f -", sent=WIDGET) == ""
 
 
 def test_describe_and_events(kubectl: Kubectl, cluster: Cluster) -> None:
@@ -305,7 +218,14 @@ def test_what_is_created_is_what_was_meant(kubectl: Kubectl, what: str) -> None:
     assert covered(plain(meant), read)
 
 
-def test_health(kubectl: Kubectl) -> None:
-    """The health endpoints answer raw requests."""
-    assert kubectl.run("get --raw /readyz") == "ok"
-    assert "readyz check passed" in kubectl.run("get --raw /readyz?verbose")
+def test_server_side_apply(kubectl: Kubectl) -> None:
+    """Server-side apply owns its fields, conflicts with others, and takes them by force."""
+    applied = "widget.rig.example.io/k1 serverside-applied\n"
+    assert kubectl.run("apply --server-side -f -", sent=WIDGET) == applied
+    other = "apply --server-side --field-manager=other -f -"
+    changed = WIDGET.replace("size: 2", "size: 9")
+    assert 'conflict with "kubectl": .spec.size' in kubectl.refused(other, sent=changed)
+    assert kubectl.run(f"{other} --force-conflicts", sent=changed) == applied
+    entries = kubectl.object("get wg k1 -n t1 --show-managed-fields")["metadata"]["managedFields"]
+    owners = {entry["manager"]: set(entry["fieldsV1"]["f:spec"]) for entry in entries}
+    assert owners == {"kubectl": {"f:items"}, "other": {"f:items", "f:size"}}

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-import json
-import ssl
-import urllib.request
-from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError
 
 import pytest
 
@@ -15,6 +10,7 @@ from emulator import Cluster
 from emulator.contracts import Json
 from emulator.kubelet.pods import EXIT_CODE, RUN_SECONDS
 from emulator.node import NodeOptions
+from tests.emulator.http_client import HttpClient
 from tests.emulator.kubelet_world import World, anonymous, recorded, world
 
 FILE = "35-kubelet-node-objects"
@@ -74,29 +70,14 @@ def test_a_quiet_node_writes_nothing_but_its_heartbeat() -> None:
         assert written == 360 + 12
 
 
-def fetch(cluster: Cluster, kubeconfig: Path, path: str) -> tuple[int, str]:
-    """GET a path of the API server as a kubeconfig's user."""
-    token = json.loads(kubeconfig.read_text("utf-8"))["users"][0]["user"]["token"]
-    request = urllib.request.Request(cluster.url + path)  # noqa: S310 - our own server
-    request.add_header("Authorization", f"Bearer {token}")
-    context = ssl.create_default_context(cadata=cluster.ca_pem)
-    try:
-        opened = urllib.request.urlopen(request, context=context, timeout=30)  # noqa: S310 - as above
-        with opened as answer:
-            return answer.status, answer.read().decode()
-    except HTTPError as error:
-        with error:
-            return error.code, error.read().decode()
-
-
 def test_configz_through_the_proxy() -> None:
     """configz has kubelet's thresholds, follows a node's configuration, needs nodes/proxy."""
     path = "/api/v1/nodes/node-a/proxy/configz"
     with Cluster() as cluster:
         node = cluster.add_node("node-a")
-        admin, alice = cluster.kubeconfig(), cluster.kubeconfig("alice")
-        status, text = fetch(cluster, admin, path)
-        shown = json.loads(text)["kubeletconfig"]
+        admin, alice = HttpClient(cluster.kubeconfig()), HttpClient(cluster.kubeconfig("alice"))
+        status, body = admin.send("GET", path)
+        shown = body["kubeletconfig"]
         wanted = recorded(FILE, "configz directly as admin")["response"]["body"]["kubeletconfig"]
         assert status == 200
         assert {key: shown[key] for key in wanted} == wanted
@@ -105,26 +86,26 @@ def test_configz_through_the_proxy() -> None:
             "evictionHard": {"nodefs.available": "5%"},
             "imageGCHighThresholdPercent": None,
         }
-        shown = json.loads(fetch(cluster, admin, path)[1])["kubeletconfig"]
+        shown = admin.send("GET", path)[1]["kubeletconfig"]
         assert shown["evictionHard"] == {"nodefs.available": "5%"}
         assert "imageGCHighThresholdPercent" not in shown
 
-        status, text = fetch(cluster, alice, path)
+        status, body = alice.send("GET", path)
         refused = recorded(FILE, "proxy forbidden")["response"]
-        assert (status, json.loads(text)["message"]) == (403, refused["body"]["message"])
-        status, text = fetch(cluster, admin, "/api/v1/nodes/nope/proxy/configz")
-        assert (status, json.loads(text)) == (
+        assert (status, body["message"]) == (403, refused["body"]["message"])
+        status, body = admin.send("GET", "/api/v1/nodes/nope/proxy/configz")
+        assert (status, body) == (
             404,
             recorded(FILE, "proxy to a missing node")["response"]["body"],
         )
-        assert fetch(cluster, admin, "/api/v1/nodes/node-a/proxy/healthz") == (200, "ok")
-        assert fetch(cluster, admin, "/api/v1/nodes/node-a/proxy/nope") == (
+        assert admin.send("GET", "/api/v1/nodes/node-a/proxy/healthz") == (200, "ok")
+        assert admin.send("GET", "/api/v1/nodes/node-a/proxy/nope") == (
             404,
             "404 page not found\n",
         )
         node.stop_kubelet()
-        status, text = fetch(cluster, admin, path)
-        assert (status, json.loads(text)["reason"]) == (503, "ServiceUnavailable")
+        status, body = admin.send("GET", path)
+        assert (status, body["reason"]) == (503, "ServiceUnavailable")
 
 
 def simple(there: World, name: str, **spec: Any) -> Json:
@@ -132,9 +113,7 @@ def simple(there: World, name: str, **spec: Any) -> Json:
     there.add_pod(
         name, containers=[{"name": "c", "image": "rig.local/pause:1"}], volumes=[], **spec
     )
-    found = there.pod(name)
-    assert found is not None
-    return found
+    return there.pod(name)
 
 
 def test_a_pod_bound_to_a_node_that_it_does_not_want_is_rejected() -> None:
@@ -151,10 +130,9 @@ def test_a_pod_bound_to_a_node_that_it_does_not_want_is_rejected() -> None:
             ],
         )
         big = there.pod("big")
-        assert big is not None
         assert (big["status"]["phase"], big["status"]["reason"]) == ("Failed", "OutOfcpu")
         there.delete_pod("far")
-        assert there.pod("far") is None
+        assert not there.has_pod("far")
 
 
 @pytest.mark.parametrize(
@@ -186,13 +164,10 @@ def test_a_pod_that_is_not_restarted_ends(
         }
         there.cluster.client.create(pod)
         there.advance(29)
-        running = there.pod("job")
-        assert running is not None
-        assert running["status"]["phase"] == "Running"
+        assert there.pod("job")["status"]["phase"] == "Running"
         assert there.plugin.named("NodeUnpublishVolume") == []
         there.advance(1)
         ended = there.pod("job")
-        assert ended is not None
         assert ended["status"]["phase"] == phase
         state = ended["status"]["containerStatuses"][0]["state"]["terminated"]
         assert (state["exitCode"], state["reason"]) == (code, reason)
@@ -200,7 +175,7 @@ def test_a_pod_that_is_not_restarted_ends(
         there.advance(60)
         there.node.restart_kubelet()
         there.delete_pod("job")
-        assert there.pod("job") is None
+        assert not there.has_pod("job")
         assert len(there.plugin.named("NodeUnpublishVolume")) == 1
 
 

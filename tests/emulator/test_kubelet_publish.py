@@ -5,55 +5,22 @@ from __future__ import annotations
 import errno
 import json
 import stat
-from collections.abc import Iterator
 
 import pytest
 
 from emulator.contracts import Json
 from emulator.kubelet.publishing import VolumePath, attachment_id
-from tests.emulator.csi_plugin import Call, Script
-from tests.emulator.kubelet_world import World, anonymous, recorded, world
+from tests.emulator.csi_plugin import Script
+from tests.emulator.kubelet_world import (
+    World,
+    anonymous,
+    calls_made,
+    calls_recorded,
+    recorded,
+    world,
+)
 
 FILE = "31-csi-publish-unpublish"
-
-
-@pytest.fixture
-def there() -> Iterator[World]:
-    """Return a world with the plugin registered and its CSIDriver."""
-    with world() as built:
-        built.add_driver()
-        built.plugin.forget()
-        yield built
-
-
-def calls(made: list[Call]) -> list[Json]:
-    """Return calls in the recording's form, without times."""
-    listed = []
-    for call in made:
-        one: Json = {
-            "call": call.method,
-            "deadline": min((1, 5, 120), key=lambda s: abs(s - call.seconds_left)),
-            "request": call.request,
-        }
-        if "target_path" in call.request:
-            one["onDiskAtCall"] = call.disk
-        listed.append(anonymous(one))
-    return listed
-
-
-def expected(exchange: Json) -> list[Json]:
-    """Return a recording's calls in the same form."""
-    listed = []
-    for call in exchange["calls"]:
-        one = {
-            "call": call["call"].rpartition("/")[2],
-            "deadline": round(call["deadline"]),
-            "request": call["request"],
-        }
-        if "onDiskAtCall" in call:
-            one["onDiskAtCall"] = call["onDiskAtCall"]
-        listed.append(anonymous(one))
-    return listed
 
 
 FULL = {
@@ -67,7 +34,7 @@ def test_publish_with_everything(there: World) -> None:
     """Capabilities are asked twice, then one publish has context, secrets and readonly."""
     there.add_pod("pv1", csi=FULL)
     name = "pod with readOnly, volumeAttributes and nodePublishSecretRef: calls"
-    assert calls(there.plugin.calls) == expected(recorded(FILE, name))
+    assert calls_made(there.plugin.calls) == calls_recorded(recorded(FILE, name))
 
 
 def test_unpublish(there: World) -> None:
@@ -75,8 +42,8 @@ def test_unpublish(there: World) -> None:
     pod = there.add_pod("pv1", csi=FULL)
     there.plugin.forget()
     there.delete_pod("pv1")
-    assert calls(there.plugin.calls) == expected(recorded(FILE, "pod deleted: calls"))
-    assert there.pod("pv1") is None
+    assert calls_made(there.plugin.calls) == calls_recorded(recorded(FILE, "pod deleted: calls"))
+    assert not there.has_pod("pv1")
     assert not (there.node.kubelet_dir / "pods" / pod["metadata"]["uid"]).exists()
 
 
@@ -84,10 +51,14 @@ def test_publish_with_nothing(there: World) -> None:
     """Without attributes, secret and readOnly, only kubelet's own context is left."""
     there.add_pod("pv2")
     recording = recorded(FILE, "minimal volume (no attributes, no secret, readOnly unset): calls")
-    assert calls(there.plugin.calls) == expected(recording)[:3]  # a fourth asks for statistics
+    assert (
+        calls_made(there.plugin.calls) == calls_recorded(recording)[:3]
+    )  # a fourth asks for statistics
     there.plugin.forget()
     there.delete_pod("pv2")
-    assert calls(there.plugin.calls) == expected(recorded(FILE, "minimal volume: unpublish"))
+    assert calls_made(there.plugin.calls) == calls_recorded(
+        recorded(FILE, "minimal volume: unpublish")
+    )
 
 
 def test_a_group_that_the_emulator_would_have_to_apply() -> None:
@@ -107,7 +78,9 @@ def test_without_pod_info_the_context_is_the_pods_own() -> None:
         there.add_driver(podInfoOnMount=False)
         there.plugin.forget()
         there.add_pod("pv3", csi={"volumeAttributes": {"a": "b"}})
-        assert calls(there.plugin.calls) == expected(recorded(FILE, "podInfoOnMount=false: calls"))
+        assert calls_made(there.plugin.calls) == calls_recorded(
+            recorded(FILE, "podInfoOnMount=false: calls")
+        )
 
 
 def test_a_pod_cannot_pretend_kubelets_keys(there: World) -> None:
@@ -137,7 +110,9 @@ def test_a_driver_that_sets_the_group_gets_it() -> None:
             "fsGroup 1234: "
             "calls in 75 s (no NodeStageVolume for an ephemeral volume)",
         )
-        assert calls(there.plugin.calls) == expected(recording)[:3]  # the others ask for statistics
+        assert (
+            calls_made(there.plugin.calls) == calls_recorded(recording)[:3]
+        )  # the others ask for statistics
 
 
 def test_files_kept_for_a_volume(there: World) -> None:
@@ -212,30 +187,15 @@ def test_a_pods_life_as_a_watch_sees_it(there: World) -> None:
     watch = there.cluster.client.watch("v1", "Pod", namespace="n1")
     there.add_pod("pv1", csi=FULL)
     there.delete_pod("pv1")
-    seen: list[tuple[str, Json]] = []
-    for kind, pod in watch:
-        metadata = pod["metadata"]
-        facts = {
-            "generation": metadata.get("generation"),
-            "grace": metadata.get("deletionGracePeriodSeconds"),
-            "status": plain(pod["status"]),
-        }
-        seen.append((kind, facts))
-        if kind == "DELETED":
-            break
     watch.close()
-    wanted = []
-    for event in recorded(FILE, "pod watch events over its life (managedFields left out)")[
-        "events"
-    ]:
-        metadata = event["object"]["metadata"]
-        facts = {
-            "generation": metadata.get("generation"),
-            "grace": metadata.get("deletionGracePeriodSeconds"),
-            "status": plain(event["object"]["status"]),
-        }
-        wanted.append((event["type"], facts))
-    assert seen == wanted
+
+    def state(kind: str, pod: Json) -> tuple[object, ...]:
+        metadata = pod["metadata"]
+        grace = metadata.get("deletionGracePeriodSeconds")
+        return kind, metadata.get("generation"), grace, plain(pod["status"])
+
+    events = recorded(FILE, "pod watch events over its life (managedFields left out)")["events"]
+    assert [state(*event) for event in watch] == [state(e["type"], e["object"]) for e in events]
 
 
 def test_events_about_a_pod(there: World) -> None:

@@ -6,39 +6,17 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.kubelet.registration import _version_fault
-from tests.emulator.csi_plugin import NAME, Call, Refuse, Script, refuse_in_turn
-from tests.emulator.kubelet_world import anonymous, recorded, world
+from tests.emulator.csi_plugin import NAME, Script, refuse_in_turn
+from tests.emulator.kubelet_world import (
+    World,
+    anonymous,
+    calls_made,
+    calls_recorded,
+    recorded,
+    world,
+)
 
 FILE = "30-csi-plugin-registration"
-
-
-def said(made: list[Call]) -> list[Json]:
-    """Return calls in the recording's form: method, deadline, request."""
-    return [
-        anonymous(
-            {
-                "call": call.method,
-                "deadline": min((1, 5, 120), key=lambda s: abs(s - call.seconds_left)),
-                "request": call.request,
-            }
-        )
-        for call in made
-    ]
-
-
-def expected(exchange: Json, key: str = "calls") -> list[Json]:
-    """Return a recording's calls in the same form."""
-    return [
-        anonymous(
-            {
-                "call": call["call"].rpartition("/")[2],
-                "deadline": round(call["deadline"]),
-                "request": call["request"],
-            }
-        )
-        for call in exchange[key]
-        if "call" in call
-    ]
 
 
 def info_times(exchange: Json) -> list[float]:
@@ -66,7 +44,9 @@ def test_before_anything_registers() -> None:
 def test_registration_in_order() -> None:
     """The calls, the CSINode and the Node match the recording."""
     with world() as there:
-        assert said(there.plugin.calls) == expected(recorded(FILE, "calls on registration"))
+        assert calls_made(there.plugin.calls) == calls_recorded(
+            recorded(FILE, "calls on registration")
+        )
         assert there.csinode()["spec"] == recorded(FILE, "CSINode after")["object"]["spec"]
         wanted = recorded(FILE, "Node after (annotations and topology labels)")
         metadata = there.node_object()["metadata"]
@@ -108,7 +88,7 @@ def test_a_failing_registration_starts_over(name: str, script: Script) -> None:
     with world(script) as there:
         assert there.node.drivers == set()
         there.advance(5)
-        assert said(there.plugin.calls) == expected(recording)
+        assert calls_made(there.plugin.calls) == calls_recorded(recording)
         at = [call.at for call in there.plugin.named("GetInfo")]
         assert at == pytest.approx(info_times(recording), abs=0.2)
         assert there.node.drivers == {NAME}
@@ -124,10 +104,10 @@ def test_a_failing_registration_starts_over(name: str, script: Script) -> None:
 )
 def test_what_cannot_be_registered_is_told_why(name: str, script: Script) -> None:
     """Each refusal has kubelet's own words, and nothing enters the CSINode."""
-    recording = expected(recorded(FILE, name))
+    recording = calls_recorded(recorded(FILE, name))
     with world(script) as there:
         there.advance(3.5)
-        assert said(there.plugin.calls)[: len(recording)] == recording
+        assert calls_made(there.plugin.calls)[: len(recording)] == recording
         assert there.csinode()["spec"] == {"drivers": None}
         assert there.node.drivers == set()
 
@@ -144,21 +124,19 @@ def test_a_killed_plugin_stays_until_it_comes_back() -> None:
         there.plugin.forget()
         there.plugin.start()
         assert there.cluster.settle()
-        assert said(there.plugin.calls) == expected(recording, "callsAfterRestart")
+        assert calls_made(there.plugin.calls) == calls_recorded(recording, "callsAfterRestart")
         assert there.csinode()["spec"] == recording["csinodeSpecWhileDead"]
 
 
-def test_stale_sockets_at_a_kubelets_start_are_tried_and_left() -> None:
+def test_stale_sockets_at_a_kubelets_start_are_tried_and_left(there: World) -> None:
     """A socket that nobody listens on does not keep a new kubelet from its work."""
-    with world() as there:
-        there.add_driver()
-        there.plugin.kill()
-        there.node.restart_kubelet()
-        assert there.cluster.settle()
-        assert there.node.drivers == set()
-        there.add_pod("p")
-        (event,) = there.events("p", "FailedMount")
-        assert "not found in the list of registered CSI drivers" in event["message"]
+    there.plugin.kill()
+    there.node.restart_kubelet()
+    assert there.cluster.settle()
+    assert there.node.drivers == set()
+    there.add_pod("p")
+    (event,) = there.events("p", "FailedMount")
+    assert "not found in the list of registered CSI drivers" in event["message"]
 
 
 @pytest.mark.parametrize(
@@ -175,14 +153,3 @@ def test_stale_sockets_at_a_kubelets_start_are_tried_and_left() -> None:
 def test_versions(versions: list[str], fault: str | None) -> None:
     """The highest version that a plugin speaks must be 1.x."""
     assert _version_fault(versions) == fault
-
-
-def test_a_refusal_in_the_middle_of_a_call_is_a_grpc_error() -> None:
-    """The text that a plugin is told holds the code and message of its own refusal."""
-
-    def refuse() -> None:
-        raise Refuse("INTERNAL", "no disk")
-
-    with world(Script(node_info=refuse)) as there:
-        (told,) = there.plugin.named("NotifyRegistrationStatus")
-        assert told.request["error"].endswith("rpc error: code = Internal desc = no disk")

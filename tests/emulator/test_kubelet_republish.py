@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-import base64
 import json
 
 import pytest
 
+from emulator.access.tokens import unverified_claims
 from emulator.contracts import Json
 from tests.emulator.csi_plugin import Script, refuse_in_turn
-from tests.emulator.kubelet_world import World, anonymous, recorded, world
+from tests.emulator.kubelet_world import (
+    anonymous,
+    event_summaries,
+    recorded,
+    world,
+)
 
 FILE = "34-csi-requires-republish-and-tokens"
 TOKENS = "csi.storage.k8s.io/serviceAccount.tokens"
 REQUESTS = [{"audience": ""}, {"audience": "rig", "expirationSeconds": 600}]
-
-
-def publish_times(there: World) -> list[float]:
-    """Return when the volume was published, counted from the first time."""
-    at = [call.at for call in there.plugin.named("NodePublishVolume")]
-    return [one - at[0] for one in at]
 
 
 def without_tokens(request: Json) -> Json:
@@ -34,13 +33,6 @@ def without_tokens(request: Json) -> Json:
     return found
 
 
-def claims(token: str) -> Json:
-    """Return what a token says."""
-    body = token.split(".")[1]
-    said: Json = json.loads(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)))
-    return said
-
-
 def test_republish_with_tokens() -> None:
     """The calls come at the recorded times and carry the Pod's tokens for each audience."""
     recording = recorded(FILE, "calls")
@@ -48,13 +40,15 @@ def test_republish_with_tokens() -> None:
         there.add_driver(requiresRepublish=True, tokenRequests=REQUESTS)
         there.add_pod("rp", csi={"volumeAttributes": {"a": "b"}})
         there.advance(140)
-        assert publish_times(there) == pytest.approx(recording["publishAtSeconds"], abs=0.3)
+        assert there.call_times("NodePublishVolume") == pytest.approx(
+            recording["publishAtSeconds"], abs=0.3
+        )
         made = [call.request for call in there.plugin.named("NodePublishVolume")]
         wanted = without_tokens(recording["firstCalls"][0]["request"])
         assert [without_tokens(request) for request in made] == [wanted] * len(made)
         tokens = json.loads(made[0]["volume_context"][TOKENS])
         for audience, token in tokens.items():
-            said = claims(token["token"])
+            said = unverified_claims(token["token"])
             recorded_claims = recording["tokenClaims"][audience or "(empty audience)"]
             assert said["aud"] == recorded_claims["aud"]
             assert said["exp"] - said["iat"] == recorded_claims["lifetimeSeconds"]
@@ -85,12 +79,9 @@ def test_a_failing_republish_leaves_the_pod_running() -> None:
         script.publish = refuse_in_turn("INTERNAL", "INTERNAL")
         there.plugin.forget()
         there.advance(140)
-        assert publish_times(there)[:3] == pytest.approx(
+        assert there.call_times("NodePublishVolume")[:3] == pytest.approx(
             recording["attemptsAtSeconds"][:3], abs=0.3
         )
-        now = there.pod("rp")
-        assert now is not None
-        assert now["status"]["phase"] == recording["podPhase"]
+        assert there.pod("rp")["status"]["phase"] == recording["podPhase"]
         assert there.node.pod_mount(pod).read("hello") == b"hi"
-        found = [(e["reason"], e["message"], e["count"]) for e in there.events("rp")]
-        assert found == [(e["reason"], e["message"], e["count"]) for e in recording["events"]]
+        assert event_summaries(there.events("rp")) == event_summaries(recording["events"])

@@ -8,23 +8,21 @@ from pathlib import Path
 from emulator.contracts import Attributes, Json
 from emulator.errors import failure
 from tests.emulator.csi_plugin import Refuse, Script
-from tests.emulator.kubelet_world import world
+from tests.emulator.kubelet_world import World, world
 
 
-def test_an_unpublish_that_leaves_the_mount_is_not_believed() -> None:
+def test_an_unpublish_that_leaves_the_mount_is_not_believed(there: World) -> None:
     """While something is mounted at the target the Pod stays, and unpublish is called again."""
-    with world() as there:
-        there.add_driver()
-        pod = there.add_pod("p")
-        target = there.node.target(pod)
-        extra = there.node.kubelet_dir.parent / "extra"
-        extra.mkdir()
-        there.node.mounts.bind_read_only(extra, target)
-        there.delete_pod("p")
-        assert there.pod("p") is not None
-        there.advance(1)
-        assert there.pod("p") is None
-        assert len(there.plugin.named("NodeUnpublishVolume")) == 2
+    pod = there.add_pod("p")
+    target = there.node.target(pod)
+    extra = there.node.kubelet_dir.parent / "extra"
+    extra.mkdir()
+    there.node.mounts.bind_read_only(extra, target)
+    there.delete_pod("p")
+    assert there.has_pod("p")
+    there.advance(1)
+    assert not there.has_pod("p")
+    assert len(there.plugin.named("NodeUnpublishVolume")) == 2
 
 
 def test_what_a_failed_publish_left_behind_does_not_hide_its_error() -> None:
@@ -45,53 +43,36 @@ def test_what_a_failed_publish_left_behind_does_not_hide_its_error() -> None:
         assert len(there.plugin.named("NodePublishVolume")) == 2
 
 
-def test_a_folder_that_cannot_be_made_is_said() -> None:
+def test_a_folder_that_cannot_be_made_is_said(there: World) -> None:
     """A file in the place of a volume's folder is named in the event, and nothing is published."""
-    with world() as there:
-        there.add_driver()
-        (there.node.kubelet_dir / "pods").rmdir()
-        (there.node.kubelet_dir / "pods").write_bytes(b"")
-        there.add_pod("p")
-        (event,) = there.events("p", "FailedMount")
-        assert "mounter.SetUpAt failed to create dir" in event["message"]
-        assert there.plugin.named("NodePublishVolume") == []
-        (there.node.kubelet_dir / "pods").unlink()
-        (there.node.kubelet_dir / "pods").mkdir()
-        there.advance(1)
-        assert len(there.plugin.named("NodePublishVolume")) == 1
+    (there.node.kubelet_dir / "pods").rmdir()
+    (there.node.kubelet_dir / "pods").write_bytes(b"")
+    there.add_pod("p")
+    (event,) = there.events("p", "FailedMount")
+    assert "mounter.SetUpAt failed to create dir" in event["message"]
+    assert there.plugin.named("NodePublishVolume") == []
+    (there.node.kubelet_dir / "pods").unlink()
+    (there.node.kubelet_dir / "pods").mkdir()
+    there.advance(1)
+    assert len(there.plugin.named("NodePublishVolume")) == 1
 
 
-class RefusingOnce:
-    """An admission step that refuses the first writes of a resource's status."""
-
-    def __init__(self, times: int) -> None:
-        self.times = times
-
-    def __call__(self, attributes: Attributes) -> None:
-        target = attributes.target
-        if (target.resource.plural, target.subresource) == ("pods", "status") and self.times:
-            self.times -= 1
-            raise failure(500, "InternalError", "not now")
-
-
-def test_an_api_that_fails_holds_a_pod_up_and_no_longer() -> None:
+def test_an_api_that_fails_holds_a_pod_up_and_no_longer(there: World) -> None:
     """A status that cannot be written is written a second later; the Pod runs all the same."""
-    with world() as there:
-        there.add_driver()
-        refuse = RefusingOnce(2)
-        validate = there.cluster.webhooks.validate
+    errors = [failure(500, "InternalError", "not now")] * 2
+    validate = there.cluster.webhooks.validate
 
-        def refusing(attributes: Attributes, warn: Callable[[str], None]) -> None:
-            refuse(attributes)
-            validate(attributes, warn)
+    def refusing(attributes: Attributes, warn: Callable[[str], None]) -> None:
+        target = attributes.target
+        if errors and (target.resource.plural, target.subresource) == ("pods", "status"):
+            raise errors.pop()
+        validate(attributes, warn)
 
-        there.cluster.webhooks.validate = refusing  # type: ignore[method-assign]
-        there.add_pod("p")
-        there.advance(5)
-        pod = there.pod("p")
-        assert pod is not None
-        assert pod["status"]["phase"] == "Running"
-        assert refuse.times == 0
+    there.cluster.webhooks.validate = refusing  # type: ignore[method-assign]
+    there.add_pod("p")
+    there.advance(5)
+    assert there.pod("p")["status"]["phase"] == "Running"
+    assert errors == []
 
 
 def test_other_kinds_of_volumes() -> None:
@@ -111,9 +92,7 @@ def test_other_kinds_of_volumes() -> None:
         }
         there.cluster.apply(config)
         there.advance(1)
-        pod = there.pod("cm")
-        assert pod is not None
-        assert pod["status"]["phase"] == "Running"
+        assert there.pod("cm")["status"]["phase"] == "Running"
 
         claim = {"persistentVolumeClaim": {"claimName": "c"}}
         there.add_pod("claim", containers=containers, volumes=[{"name": "vol", **claim}])
@@ -121,4 +100,4 @@ def test_other_kinds_of_volumes() -> None:
         assert "the emulator has no persistentVolumeClaim volumes" in event["message"]
         for name in ("cm", "claim"):
             there.delete_pod(name)
-            assert there.pod(name) is None
+            assert not there.has_pod(name)

@@ -8,7 +8,12 @@ import pytest
 
 from emulator.contracts import Json
 from tests.emulator.csi_plugin import Refuse, Script, refuse_in_turn
-from tests.emulator.kubelet_world import World, anonymous, recorded, world
+from tests.emulator.kubelet_world import (
+    anonymous,
+    event_summaries,
+    recorded,
+    world,
+)
 
 FILE = "32-csi-publish-retry-cadence"
 CODES = (
@@ -27,12 +32,6 @@ def always(code: str) -> Script:
     return Script(publish=refuse)
 
 
-def times(there: World, method: str) -> list[float]:
-    """Return when a method was called, counted from its first call."""
-    called = [call.at for call in there.plugin.named(method)]
-    return [at - called[0] for at in called]
-
-
 @pytest.mark.parametrize("code", CODES)
 def test_every_code_is_retried_alike_and_leaves_its_own(code: str) -> None:
     """Attempts, the counted event and whether a deleted Pod is unpublished are as recorded."""
@@ -44,12 +43,11 @@ def test_every_code_is_retried_alike_and_leaves_its_own(code: str) -> None:
         there.advance(recording["observedForSeconds"])
 
         attempts = recording["publishAttemptsAtSeconds"]
-        assert times(there, "NodePublishVolume") == pytest.approx(attempts, abs=0.35)
+        assert there.call_times("NodePublishVolume") == pytest.approx(attempts, abs=0.35)
         requests = [anonymous(call.request) for call in there.plugin.named("NodePublishVolume")]
         assert requests == [anonymous(recording["firstRequest"])] * len(attempts)
 
         pod = there.pod(name)
-        assert pod is not None
         assert pod["status"]["phase"] == recording["podPhase"]
         assert pod["status"]["containerStatuses"][0]["state"] == recording["containerWaiting"]
         (event,) = there.events(name)
@@ -71,7 +69,7 @@ def test_every_code_is_retried_alike_and_leaves_its_own(code: str) -> None:
             anonymous(call["request"]) for call in recording["afterPodDelete"]["unpublishCalls"]
         ]
         assert after == wanted_after
-        assert there.pod(name) is None
+        assert not there.has_pod(name)
 
 
 def test_the_wait_stops_growing_after_two_minutes() -> None:
@@ -80,7 +78,9 @@ def test_the_wait_stops_growing_after_two_minutes() -> None:
         there.add_driver()
         there.add_pod("p")
         there.advance(700)
-        gaps = [later - earlier for earlier, later in pairwise(times(there, "NodePublishVolume"))]
+        gaps = [
+            later - earlier for earlier, later in pairwise(there.call_times("NodePublishVolume"))
+        ]
         assert gaps[7:] == pytest.approx([64.1, 122.1, 122.1, 122.1, 122.1], abs=0.1)
 
 
@@ -92,14 +92,11 @@ def test_a_publish_that_works_after_two_refusals() -> None:
         there.add_pod("f-then-ok", csi={"volumeAttributes": {"fail": "ABORTED:2"}})
         there.advance(5)
         wanted = [call["secondsSinceStart"] for call in recording["calls"]]
-        assert times(there, "NodePublishVolume") == pytest.approx(wanted, abs=0.35)
+        assert there.call_times("NodePublishVolume") == pytest.approx(wanted, abs=0.35)
         disks = [call.disk for call in there.plugin.named("NodePublishVolume")]
         assert disks == [call["onDiskAtCall"] for call in recording["calls"]]
-        pod = there.pod("f-then-ok")
-        assert pod is not None
-        assert pod["status"]["phase"] == "Running"
-        found = [(e["reason"], e["message"], e["count"]) for e in there.events("f-then-ok")]
-        assert found == [(e["reason"], e["message"], e["count"]) for e in recording["events"]]
+        assert there.pod("f-then-ok")["status"]["phase"] == "Running"
+        assert event_summaries(there.events("f-then-ok")) == event_summaries(recording["events"])
 
 
 def test_a_failing_unpublish_keeps_the_pod() -> None:
@@ -115,10 +112,10 @@ def test_a_failing_unpublish_keeps_the_pod() -> None:
         there.add_pod("p")
         there.delete_pod("p")
         there.advance(7)
-        assert there.pod("p") is not None
+        assert there.has_pod("p")
         there.advance(3)
-        assert there.pod("p") is None
-        assert times(there, "NodeUnpublishVolume") == pytest.approx(
+        assert not there.has_pod("p")
+        assert there.call_times("NodeUnpublishVolume") == pytest.approx(
             recording["attemptsAtSeconds"], abs=0.35
         )
         disks = [call.disk for call in there.plugin.named("NodeUnpublishVolume")]

@@ -31,9 +31,9 @@ def lose_node_b(there: World) -> tuple[Node, Plugin]:
 
 def pod_facts(there: World, name: str) -> Any:
     """Return what the recording's timeline tells of a Pod."""
-    pod = there.pod(name)
-    if pod is None:
+    if not there.has_pod(name):
         return "gone"
+    pod = there.pod(name)
     conditions = pod["status"]["conditions"]
     return {
         "phase": pod["status"]["phase"],
@@ -89,9 +89,7 @@ def test_what_changes_when_a_kubelet_falls_silent() -> None:
         node = there.cluster.client.get("v1", "Node", "node-b")
         healthy = recorded(FILE, "Node while healthy")
         assert conditions(node["status"]) == conditions(healthy)
-        del healthy["annotations"][
-            "node.alpha.kubernetes.io/ttl"
-        ]  # a controller's that is not here
+        del healthy["annotations"]["node.alpha.kubernetes.io/ttl"]  # there is no TTL controller
         assert node["metadata"]["annotations"] == healthy["annotations"]
         there.advance(1.6)
         assert facts(there) == expected(timeline[0])
@@ -103,7 +101,6 @@ def test_what_changes_when_a_kubelet_falls_silent() -> None:
         wanted = recorded(FILE, "Node object when unreachable")
         assert conditions(node["status"]) == conditions(wanted)
         pod = there.pod("lost20")
-        assert pod is not None
         wanted = recorded(FILE, "evicted Pod: it stays Terminating since no kubelet confirms")
         assert conditions(pod["status"]) == conditions(wanted["object"]["status"])
         events = recorded(FILE, "events about the evicted Pod")["events"]
@@ -130,7 +127,7 @@ def test_what_changes_when_the_node_is_deleted_and_when_it_comes_back() -> None:
         timeline = recorded(FILE, "what changes after the Node object is deleted")["timeline"]
         assert pods_facts(there) == kept(timeline[0])
         there.advance(39)
-        assert there.pod("lost") is not None
+        assert there.has_pod("lost")
         there.advance(2)
         assert pods_facts(there) == kept(timeline[1])
 
@@ -175,30 +172,25 @@ def test_a_kubelet_that_comes_back_in_time_heals_everything() -> None:
         assert facts(there)["podTolerating20s"]["terminating"] is False
 
 
-def test_the_only_node_of_a_cluster_evicts_nobody() -> None:
+def test_the_only_node_of_a_cluster_evicts_nobody(there: World) -> None:
     """When no node is ready any more there is no NoExecute taint, and every Pod stays."""
-    with world() as there:
-        there.add_driver()
-        there.add_pod("alone", tolerations=[{**TOLERATES_20, "tolerationSeconds": 0}])
-        there.node.stop_kubelet()
-        there.advance(500)
-        taints = there.node_object()["spec"]["taints"]
-        assert [(taint["key"], taint["effect"]) for taint in taints] == [
-            ("node.kubernetes.io/unreachable", "NoSchedule")
-        ]
-        pod = there.pod("alone")
-        assert pod is not None
-        assert "deletionTimestamp" not in pod["metadata"]
+    there.add_pod("alone", tolerations=[{**TOLERATES_20, "tolerationSeconds": 0}])
+    there.node.stop_kubelet()
+    there.advance(500)
+    taints = there.node_object()["spec"]["taints"]
+    assert [(taint["key"], taint["effect"]) for taint in taints] == [
+        ("node.kubernetes.io/unreachable", "NoSchedule")
+    ]
+    pod = there.pod("alone")
+    assert "deletionTimestamp" not in pod["metadata"]
 
 
-def test_other_peoples_taints_stay_and_evict() -> None:
+def test_other_peoples_taints_stay_and_evict(there: World) -> None:
     """A taint that an administrator sets is left alone, and its NoExecute evicts at once."""
-    with world() as there:
-        there.add_driver()
-        there.add_pod("p")
-        taint = {"key": "maintenance", "value": "yes", "effect": "NoExecute"}
-        there.cluster.client.patch("v1", "Node", "node-a", {"spec": {"taints": [taint]}})
-        assert there.cluster.settle()
-        assert there.pod("p") is None
-        there.advance(600)
-        assert [t["key"] for t in there.node_object()["spec"]["taints"]] == ["maintenance"]
+    there.add_pod("p")
+    taint = {"key": "maintenance", "value": "yes", "effect": "NoExecute"}
+    there.cluster.client.patch("v1", "Node", "node-a", {"spec": {"taints": [taint]}})
+    assert there.cluster.settle()
+    assert not there.has_pod("p")
+    there.advance(600)
+    assert [t["key"] for t in there.node_object()["spec"]["taints"]] == ["maintenance"]

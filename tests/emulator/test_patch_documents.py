@@ -61,14 +61,6 @@ def test_json_patch_that_does_not_fit(operation: Any) -> None:
     assert caught.value.status["details"] == {}
 
 
-def test_patches_of_the_wrong_form() -> None:
-    """A patch that is no list, or no object, is named by its JSON type."""
-    with pytest.raises(ApiError, match="cannot unmarshal object into Go value of type"):
-        json_patch({}, {"op": "add"})
-    with pytest.raises(ApiError, match="cannot unmarshal array into Go value of type map"):
-        merge_patch({}, [])
-
-
 POD: Json = {
     "spec": {
         "containers": [
@@ -103,3 +95,11 @@ def test_strategic_merge_refusals() -> None:
         strategic_merge_patch(POD, {"spec": {"containers": [{"image": "2"}]}})
     with pytest.raises(ApiError, match="Unknown patch type found: explode"):
         strategic_merge_patch(POD, {"spec": {"$patch": "explode"}})
+
+
+def test_patches_of_the_wrong_form() -> None:
+    """A patch that is no list, or no object, is named by its JSON type."""
+    with pytest.raises(ApiError, match="cannot unmarshal object into Go value of type"):
+        json_patch({}, {"op": "add"})
+    with pytest.raises(ApiError, match="cannot unmarshal array into Go value of type map"):
+        merge_patch({}, [])

@@ -12,6 +12,7 @@ import pytest
 
 from emulator.faults import Relay
 from emulator.http_server import Request, Response, Server
+from spec_tests.waiting import eventually
 
 CONTENT = hashlib.sha256(b"seed").digest() * 65536  # 2 MiB
 
@@ -77,8 +78,7 @@ def test_what_is_held_up_goes_on(relay: Relay) -> None:
     got: list[bytes] = []
     thread = threading.Thread(target=lambda: got.append(_fetch(relay)))
     thread.start()
-    while relay.connections == 0:
-        thread.join(0.001)
+    eventually(lambda: relay.connections)
     assert relay.passed_bytes == 0
     assert got == []
     relay.mend()

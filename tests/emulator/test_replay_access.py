@@ -1,22 +1,27 @@
-"""Refusals, tokens, reviews and node identities, as a real server answered them."""
+"""Replays the recordings of errors, tokens, reviews, node identities and admission policies."""
 
 from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 import pytest
 
 from emulator.contracts import Json
-from tests.emulator.access_rig import SecuredSession, allow_agent, as_token, core, pod, secured
-from tests.emulator.replay import Hook, Session, cases
-
-ERRORS, TOKENS, NODES = (
-    "11-errors-authz", "20-tokens-and-reviews", "21-node-authorizer-and-noderestriction",
-)  # fmt: skip
-WIDGETS = "/apis/rig.example.io/v1/namespaces/t1/widgets"
+from tests.emulator.access_rig import (
+    SecuredSession,
+    act_as_agent,
+    allow_agent,
+    as_token,
+    core,
+    pod,
+    secured,
+)
+from tests.emulator.replay import Hook, Session, all_cases
+from tests.emulator.rig import WIDGETS, widget
 
 
 def _claims(token: str, part: int) -> Any:
@@ -86,9 +91,6 @@ def _bad_token(opened: Session) -> None:
     opened.carry("garbage")
 
 
-ERROR_HOOKS = {"bad bearer token (401)": Hook(before=_bad_token)}
-
-
 def _node_world(opened: Session) -> None:
     """Create the objects that recording 21 assumes: two nodes, their Pods, two Secrets."""
     core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
@@ -106,42 +108,30 @@ def _node_world(opened: Session) -> None:
     opened.bindings.uid("<uid-29>", core(opened, "pods", pod("npb", "agent", "node-b")))
 
 
-NODE_HOOKS = {"node lists pods with its nodeName field selector": Hook(before=_node_world)}
+def _agent(opened: Session) -> None:
+    """Make the widget that is written to, and the account that writes from a Pod on node-a."""
+    assert isinstance(opened, SecuredSession)
+    act_as_agent(opened)
+    opened.make("POST", WIDGETS.format("t1"), widget("a"))
 
 
-def _played(recording: str, hooks: Mapping[str, Hook]) -> Iterator[Session]:
+HOOKS = {
+    "11-errors-authz": {"bad bearer token (401)": Hook(before=_bad_token)},
+    "20-tokens-and-reviews": TOKEN_HOOKS,
+    "21-node-authorizer-and-noderestriction": {
+        "node lists pods with its nodeName field selector": Hook(before=_node_world)
+    },
+    "24-validating-admission-policy": {"allowed: same node": Hook(before=_agent)},
+}
+
+
+@cache
+def played(recording: str) -> Session:
     with secured() as opened:
-        yield opened.play(recording, hooks)
+        return opened.play(recording, HOOKS[recording])
 
 
-@pytest.fixture(scope="module")
-def errors() -> Iterator[Session]:
-    yield from _played(ERRORS, ERROR_HOOKS)
-
-
-@pytest.fixture(scope="module")
-def tokens() -> Iterator[Session]:
-    yield from _played(TOKENS, TOKEN_HOOKS)
-
-
-@pytest.fixture(scope="module")
-def nodes() -> Iterator[Session]:
-    yield from _played(NODES, NODE_HOOKS)
-
-
-@pytest.mark.parametrize("name", cases(ERRORS))
-def test_refusals_as_recorded(errors: Session, name: str) -> None:
-    """One refusal has the recorded status, headers and body."""
-    errors.check(name)
-
-
-@pytest.mark.parametrize("name", cases(TOKENS))
-def test_tokens_and_reviews_as_recorded(tokens: Session, name: str) -> None:
-    """One answer about tokens or rights has the recorded status, headers and body."""
-    tokens.check(name)
-
-
-@pytest.mark.parametrize("name", cases(NODES))
-def test_node_identities_as_recorded(nodes: Session, name: str) -> None:
-    """One request of a node has the recorded answer."""
-    nodes.check(name)
+@pytest.mark.parametrize(("recording", "name"), all_cases(HOOKS))
+def test_exchange_as_recorded(recording: str, name: str) -> None:
+    """The response has the recorded status, headers and body."""
+    played(recording).check(name)

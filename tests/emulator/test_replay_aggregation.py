@@ -6,9 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.emulator.access_rig import RBAC, allow_agent, core, pod
+from tests.emulator.access_rig import RBAC, act_as_agent
 from tests.emulator.aggregation_rig import ROOT, SERVICES, AggregatedSession, aggregated
 from tests.emulator.replay import Hook, Session, cases
+from tests.emulator.rig import elsewhere
 
 RECORDING = "25-apiservice-aggregation"
 
@@ -25,21 +26,10 @@ def _checked(opened: Session) -> None:
 def _agent(opened: Session) -> None:
     """Make the recordings' account, its Pod, and a role that lets it list gizmos."""
     session = _aggregated(opened)
-    core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
-    core(opened, "nodes", {"metadata": {"name": "node-a"}}, namespace="")
-    core(opened, "pods", pod("agent-a", "agent", "node-a"))
-    allow_agent(opened)
+    act_as_agent(session)
     path = f"/apis/{RBAC}/v1/clusterroles/rig-agent"
     rules = [{"apiGroups": ["agg.example.io"], "resources": ["gizmos"], "verbs": ["list"]}]
     opened.make("PATCH", path, {"rules": rules}, "application/merge-patch+json")
-    session.carry(session.security.account_token("t1", "agent", pod="agent-a"))
-
-
-def _elsewhere(opened: Session) -> None:
-    """Write something that the recording does not look at: the version moves on."""
-    core(
-        opened, "configmaps", {"metadata": {"generateName": "elsewhere-"}}, namespace="kube-public"
-    )
 
 
 def _distrusted(opened: Session) -> None:
@@ -55,7 +45,7 @@ HOOKS = {
     "APIService conditions once the service exists": Hook(before=_checked),
     "proxied list with a pod-bound token (X-Remote-Extra headers)": Hook(before=_agent),
     "APIService with a wrong caBundle: conditions": Hook(before=_distrusted),
-    "APIService Table": Hook(before=_elsewhere),
+    "APIService Table": Hook(before=elsewhere),
 }
 
 

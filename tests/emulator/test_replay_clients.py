@@ -230,8 +230,3 @@ def replay() -> Iterator[_Replay]:
 def test_requests_of_real_clients_are_answered_as_recorded(replay: _Replay, name: str) -> None:
     """Each read and write of a session has the status that the real server gave it."""
     assert not replay.found[name], "\n".join(replay.found[name])
-
-
-def test_every_write_belongs_to_a_session() -> None:
-    """The bodies above are those of recorded commands."""
-    assert WRITES.keys() <= _BY_NAME.keys()

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any
 
 import pytest
 
 from emulator.contracts import Json
 from emulator.http_server import Response
-from tests.emulator.access_rig import SecuredSession, allow_agent, core, pod, secured
+from tests.emulator.access_rig import SecuredSession, act_as_agent, secured
 from tests.emulator.comparison import differences
-from tests.emulator.replay import Hook, Session, cases, exchanges
+from tests.emulator.replay import Hook, Session, all_cases, exchanges
 from tests.emulator.webhook_rig import RecordedHook, recorded_hook
 
 REQUESTS, OUTCOMES = "22-admission-review-requests", "23-webhook-outcomes"
@@ -112,11 +112,7 @@ def _watching(*resources: str) -> Hook:
 
 def _begin_requests(opened: Session) -> None:
     session = _hooked(opened)
-    core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
-    core(opened, "nodes", {"metadata": {"name": "node-a"}}, namespace="")
-    core(opened, "pods", pod("agent-a", "agent", "node-a"))
-    allow_agent(opened)
-    session.carry(session.security.account_token("t1", "agent", pod="agent-a"))
+    act_as_agent(session)
     webhook = _stored_webhook()
     session.configure(
         "validating", webhook | {"clientConfig": session.hook.config(webhook["clientConfig"])}
@@ -167,28 +163,16 @@ def _outcome_hooks() -> dict[str, Hook]:
     return found
 
 
-def _played(recording: str, hooks: Mapping[str, Hook]) -> Iterator[Session]:
+HOOKS = {REQUESTS: REQUEST_HOOKS, OUTCOMES: _outcome_hooks()}
+
+
+@cache
+def played(recording: str) -> Session:
     with recorded_hook() as hook, secured(HookedSession, hook=hook) as opened:
-        yield opened.play(recording, hooks)
+        return opened.play(recording, HOOKS[recording])
 
 
-@pytest.fixture(scope="module")
-def requests() -> Iterator[Session]:
-    yield from _played(REQUESTS, REQUEST_HOOKS)
-
-
-@pytest.fixture(scope="module")
-def outcomes() -> Iterator[Session]:
-    yield from _played(OUTCOMES, _outcome_hooks())
-
-
-@pytest.mark.parametrize("name", cases(REQUESTS))
-def test_reviews_as_recorded(requests: Session, name: str) -> None:
-    """One write has the recorded answer, and its webhook got the recorded requests."""
-    requests.check(name)
-
-
-@pytest.mark.parametrize("name", cases(OUTCOMES))
-def test_outcomes_as_recorded(outcomes: Session, name: str) -> None:
-    """One outcome of a webhook gives the recorded answer."""
-    outcomes.check(name)
+@pytest.mark.parametrize(("recording", "name"), all_cases(HOOKS))
+def test_exchange_as_recorded(recording: str, name: str) -> None:
+    """The response and the requests to the webhook match the recording."""
+    played(recording).check(name)

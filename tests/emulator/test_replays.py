@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
 import pytest
 
 from tests.emulator.comparison import read_token
-from tests.emulator.replay import Hook, Session, cases, exchanges
+from tests.emulator.replay import Hook, Session, all_cases, exchanges
 from tests.emulator.rig import (
     DEFINITIONS,
     MERGE,
@@ -193,27 +192,13 @@ HOOKS: dict[str, dict[str, Hook]] = {
 """For each recording, by its exchanges' names."""
 
 
-@pytest.fixture(scope="module")
-def play() -> Iterator[Callable[[str], Session]]:
-    """Return what plays a recording, once, and gives its session."""
-    with ExitStack() as stack:
-
-        @cache
-        def played(recording: str) -> Session:
-            opened = stack.enter_context(session(controllers=recording == "06-watch"))
-            return opened.play(recording, HOOKS[recording])
-
-        yield played
+@cache
+def played(recording: str) -> Session:
+    with session(controllers=recording == "06-watch") as opened:
+        return opened.play(recording, HOOKS[recording])
 
 
-@pytest.mark.parametrize(
-    ("recording", "name"),
-    [
-        pytest.param(recording, *case.values, marks=case.marks, id=f"{recording} {case.id}")
-        for recording in HOOKS
-        for case in cases(recording)
-    ],
-)
-def test_answers_as_recorded(play: Callable[[str], Session], recording: str, name: str) -> None:
-    """One exchange has the recorded status, headers and body."""
-    play(recording).check(name)
+@pytest.mark.parametrize(("recording", "name"), all_cases(HOOKS))
+def test_exchange_as_recorded(recording: str, name: str) -> None:
+    """The response has the recorded status, headers and body."""
+    played(recording).check(name)

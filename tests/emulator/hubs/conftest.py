@@ -6,7 +6,6 @@ import http.client
 import json
 import ssl
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
@@ -73,15 +72,10 @@ def ask(
 
 
 @pytest.fixture
-def clock() -> ManualClock:
-    return ManualClock()
-
-
-@pytest.fixture
 def hub(clock: ManualClock) -> Iterator[HuggingFaceHub]:
     """Serve an empty hub over plain HTTP, on the test's clock."""
-    with ExitStack() as stack:
-        yield stack.enter_context(HuggingFaceHub(clock=clock))
+    with HuggingFaceHub(clock=clock) as started:
+        yield started
 
 
 def with_model(hub: HuggingFaceHub) -> HuggingFaceHub:

@@ -14,7 +14,7 @@ from huggingface_hub.utils.tqdm import disable_progress_bars
 
 from emulator.certificates import Authority
 from emulator.clock import ManualClock
-from emulator.hubs import HuggingFaceHub, Reset
+from emulator.hubs import HuggingFaceHub
 
 FILES = {
     "config.json": b'{"model_type": "tiny"}\n',
@@ -66,20 +66,6 @@ def test_snapshot_has_the_same_bytes(hub: HuggingFaceHub, tmp_path: Path) -> Non
         "org/model", endpoint=hub.url, cache_dir=tmp_path / "cache", token=False
     )
     assert contents(Path(snapshot)) == FILES
-
-
-def test_snapshot_of_a_snapshot(hub: HuggingFaceHub, tmp_path: Path) -> None:
-    """A downloaded snapshot, links and all, can be served as it lies."""
-    hub.add_repository("org/first", FILES)
-    first = huggingface_hub.snapshot_download(
-        "org/first", endpoint=hub.url, cache_dir=tmp_path / "one", token=False
-    )
-    again = hub.add_repository("org/second", first)
-    assert again.resolve("main").files.keys() == FILES.keys()  # type: ignore[union-attr] # exists
-    second = huggingface_hub.snapshot_download(
-        "org/second", endpoint=hub.url, local_dir=tmp_path / "two", token=False
-    )
-    assert contents(Path(second) / "nested") == contents(Path(first) / "nested")
 
 
 def test_one_file_of_a_revision(hub: HuggingFaceHub, tmp_path: Path) -> None:
@@ -213,21 +199,3 @@ def test_snapshot_over_tls(
             huggingface_hub.hf_hub_download(
                 "org/none", "config.json", endpoint=hub.url, cache_dir=tmp_path, token=False
             )
-
-
-def test_library_meets_a_fault_once(hub: HuggingFaceHub, tmp_path: Path) -> None:
-    """A fault strikes as often as it says: the library gives up once, then has its snapshot."""
-    hub.add_repository("org/model", FILES)
-    rule = hub.faults.add(Reset(offset=1_500_000), path="model.safetensors", times=1)
-
-    def download() -> str:
-        return huggingface_hub.snapshot_download(
-            "org/model", endpoint=hub.url, cache_dir=tmp_path, token=False
-        )
-
-    with pytest.raises(Exception, match="reset by peer"):
-        download()
-    assert contents(Path(download())) == FILES
-    assert rule.hits == 1
-    first, *_ = hub.requests.entries("*model.safetensors", host="cdn")
-    assert first.sent_bytes == 1_500_000

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Iterator
-from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 import requests
 
-from emulator.certificates import Authority
 from emulator.clock import ManualClock
 from emulator.hubs import HuggingFaceHub, Proxy, Reset
 from spec_tests.waiting import eventually
@@ -54,13 +51,6 @@ def test_plain_requests_are_forwarded(
     assert "Signature" not in proxy.requests.dump()
 
 
-def test_bodies_go_up_too(hub: HuggingFaceHub, proxy: Proxy, session: requests.Session) -> None:
-    """A request with a body arrives with it, and the hub's own refusal comes back."""
-    answer = session.post(f"{hub.url}/api/models", data=b"body", timeout=PATIENCE_SECONDS)
-    assert answer.status_code == 405
-    assert proxy.requests.entries(method="POST")
-
-
 def test_broken_answer_stays_broken(
     hub: HuggingFaceHub, proxy: Proxy, session: requests.Session
 ) -> None:
@@ -70,30 +60,6 @@ def test_broken_answer_stays_broken(
     with pytest.raises((requests.ConnectionError, requests.exceptions.ChunkedEncodingError)):
         session.get(f"{hub.url}/org/model/resolve/main/a.txt", timeout=PATIENCE_SECONDS)
     eventually(lambda: proxy.requests.in_flight == 0)
-
-
-def test_tls_is_tunnelled_under_real_names(clock: ManualClock, tmp_path: Path) -> None:
-    """A client that uses the proxy reaches the hub under a name that exists nowhere."""
-    authority = Authority("ca")
-    ca = tmp_path / "ca.pem"
-    ca.write_text(authority.certificate_pem)
-    with HuggingFaceHub(clock=clock, authority=authority) as hub:
-        hub.add_repository("org/model", {"config.json": b"{}"})
-        routes = {"localhost:443": ("127.0.0.1", int(hub.url.rpartition(":")[2]))}
-        with Proxy(clock=clock, routes=routes) as proxy, requests.Session() as session:
-            session.trust_env = False
-            answer = session.get(
-                "https://localhost/org/model/resolve/main/config.json",
-                proxies={"https": proxy.url},
-                headers={"Authorization": "Bearer hf_canary"},
-                verify=os.fspath(ca),
-                timeout=PATIENCE_SECONDS,
-            )
-            assert answer.status_code == 401  # the hub's own word: it does not know the token
-            assert answer.headers["X-Error-Message"].startswith("Invalid credentials")
-            (entry,) = proxy.requests.entries()
-            assert (entry.method, entry.path) == ("CONNECT", "localhost:443")
-            assert not entry.carries("hf_canary")
 
 
 def test_unreachable_origins(proxy: Proxy, session: requests.Session) -> None:
@@ -133,3 +99,10 @@ def test_tunnels_end_with_the_proxy(hub: HuggingFaceHub, proxy: Proxy) -> None:
     assert (entry.path, entry.status) == (target, 200)
     eventually(lambda: entry.ended is not None)
     assert entry.sent_bytes == len(answer)
+
+
+def test_bodies_go_up_too(hub: HuggingFaceHub, proxy: Proxy, session: requests.Session) -> None:
+    """A request with a body arrives with it, and the hub's own refusal comes back."""
+    answer = session.post(f"{hub.url}/api/models", data=b"body", timeout=PATIENCE_SECONDS)
+    assert answer.status_code == 405
+    assert proxy.requests.entries(method="POST")

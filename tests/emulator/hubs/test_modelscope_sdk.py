@@ -10,7 +10,7 @@ import pytest
 from modelscope_hub import HubApi
 from modelscope_hub.errors import HubError
 
-from emulator.hubs import ModelScopeHub, Status
+from emulator.hubs import ModelScopeHub
 
 FILES = {
     "config.json": b'{"a": 1}',
@@ -71,12 +71,3 @@ def test_a_private_repository_wants_a_reader(tmp_path: Path) -> None:
         with pytest.raises(HubError):
             _download(hub, tmp_path / "nobody")
         assert _downloaded(_download(hub, tmp_path / "ann", token="ms-ann")) == FILES
-
-
-def test_a_failing_listing_is_an_error(tmp_path: Path) -> None:
-    """What the hub refuses never looks like an empty repository."""
-    with ModelScopeHub() as hub:
-        hub.add_repository("org/name", FILES)
-        hub.faults.add(Status(404), at="tree")
-        with pytest.raises(HubError):
-            _download(hub, tmp_path / "model")

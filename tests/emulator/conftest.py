@@ -1,0 +1,41 @@
+"""Fixtures that the emulator's tests share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from emulator.client import Client
+from emulator.clock import ManualClock
+from emulator.cluster import Cluster
+from tests.emulator.kubelet_world import World, world
+from tests.emulator.rig import running
+
+
+@pytest.fixture
+def clock() -> ManualClock:
+    return ManualClock()
+
+
+@pytest.fixture
+def cluster(clock: ManualClock) -> Iterator[Cluster]:
+    """A cluster without nodes, on the manual clock."""
+    with Cluster(clock=clock) as started:
+        yield started
+
+
+@pytest.fixture
+def client() -> Iterator[Client]:
+    """The admin's client of an API server without access control."""
+    with running() as opened:
+        yield opened
+
+
+@pytest.fixture
+def there() -> Iterator[World]:
+    """A node with a registered plugin, its CSIDriver, and an empty call log."""
+    with world() as built:
+        built.add_driver()
+        built.plugin.forget()
+        yield built
