@@ -33,7 +33,6 @@ from emulator.gpu import GPU_LABELS, GPU_RESOURCES
 from emulator.hubs.errors import HubError
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.kinds.metadata import label_faults
-from emulator.node import NodeOptions
 from emulator.terminal import Parser, one_line, plain, whole_number
 
 _STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM}
@@ -181,9 +180,9 @@ def _up(arguments: argparse.Namespace, stack: ExitStack) -> None:
             hub.add_repository(name, folder)
             served.append(f"hub {hub.url} serves {plain(str(folder))} as {name}")
     labels = dict(GPU_LABELS) if arguments.gpu_labels else {}
-    options = NodeOptions(allocatable=GPU_RESOURCES if arguments.gpu_labels else {})
+    allocatable = GPU_RESOURCES if arguments.gpu_labels else {}
     for number in range(1, arguments.nodes + 1):
-        cluster.add_node(f"node-{number}", labels=labels, options=options)
+        cluster.add_node(f"node-{number}", labels=labels, allocatable=allocatable)
     if objects:
         namespace = {"apiVersion": "v1", "kind": "Namespace"}
         cluster.apply([{**namespace, "metadata": {"name": arguments.namespace}}, *objects])

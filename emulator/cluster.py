@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Self
@@ -36,13 +36,12 @@ from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.modelscope_api import ModelScopeHub, ModelScopeQuirks
 from emulator.kubelet.node_objects import NodeDescription
 from emulator.mounts import MountTable, NodeKernelMounts
-from emulator.node import ALLOCATABLE, Node, NodeOptions
+from emulator.node import ALLOCATABLE, Node
 from emulator.stillness import wait_for_rest
 
 _FIRST = ("Namespace", "CustomResourceDefinition", "ServiceAccount")
 # Longer than a loopback packet is in transit, during which no thread is runnable.
 _CALM_SECONDS = 0.02
-_DEFAULT_NODE = NodeOptions()
 
 
 class Cluster:
@@ -152,12 +151,13 @@ class Cluster:
         name: str,
         *,
         labels: dict[str, str] | None = None,
-        options: NodeOptions = _DEFAULT_NODE,
+        allocatable: Mapping[str, str] | None = None,
     ) -> Node:
         """Add a machine with a running kubelet; its Node is registered when this returns.
 
         Args:
             labels: put on the Node by the cluster's administrator, on top of kubelet's own.
+            allocatable: resources in addition to cpu, memory and Pods.
 
         Raises:
             ValueError: the name is taken, or makes socket paths that are too long. A node that was
@@ -172,13 +172,11 @@ class Cluster:
             name=name,
             address=f"127.20.{self._node_count}.1",  # 127/8 can be bound to, so each has its own
             version=full_version(self.kubernetes),
-            allocatable={**ALLOCATABLE, **options.allocatable},
+            allocatable={**ALLOCATABLE, **(allocatable or {})},
         )
         folder = self.folder / (name if before is None else f"{name}.{self._node_count}")
         cache = folder / "cache"
-        disk = EmulatedDisk(
-            folder, cache, total_bytes=options.disk_bytes, translate=self._translate
-        )
+        disk = EmulatedDisk(folder, cache, translate=self._translate)
         mounts: MountTable | NodeKernelMounts
         if self._kernel_mounts:
             mounts = NodeKernelMounts(folder, translate=self._translate)
@@ -191,7 +189,6 @@ class Cluster:
         )
         node = Node(Client(self.api, caller), facts, folder, disk, mounts)
         self._nodes[name] = node
-        node.configuration.update(options.configuration)
         node.start_kubelet()
         if isinstance(self.clock, ManualClock):
             self.clock.rest()  # so that what comes next is always the same

@@ -1,29 +1,22 @@
 """Which nodes a Pod may run on: the scheduler's rules as pure functions over plain objects.
 
 Supported are node selectors, required node affinity (labels, and the field metadata.name), taints
-and tolerations, `unschedulable`, resource requests against what a node can allocate, and a node's
-limit of Pods. What a Pod demands beyond that is named by `unsupported`, so that no demand is
-quietly ignored.
+and tolerations, and `unschedulable`. Resource requests are not counted. `unsupported` names any
+other constraint, so that it is not silently ignored.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from decimal import Decimal, InvalidOperation
 
 from emulator.contracts import Json
 
 AFFINITY = "node(s) didn't match Pod's node affinity/selector"
 UNSCHEDULABLE_TAINT = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
-_SUFFIXES: Mapping[str, Decimal | int] = {
-    "": 1, "n": Decimal("1e-9"), "u": Decimal("1e-6"), "m": Decimal("1e-3"),
-    "k": 10**3, "M": 10**6, "G": 10**9, "T": 10**12, "P": 10**15, "E": 10**18,
-    "Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40, "Pi": 2**50, "Ei": 2**60,
-}  # fmt: skip
 
 
-def why_not(pod: Json, node: Json, pods_there: Sequence[Json]) -> list[str]:
+def why_not(pod: Json, node: Json) -> list[str]:
     """Return why a Pod does not fit a node, in the scheduler's own words; nothing when it fits."""
     if not selected(pod, node):
         return [AFFINITY]
@@ -31,7 +24,7 @@ def why_not(pod: Json, node: Json, pods_there: Sequence[Json]) -> list[str]:
         if taint == UNSCHEDULABLE_TAINT:
             return ["node(s) were unschedulable"]
         return [f"node(s) had untolerated taint {{{taint['key']}: {taint.get('value', '')}}}"]
-    return _shortages(pod, node, pods_there)
+    return []
 
 
 def selected(pod: Json, node: Json) -> bool:
@@ -89,58 +82,9 @@ def unavailable(reasons: Mapping[str, Sequence[str]]) -> str:
     return f"{head}: {said}. preemption: {head}: {total} Preemption is not helpful for scheduling."
 
 
-def quantity(text: object) -> Decimal:
-    """Return a resource quantity as a number.
-
-    Raises:
-        ValueError: for what is no quantity.
-    """
-    written = str(text).strip()
-    suffix = written.lstrip("+-0123456789.")
-    try:
-        if suffix[:1] in {"e", "E"} and suffix not in _SUFFIXES:
-            return Decimal(written)
-        return Decimal(written.removesuffix(suffix)) * _SUFFIXES[suffix]
-    except (InvalidOperation, KeyError) as error:
-        raise ValueError(f"{written!r} is no quantity: write it like 2, 500m or 16Gi") from error
-
-
-def requests(pod: Json) -> dict[str, Decimal]:
-    """Return what a Pod asks for: its containers' sum, or a greater init container's own."""
-    total: dict[str, Decimal] = {}
-    for container in pod["spec"].get("containers") or ():
-        for name, amount in _requested(container).items():
-            total[name] = total.get(name, Decimal()) + amount
-    for container in pod["spec"].get("initContainers") or ():
-        for name, amount in _requested(container).items():
-            total[name] = max(total.get(name, Decimal()), amount)
-    return total
-
-
 def finished(pod: Json) -> bool:
     """Return whether a Pod has ended and holds nothing of its node any more."""
     return pod.get("status", {}).get("phase") in {"Succeeded", "Failed"}
-
-
-def _requested(container: Json) -> dict[str, Decimal]:
-    resources = container.get("resources") or {}
-    asked = {**(resources.get("limits") or {}), **(resources.get("requests") or {})}
-    return {name: quantity(amount) for name, amount in asked.items()}
-
-
-def _shortages(pod: Json, node: Json, pods_there: Sequence[Json]) -> list[str]:
-    allocatable = node.get("status", {}).get("allocatable") or {}
-    there = [other for other in pods_there if not finished(other)]
-    reasons = []
-    if "pods" in allocatable and len(there) + 1 > quantity(allocatable["pods"]):
-        reasons.append("Too many pods")
-    wanted = requests(pod)
-    taken = [requests(other) for other in there] if wanted else []
-    for name, amount in wanted.items():
-        used = sum(other.get(name, Decimal()) for other in taken)
-        if amount > quantity(allocatable.get(name, 0)) - used:
-            reasons.append(f"Insufficient {name}")
-    return reasons
 
 
 def _tolerates(toleration: Json, taint: Json) -> bool:

@@ -6,6 +6,7 @@ when a node or a Pod changes.
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 
 from emulator import predicates
@@ -54,24 +55,16 @@ class Scheduler(FollowingController):
 
     def _place(self, pod: Json, nodes: list[Json], pods: list[Json]) -> None:
         """Bind a Pod, or say why it cannot be bound."""
-        there = {
-            node["metadata"]["name"]: [
-                p for p in pods if p["spec"].get("nodeName") == node["metadata"]["name"]
-            ]
-            for node in nodes
-        }
         demand = predicates.unsupported(pod)
         if demand:
             text = f"the emulator's scheduler does not judge {demand}"
             self._refuse(pod, f"{text}: take it out, or set spec.nodeName")
             return
-        reasons = {
-            node["metadata"]["name"]: predicates.why_not(pod, node, there[node["metadata"]["name"]])
-            for node in nodes
-        }
+        reasons = {node["metadata"]["name"]: predicates.why_not(pod, node) for node in nodes}
         fit = [name for name, why in reasons.items() if not why]
         if fit:
-            self._bind(pod, min(fit, key=lambda name: (len(there[name]), name)))
+            load = Counter(other["spec"].get("nodeName") for other in pods)
+            self._bind(pod, min(fit, key=lambda name: (load[name], name)))
         else:
             self._refuse(pod, predicates.unavailable(reasons))
 

@@ -105,30 +105,7 @@ def _text(object_: Json, path: str) -> str:
 _TEMPLATES = "deprecated.daemonset.template.generation"
 
 
-class Workload(Builtin):
-    """A kind with a Pod template and a selector over it."""
-
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        spec = object_.get("spec", {})
-        selector = spec.get("selector")
-        labels = spec.get("template", {}).get("metadata", {}).get("labels", {})
-        if not selector:
-            yield required("spec.selector")
-        elif any(
-            labels.get(key) != value for key, value in selector.get("matchLabels", {}).items()
-        ):
-            yield invalid_value(
-                "spec.template.metadata.labels",
-                labels,
-                "`selector` does not match template `labels`",
-            )
-        if old is not None and old["spec"].get("selector") != selector:
-            yield invalid_value("spec.selector", selector, "field is immutable")
-        if not spec.get("template", {}).get("spec", {}).get("containers"):
-            yield required("spec.template.spec.containers")
-
-
-class DaemonSets(Workload):
+class DaemonSets(Builtin):
     """DaemonSets count template changes in a deprecated annotation."""
 
     def fill(self, object_: Json) -> None:
@@ -140,17 +117,6 @@ class DaemonSets(Workload):
         count = int(old["metadata"].get("annotations", {}).get(_TEMPLATES, "1"))
         changed = object_["spec"].get("template") != old["spec"].get("template")
         object_["metadata"]["annotations"][_TEMPLATES] = str(count + 1 if changed else count)
-
-
-class RoleBindings(Builtin):
-    """A binding's role is for life."""
-
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        reference = object_.get("roleRef", {})
-        if not reference.get("name"):
-            yield required("roleRef.name")
-        if old is not None and old.get("roleRef") != reference:
-            yield invalid_value("roleRef", reference, "cannot change roleRef")
 
 
 class WebhookConfigurations(Builtin):

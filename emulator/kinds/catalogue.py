@@ -12,9 +12,7 @@ from emulator.kinds.builtin import (
     Builtin,
     DaemonSets,
     Profile,
-    RoleBindings,
     WebhookConfigurations,
-    Workload,
 )
 from emulator.kinds.core import ConfigMaps, Namespaces, Nodes, Secrets, Services
 from emulator.kinds.definitions import Definitions
@@ -104,9 +102,8 @@ GROUPS: dict[str, tuple[R, ...]] = {
           rules=Pods, profile=Profile(generation=True, returns_deleted=True, fields=_POD_FIELDS)),
         R("secrets", "Secret", columns=columns.SECRETS, rules=Secrets,
           profile=Profile(fields={"type": "type"})),
-        R("serviceaccounts", "ServiceAccount", "sa", columns=columns.ACCOUNTS, profile=_RETURNS),
+        R("serviceaccounts", "ServiceAccount", "sa", profile=_RETURNS),
         R("services", "Service", "svc", subresources="status", categories="all", rules=Services,
-          columns=columns.SERVICES,
           profile=Profile(returns_deleted=True, namer=metadata.dns1035_faults,
                           status={"loadBalancer": {}},
                           fields={"spec.clusterIP": "spec.clusterIP", "spec.type": "spec.type"})),
@@ -114,13 +111,13 @@ GROUPS: dict[str, tuple[R, ...]] = {
     "apps/v1": (
         R("controllerrevisions", "ControllerRevision"),
         R("daemonsets", "DaemonSet", "ds", subresources="status", categories="all",
-          columns=columns.DAEMON_SETS, profile=_workload(_DAEMONS), rules=DaemonSets),
+          profile=_workload(_DAEMONS), rules=DaemonSets),
         R("deployments", "Deployment", "deploy", subresources="scale status", categories="all",
-          columns=columns.DEPLOYMENTS, profile=_workload(), rules=Workload),
+          profile=_workload()),
         R("replicasets", "ReplicaSet", "rs", subresources="scale status", categories="all",
-          profile=_workload({"replicas": 0}), rules=Workload),
+          profile=_workload({"replicas": 0})),
         R("statefulsets", "StatefulSet", "sts", subresources="scale status", categories="all",
-          profile=_workload({"replicas": 0, "availableReplicas": 0}), rules=Workload),
+          profile=_workload({"replicas": 0, "availableReplicas": 0})),
     ),
     "batch/v1": (
         R("cronjobs", "CronJob", "cj", subresources="status", categories="all",
@@ -128,7 +125,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("jobs", "Job", subresources="status", categories="all", profile=_workload()),
     ),
     "storage.k8s.io/v1": (
-        R("csidrivers", "CSIDriver", namespaced=False, columns=columns.CSI_DRIVERS,
+        R("csidrivers", "CSIDriver", namespaced=False,
           profile=_RETURNS, rules=CsiDrivers),
         R("csinodes", "CSINode", namespaced=False, columns=columns.CSI_NODES, profile=_RETURNS,
           rules=CsiNodes),
@@ -140,11 +137,9 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("leases", "Lease", columns=columns.LEASES, profile=_STRICT, rules=Leases),
     ),
     "rbac.authorization.k8s.io/v1": (
-        R("clusterrolebindings", "ClusterRoleBinding", namespaced=False, profile=_RBAC,
-          columns=columns.BINDINGS, rules=RoleBindings),
+        R("clusterrolebindings", "ClusterRoleBinding", namespaced=False, profile=_RBAC),
         R("clusterroles", "ClusterRole", namespaced=False, profile=_RBAC),
-        R("rolebindings", "RoleBinding", profile=_RBAC, columns=columns.BINDINGS,
-          rules=RoleBindings),
+        R("rolebindings", "RoleBinding", profile=_RBAC),
         R("roles", "Role", profile=_RBAC),
     ),
     "apiextensions.k8s.io/v1": (
@@ -160,7 +155,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
     ),
     "admissionregistration.k8s.io/v1": (
         R("mutatingwebhookconfigurations", "MutatingWebhookConfiguration", namespaced=False,
-          categories="api-extensions", columns=columns.WEBHOOKS,
+          categories="api-extensions",
           profile=Profile(generation=True, unconditional_update=False),
           rules=WebhookConfigurations),
         R("validatingadmissionpolicies", "ValidatingAdmissionPolicy", namespaced=False,
@@ -169,7 +164,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("validatingadmissionpolicybindings", "ValidatingAdmissionPolicyBinding", namespaced=False,
           categories="api-extensions", profile=_SPEC),
         R("validatingwebhookconfigurations", "ValidatingWebhookConfiguration", namespaced=False,
-          categories="api-extensions", columns=columns.WEBHOOKS,
+          categories="api-extensions",
           profile=Profile(generation=True, unconditional_update=False),
           rules=WebhookConfigurations),
     ),

@@ -154,23 +154,6 @@ def _last_seen(event: Json, now: float) -> str:
     return age(next((event[name] for name in names if event.get(name)), None), now)
 
 
-def _ports(service: Json) -> str:
-    return (
-        ",".join(
-            f"{one.get('port')}/{one.get('protocol')}" for one in _spec(service).get("ports", [])
-        )
-        or "<none>"
-    )
-
-
-def _replicas(object_: Json) -> str:
-    return f"{_status(object_).get('readyReplicas', 0)}/{_spec(object_).get('replicas', 0)}"
-
-
-def _count(field: str) -> Callable[[Json], int]:
-    return lambda object_: int(_status(object_).get(field, 0))
-
-
 DATA_TEXT = (
     "Data contains the configuration data. Each key must consist of alphanumeric characters, '-', "
     "'_' or '.'. Values with non-UTF-8 byte sequences must use the BinaryData field. The keys "
@@ -226,19 +209,6 @@ SECRETS: Sequence[PrinterColumn] = (
     _text("Data", lambda one: len(one.get("data", {}))),
     AGE,
 )
-ACCOUNTS: Sequence[PrinterColumn] = (
-    NAME,
-    _text("Secrets", lambda one: len(one.get("secrets", []))),
-    AGE,
-)
-SERVICES: Sequence[PrinterColumn] = (
-    NAME,
-    _text("Type", lambda one: _spec(one).get("type", "")),
-    _text("Cluster-IP", lambda one: _spec(one).get("clusterIP") or "<none>"),
-    _text("External-IP", lambda _: "<none>"),
-    _text("Port(s)", _ports),
-    AGE,
-)
 EVENTS: Sequence[PrinterColumn] = (
     PrinterColumn("Last Seen", "string", _last_seen),
     _text("Type", lambda one: one.get("type", "")),
@@ -252,49 +222,8 @@ LEASES: Sequence[PrinterColumn] = (
     _text("Holder", lambda one: _spec(one).get("holderIdentity") or "", description=HOLDER_TEXT),
     AGE,
 )
-CSI_DRIVERS: Sequence[PrinterColumn] = (
-    NAME,
-    _text("AttachRequired", lambda one: _spec(one).get("attachRequired")),
-    _text("PodInfoOnMount", lambda one: _spec(one).get("podInfoOnMount")),
-    _text("StorageCapacity", lambda one: _spec(one).get("storageCapacity")),
-    _text(
-        "TokenRequests",
-        lambda one: (
-            ",".join(r["audience"] for r in _spec(one).get("tokenRequests", [])) or "<unset>"
-        ),
-    ),
-    _text("RequiresRepublish", lambda one: _spec(one).get("requiresRepublish")),
-    _text("Modes", lambda one: ",".join(_spec(one).get("volumeLifecycleModes", []))),
-    AGE,
-)
 CSI_NODES: Sequence[PrinterColumn] = (
     NAME,
     _text("Drivers", lambda one: len(_spec(one).get("drivers") or ())),
-    AGE,
-)
-DEPLOYMENTS: Sequence[PrinterColumn] = (
-    NAME,
-    _text("Ready", _replicas),
-    _text("Up-to-date", _count("updatedReplicas")),
-    _text("Available", _count("availableReplicas")),
-    AGE,
-)
-DAEMON_SETS: Sequence[PrinterColumn] = (
-    NAME,
-    _text("Desired", _count("desiredNumberScheduled")),
-    _text("Current", _count("currentNumberScheduled")),
-    _text("Ready", _count("numberReady")),
-    _text("Up-to-date", _count("updatedNumberScheduled")),
-    _text("Available", _count("numberAvailable")),
-    AGE,
-)
-BINDINGS: Sequence[PrinterColumn] = (
-    NAME,
-    _text("Role", lambda one: f"{one['roleRef'].get('kind')}/{one['roleRef'].get('name')}"),
-    AGE,
-)
-WEBHOOKS: Sequence[PrinterColumn] = (
-    NAME,
-    _text("Webhooks", lambda one: len(one.get("webhooks", []))),
     AGE,
 )

@@ -8,7 +8,7 @@ import ipaddress
 from collections.abc import Iterator
 
 from emulator.contracts import Json, copied
-from emulator.errors import Cause, forbidden, invalid_value, not_supported, required
+from emulator.errors import Cause, forbidden, invalid_value, required
 from emulator.kinds.builtin import Builtin, immutable_data
 from emulator.kinds.kind import Admitting
 from emulator.patches.builtin import EMPTY
@@ -80,14 +80,6 @@ class Nodes(Builtin):
         if not any(taint.get("key") == key for taint in taints):
             taints.append({"key": key, "effect": "NoSchedule"})
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        for index, taint in enumerate(object_["spec"].get("taints", [])):
-            if taint.get("effect") not in ("NoSchedule", "PreferNoSchedule", "NoExecute"):
-                allowed = ("NoSchedule", "NoExecute", "PreferNoSchedule")
-                yield not_supported(
-                    f"spec.taints[{index}].effect", taint.get("effect", ""), allowed
-                )
-
 
 class ConfigMaps(Builtin):
     def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
@@ -140,17 +132,3 @@ class Services(Builtin):
         for part in ("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"):
             if part in old["spec"]:
                 object_["spec"].setdefault(part, old["spec"][part])
-
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        spec = object_.get("spec", {})
-        if (
-            not spec.get("ports")
-            and spec.get("type") != "ExternalName"
-            and spec.get("clusterIP") != "None"
-        ):
-            yield required("spec.ports")
-        before = old["spec"].get("clusterIP") if old is not None else None
-        if before and spec.get("clusterIP") != before and spec.get("type") != "ExternalName":
-            yield invalid_value(
-                "spec.clusterIPs[0]", [spec.get("clusterIP")], "may not change once set"
-            )

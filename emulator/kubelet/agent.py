@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from emulator import predicates
 from emulator.client import Client
 from emulator.clock import wait_until
 from emulator.contracts import Clock, Json
@@ -21,7 +20,7 @@ from emulator.events import Recorder
 from emulator.follow import Follower
 from emulator.kubelet.calls import Deadlines, PluginCalls
 from emulator.kubelet.node_objects import NodeDescription, NodeObjects
-from emulator.kubelet.pod_volumes import ObjectVolumes, PodVolumes
+from emulator.kubelet.pod_volumes import PodVolumes
 from emulator.kubelet.pods import PodContext, PodWorker, Runtime
 from emulator.kubelet.publishing import Publisher, volumes_on_disk
 from emulator.kubelet.registration import Plugins
@@ -73,8 +72,6 @@ class Kubelet:
             clock=clock,
             recorder=Recorder(client, clock, "kubelet", facts.name),
             runtime=machine.runtime,
-            node=lambda: client.get("v1", "Node", facts.name),
-            pods_there=self._pods_there,
             address=facts.address,
             minor=machine.minor,
         )
@@ -154,12 +151,7 @@ class Kubelet:
                 self._machine.runtime.addresses.pop(uid, None)
 
     def _pod_volumes(self, uid: str) -> PodVolumes:
-        objects = ObjectVolumes(self._client)
-        return PodVolumes(self._publisher, objects, self._clock, self._machine.kubelet_dir, uid)
-
-    def _pods_there(self) -> list[Json]:
-        pods = self._client.list("v1", "Pod", fields=f"spec.nodeName={self._facts.name}")
-        return [pod for pod in pods if not predicates.finished(pod)]
+        return PodVolumes(self._publisher, self._clock, self._machine.kubelet_dir, uid)
 
     def _give_address(self, uid: str) -> None:
         """Give a Pod the lowest address that none of the node's others has."""

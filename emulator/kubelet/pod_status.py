@@ -16,7 +16,6 @@ class Ran:
 
     started: float | None = None
     finished: float | None = None
-    exit_code: int = 0
 
     @property
     def running(self) -> bool:
@@ -34,7 +33,7 @@ class Circumstances:
 
 
 def status(pod: Json, ran: Ran, context: Circumstances, now: float) -> Json:
-    """Return the status of an admitted Pod."""
+    """Return a Pod's status."""
     before = pod.get("status", {})
     phase = _phase(ran)
     observed = _observed(pod, context)
@@ -49,30 +48,14 @@ def status(pod: Json, ran: Ran, context: Circumstances, now: float) -> Json:
         "containerStatuses": [_container(pod, c, ran, context) for c in pod["spec"]["containers"]],
         "qosClass": before.get("qosClass", "BestEffort"),
     }
-    if pod["spec"].get("initContainers"):
-        result["initContainerStatuses"] = [
-            _init_container(c, ran) for c in pod["spec"]["initContainers"]
-        ]
     if ran.started is not None or pod["spec"].get("hostNetwork"):
         result |= {"podIP": address, "podIPs": [{"ip": address}]}
     return result
 
 
-def rejected(pod: Json, reason: str, message: str, now: float) -> Json:
-    """Return the status of a Pod that kubelet rejects."""
-    before = pod.get("status", {})
-    return {
-        "phase": "Failed",
-        "reason": reason,
-        "message": f"Pod was rejected: {message}",
-        "startTime": before.get("startTime") or time(now),
-        "qosClass": before.get("qosClass", "BestEffort"),
-    }
-
-
 def _phase(ran: Ran) -> str:
     if ran.finished is not None:
-        return "Failed" if ran.exit_code else "Succeeded"
+        return "Succeeded"
     return "Pending" if ran.started is None else "Running"
 
 
@@ -87,13 +70,13 @@ def _conditions(pod: Json, ran: Ran, context: Circumstances, now: float) -> list
     sandbox = not ended and (ran.running or context.volumes_ready)
     ready: Json = {"status": "True" if ran.running else "False"}
     if ended:
-        ready["reason"] = "PodCompleted" if not ran.exit_code else "PodFailed"
+        ready["reason"] = "PodCompleted"
     elif not ran.running:
         names = " ".join(container["name"] for container in pod["spec"]["containers"])
         ready["reason"] = "ContainersNotReady"
         ready["message"] = f"containers with unready status: [{names}]"
     initialized: Json = {"status": "True"}
-    if ended and not ran.exit_code:
+    if ended:
         initialized["reason"] = "PodCompleted"
     wanted = {
         "PodReadyToStartContainers": {"status": "True" if sandbox else "False"},
@@ -140,35 +123,17 @@ def _container(pod: Json, container: Json, ran: Ran, context: Circumstances) -> 
 
 def _state(pod: Json, container: Json, ran: Ran) -> Json:
     if ran.started is None:
-        waiting = "PodInitializing" if pod["spec"].get("initContainers") else "ContainerCreating"
-        return {"waiting": {"reason": waiting}}
+        return {"waiting": {"reason": "ContainerCreating"}}
     if ran.finished is None:
         return {"running": {"startedAt": time(ran.started)}}
     return {
         "terminated": {
-            "exitCode": ran.exit_code,
-            "reason": "Error" if ran.exit_code else "Completed",
+            "exitCode": 0,
+            "reason": "Completed",
             "startedAt": time(ran.started),
             "finishedAt": time(ran.finished),
             "containerID": _container_id(pod, container),
         }
-    }
-
-
-def _init_container(container: Json, ran: Ran) -> Json:
-    """Return the status of an init container: waiting like the others, or done before them."""
-    done = ran.started is not None
-    at = time(ran.started or 0)
-    completed = {"exitCode": 0, "reason": "Completed", "startedAt": at, "finishedAt": at}
-    return {
-        "name": container["name"],
-        "state": {"terminated": completed} if done else {"waiting": {"reason": "PodInitializing"}},
-        "lastState": {},
-        "ready": done,
-        "restartCount": 0,
-        "image": container["image"],
-        "imageID": "",
-        "started": False,
     }
 
 

@@ -1,8 +1,7 @@
 """The volumes of one Pod.
 
-CSI volumes are published by their drivers. A Secret or ConfigMap volume is ready once its object
-exists; projected, downwardAPI, emptyDir and hostPath volumes always are. Any other type fails with
-an event. Volumes that no container mounts are skipped.
+CSI volumes are published by their drivers. The types in `_ALWAYS_THERE` are ready at once, since no
+container reads them; any other type fails with an event. Unmounted volumes are skipped.
 """
 
 from __future__ import annotations
@@ -12,43 +11,11 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from emulator.client import Client
 from emulator.contracts import Clock, Json
-from emulator.errors import ApiError
-from emulator.kubelet.publishing import Publisher, VolumeFailure, VolumePath
-from emulator.kubelet.volumes import Volume, VolumeSource, VolumeState
+from emulator.kubelet.publishing import Publisher, VolumePath
+from emulator.kubelet.volumes import Volume, VolumeState
 
-_ALWAYS_THERE = {"downwardAPI", "emptyDir", "hostPath", "projected"}
-_OBJECTS = {"configMap": ("ConfigMap", "name"), "secret": ("Secret", "secretName")}
-
-
-class ObjectVolumes:
-    """Secret and ConfigMap volumes, which are ready when the object exists."""
-
-    def __init__(self, client: Client) -> None:
-        self._client = client
-
-    def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
-        """Look the object up; refuse a kind of volume that the emulator does not have."""
-        source = next(key for key in volume if key != "name")
-        if source not in _OBJECTS:
-            raise VolumeFailure(
-                f"the emulator has no {source} volumes: use csi, secret or configMap"
-            )
-        kind, field = _OBJECTS[source]
-        name = volume[source][field]
-        if volume[source].get("optional"):
-            return
-        try:
-            self._client.get("v1", kind, name, namespace=pod["metadata"]["namespace"])
-        except ApiError as error:
-            raise VolumeFailure(f'{kind.lower()} "{name}" not found') from error
-
-    def tear_down(self, place: VolumePath) -> None:
-        """Do nothing."""
-
-    def republishes(self, volume: Json) -> bool:
-        return False
+_ALWAYS_THERE = {"configMap", "downwardAPI", "emptyDir", "hostPath", "projected", "secret"}
 
 
 class PodVolumes:
@@ -57,7 +24,6 @@ class PodVolumes:
     def __init__(
         self,
         publisher: Publisher,
-        objects: ObjectVolumes,
         clock: Clock,
         kubelet_dir: Path,
         uid: str,
@@ -65,14 +31,13 @@ class PodVolumes:
         """Recover the volumes that an earlier kubelet left on disk, as uncertain."""
         self.changed: Callable[[], None] = lambda: None
         self._publisher = publisher
-        self._objects = objects
         self._clock = clock
         self._kubelet_dir = kubelet_dir
         self._uid = uid
         self._volumes: dict[str, Volume] = {}
         left = kubelet_dir / "pods" / uid / "volumes" / "kubernetes.io~csi"
         for data in sorted(left.glob("*/vol_data.json")):
-            self._volume(data.parent.name, publisher, VolumeState.UNCERTAIN)
+            self._volume(data.parent.name, VolumeState.UNCERTAIN)
 
     @property
     def published(self) -> bool:
@@ -91,8 +56,7 @@ class PodVolumes:
         for volume in spec.get("volumes") or ():
             name = volume["name"]
             if name in used and not _ALWAYS_THERE & volume.keys():
-                source: VolumeSource = self._publisher if "csi" in volume else self._objects
-                found = self._volumes.get(name) or self._volume(name, source, VolumeState.ABSENT)
+                found = self._volumes.get(name) or self._volume(name, VolumeState.ABSENT)
                 found.want(pod, volume, partial(failed, name))
 
     def release(self) -> None:
@@ -116,8 +80,8 @@ class PodVolumes:
     def _tell_change(self) -> None:
         self.changed()
 
-    def _volume(self, name: str, source: VolumeSource, state: VolumeState) -> Volume:
+    def _volume(self, name: str, state: VolumeState) -> Volume:
         place = VolumePath(self._kubelet_dir, self._uid, name)
-        volume = Volume(source, place, self._clock, self._tell_change, state=state)
+        volume = Volume(self._publisher, place, self._clock, self._tell_change, state=state)
         self._volumes[name] = volume
         return volume

@@ -1,4 +1,4 @@
-"""The Pod worker: admission, volume setup, containers, teardown and final deletion.
+"""The Pod worker: volume setup, containers, teardown and final deletion.
 
 No images run. With restartPolicy Always containers run until the Pod is deleted; otherwise they
 succeed at once.
@@ -23,8 +23,6 @@ from emulator.kubelet.pod_volumes import PodVolumes
 
 _log = logging.getLogger(__name__)
 
-RUN_SECONDS = "emulator/run-seconds"
-EXIT_CODE = "emulator/exit-code"
 _RETRY_SECONDS = 1.0
 
 
@@ -48,8 +46,6 @@ class PodContext:
     clock: Clock
     recorder: Recorder
     runtime: Runtime
-    node: Callable[[], Json]
-    pods_there: Callable[[], list[Json]]
     address: str
     minor: int
 
@@ -126,11 +122,7 @@ class PodWorker:
         return True
 
     def _live(self) -> None:
-        if predicates.finished(self._first):
-            pass  # it ended under an earlier kubelet
-        elif not self._ran.started and (fault := self._judge()):
-            self._write(lambda pod: pod_status.rejected(pod, *fault, self._clock.now()))
-        elif self._ran.finished is None:
+        if not predicates.finished(self._first) and self._ran.finished is None:
             self._volumes.publish(self._first, self._report_failed_mount)
             self._write_status()
             if not self._ran.started:
@@ -160,17 +152,6 @@ class PodWorker:
             if self._stopped:
                 raise _Stopped
 
-    def _judge(self) -> tuple[str, str] | None:
-        """Return reason and message if the node rejects the Pod."""
-        node = self._context.node()
-        if not predicates.selected(self._pod, node):
-            return "NodeAffinity", "Predicate NodeAffinity failed"
-        others = [p for p in self._context.pods_there() if p["metadata"]["uid"] != self.uid]
-        for reason in predicates.why_not({**self._pod, **_tolerating_all(self._pod)}, node, others):
-            resource = reason.removeprefix("Insufficient ")
-            return f"OutOf{resource}", f"Node didn't have enough resource: {resource}"
-        return None
-
     def _run_containers(self) -> None:
         """Start the containers and wait until they finish or the Pod is deleted."""
         if not self._ran.started:
@@ -181,11 +162,8 @@ class PodWorker:
             self._write_status()
         if self._pod["spec"].get("restartPolicy", "Always") == "Always":
             self._until(lambda: self._leaving)
-            return
-        annotations = self._pod["metadata"].get("annotations") or {}
-        self._until(lambda: self._leaving, float(annotations.get(RUN_SECONDS, 0)))
-        if not self._leaving:
-            self._finish(int(annotations.get(EXIT_CODE, 0)))
+        elif not self._leaving:
+            self._finish()
 
     def _stop_containers(self) -> None:
         """Stop the running containers of a deleted Pod."""
@@ -194,11 +172,11 @@ class PodWorker:
             for container in self._pod["spec"]["containers"]:
                 text = f"Stopping container {container['name']}"
                 self._context.recorder.normal(self._first, "Killing", text, _path(container))
-            self._finish(0)
+            self._finish()
 
-    def _finish(self, exit_code: int) -> None:
+    def _finish(self) -> None:
         now = self._clock.now()
-        self._context.runtime.ran[self.uid] = replace(self._ran, finished=now, exit_code=exit_code)
+        self._context.runtime.ran[self.uid] = replace(self._ran, finished=now)
         self._write_status()
 
     def _tell_start(self, container: Json) -> None:
@@ -223,16 +201,12 @@ class PodWorker:
         context = Circumstances(
             self._context.address, address, self._context.minor, self._volumes.published
         )
-        self._write(lambda pod: pod_status.status(pod, self._ran, context, self._clock.now()))
-
-    def _write(self, make: Callable[[Json], Json]) -> None:
-        """Write a status over the newest state of the object; nothing when it is gone."""
         metadata = self._first["metadata"]
 
         def change(pod: Json) -> None:
             if self._gone or pod["metadata"]["uid"] != self.uid:
                 raise failure(404, "NotFound", "another Pod has the name")
-            pod["status"] = make(pod)
+            pod["status"] = pod_status.status(pod, self._ran, context, self._clock.now())
 
         try:
             self._context.client.modify(
@@ -263,11 +237,6 @@ class PodWorker:
         except ApiError as error:
             if error.code not in {403, 404, 409}:
                 raise
-
-
-def _tolerating_all(pod: Json) -> Json:
-    """Return a spec that tolerates every taint: kubelet checks resources, not taints."""
-    return {"spec": {**pod["spec"], "tolerations": [{"operator": "Exists"}]}}
 
 
 def _path(container: Json) -> str:

@@ -106,6 +106,9 @@ class Publisher:
 
     def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
         """Call NodePublishVolume; `mounted` marks a republish. Raises VolumeFailure."""
+        if "csi" not in volume:
+            kind = next(key for key in volume if key != "name")
+            raise VolumeFailure(f"the emulator has no {kind} volumes: use csi, secret or configMap")
         source = volume["csi"]
         driver = self._driver(source["driver"], "mounter.SetUpAt")
         spec = self._ephemeral_spec(source["driver"])

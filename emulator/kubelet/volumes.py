@@ -10,11 +10,10 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from enum import Enum
-from typing import Protocol
 
 from emulator.contracts import Clock, Json
 from emulator.kubelet.calls import HungUp
-from emulator.kubelet.publishing import StateAfterFailure, VolumeFailure, VolumePath
+from emulator.kubelet.publishing import Publisher, StateAfterFailure, VolumeFailure, VolumePath
 from emulator.kubelet.retries import Retries
 
 _TICK_SECONDS = 0.1
@@ -30,25 +29,12 @@ class VolumeState(Enum):
     PUBLISHED = "published"
 
 
-class VolumeSource(Protocol):
-    """A volume plugin."""
-
-    def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
-        """Set up a volume. Idempotent. Raises VolumeFailure."""
-
-    def tear_down(self, place: VolumePath) -> None:
-        """Tear down a volume. Idempotent. Raises VolumeFailure."""
-
-    def republishes(self, volume: Json) -> bool:
-        """Return whether setup is repeated periodically."""
-
-
 class Volume:
     """A volume and its thread. `changed` is called after each attempt, without a lock."""
 
     def __init__(
         self,
-        source: VolumeSource,
+        publisher: Publisher,
         place: VolumePath,
         clock: Clock,
         changed: Callable[[], None],
@@ -56,7 +42,7 @@ class Volume:
         state: VolumeState = VolumeState.ABSENT,
     ) -> None:
         self.place = place
-        self._source = source
+        self._publisher = publisher
         self._clock = clock
         self._notify = changed
         self._condition = threading.Condition()
@@ -148,10 +134,10 @@ class Volume:
         failure: VolumeFailure | None = None
         try:
             if operation == "take down":
-                self._source.tear_down(self.place)
+                self._publisher.tear_down(self.place)
             elif wanted is not None:
                 mounted = before is VolumeState.PUBLISHED
-                self._source.set_up(wanted[0], wanted[1], self.place, mounted=mounted)
+                self._publisher.set_up(wanted[0], wanted[1], self.place, mounted=mounted)
         except VolumeFailure as error:
             failure = error
         if failure is not None and operation == "set up" and wanted is not None:
@@ -176,7 +162,7 @@ class Volume:
         self._retries.succeeded()
         self._state = VolumeState.PUBLISHED if operation == "set up" else VolumeState.ABSENT
         self._republish_at = None
-        if self._wanted is not None and self._source.republishes(self._wanted[1]):
+        if self._wanted is not None and self._publisher.republishes(self._wanted[1]):
             gap = _REPUBLISH_SECONDS[min(self._republished, len(_REPUBLISH_SECONDS) - 1)]
             self._republish_at = now + gap
             self._republished += 1

@@ -17,8 +17,6 @@ from emulator.patches.fields import FieldSet, Path
 from emulator.patches.typed import Comparison
 
 UPDATE, APPLY = "Update", "Apply"
-_MOST_UPDATE_OWNERS = 10
-_ANCIENT = "ancient-changes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,28 +118,6 @@ def disown(managed: Managed, writer: FieldOwner | None, change: Comparison) -> M
         left = entry.owned if who == writer else entry.owned.difference(lost)
         if left:
             result[who] = ManagedEntry(left, entry.api_version, entry.time)
-    return result
-
-
-def capped(managed: Managed) -> Managed:
-    """Return ownership with the oldest plain updates put together once there are more than ten of
-    them.
-    """
-    updates = sorted(
-        (who for who in managed if who.operation == UPDATE),
-        key=lambda who: (managed[who].time, who.manager),
-    )
-    surplus = len(updates) - _MOST_UPDATE_OWNERS
-    if surplus <= 0:
-        return managed
-    result = dict(managed)
-    for who in updates[: surplus + 1]:
-        entry = result.pop(who)
-        bucket = FieldOwner(_ANCIENT, UPDATE, entry.api_version)
-        held = result.get(bucket, ManagedEntry(FieldSet(), entry.api_version))
-        result[bucket] = ManagedEntry(
-            held.owned.union(entry.owned), entry.api_version, max(held.time, entry.time)
-        )
     return result
 
 

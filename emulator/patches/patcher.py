@@ -113,7 +113,7 @@ class FieldPatcher:
             before = held[writer].owned if writer in held else FieldSet()
             held[writer] = ManagedEntry(before.union(gained), version, write.time)
         if held:
-            metadata["managedFields"] = managed.write(managed.capped(held))
+            metadata["managedFields"] = managed.write(held)
 
     def _held_before_apply(
         self, target: Target, current: Json | None, live: Json, write: FieldWrite

@@ -214,24 +214,3 @@ def test_definitions_bring_and_take_their_apiservices(opened: AggregatedSession)
     assert _get(opened, f"{SERVICES}/v1.")["metadata"]["labels"] == {
         "kube-aggregator.kubernetes.io/automanaged": "onstart"
     }
-
-
-@pytest.mark.parametrize(
-    ("change", "cause"),
-    [
-        ({"version": "v2"}, 'metadata.name: Invalid value: "v1.agg.example.io": must be `spec.'),
-        ({"groupPriorityMinimum": 0}, "spec.groupPriorityMinimum: Invalid value: 0"),
-        ({"versionPriority": 1001}, "spec.versionPriority: Invalid value: 1001"),
-        ({"insecureSkipTLSVerify": True}, "spec.insecureSkipTLSVerify: Invalid value: true"),
-        ({"service": {"namespace": "default"}}, "spec.service.name: Required value"),
-        ({"service": None}, "spec.caBundle: Invalid value"),
-    ],
-)
-def test_an_apiservice_that_cannot_be(opened: AggregatedSession, change: Json, cause: str) -> None:
-    """A wrong APIService is refused with its field."""
-    document = opened.service()
-    document["spec"] |= change
-    response = opened.send("POST", SERVICES, document, ADMIN)
-    assert response.status == 422
-    assert isinstance(response.body, bytes)
-    assert cause in json.loads(response.body)["message"]

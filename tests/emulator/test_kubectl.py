@@ -83,6 +83,14 @@ def test_apply_merges_keyed_lists_of_built_in_kinds(kubectl: Kubectl) -> None:
     assert [container["name"] for container in containers] == ["first"]
 
 
+def test_scale_of_a_built_in_kind(kubectl: Kubectl) -> None:
+    """`scale` sets a Deployment's replicas and increments its generation."""
+    kubectl.run("apply -f -", sent=DEPLOYMENT)
+    kubectl.run("scale deploy d1 -n t1 --replicas=3")
+    found = kubectl.object("get deploy d1 -n t1")
+    assert (found["spec"]["replicas"], found["metadata"]["generation"]) == (3, 2)
+
+
 def test_a_kind_that_is_not_served_is_named(kubectl: Kubectl) -> None:
     """Without a definition kubectl says so, and not that it cannot read the server's answer."""
     said = kubectl.refused("apply -f -", sent=WIDGET.replace("kind: Widget", "kind: PodMonitor"))

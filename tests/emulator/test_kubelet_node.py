@@ -1,4 +1,4 @@
-"""kubelet's node objects, configz and Pod admission."""
+"""kubelet's node objects, configz and Pod statuses."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ import pytest
 
 from emulator import Cluster
 from emulator.contracts import Json
-from emulator.kubelet.pods import EXIT_CODE, RUN_SECONDS
-from emulator.node import NodeOptions
 from tests.emulator.http_client import HttpClient
 from tests.emulator.kubelet_world import World, anonymous, recorded, world
 
@@ -62,12 +60,12 @@ def test_the_lease_is_renewed() -> None:
 
 
 def test_a_quiet_node_writes_nothing_but_its_heartbeat() -> None:
-    """An hour passes with a renewed Lease every ten seconds and a status every five minutes."""
+    """The only writes are a Lease renewal every ten seconds and a status every five minutes."""
     with world() as there:
         before = there.cluster.api.store.version
-        there.advance(3600)
+        there.advance(600)
         written = there.cluster.api.store.version - before
-        assert written == 360 + 12
+        assert written == 60 + 2
 
 
 def test_configz_through_the_proxy() -> None:
@@ -116,67 +114,15 @@ def simple(there: World, name: str, **spec: Any) -> Json:
     return there.pod(name)
 
 
-def test_a_pod_bound_to_a_node_that_it_does_not_want_is_rejected() -> None:
-    """kubelet checks affinity and resources again and fails a Pod that does not fit."""
-    with world() as there:
-        status = simple(there, "far", nodeSelector={"zone": "moon"})["status"]
-        assert (status["phase"], status["reason"]) == ("Failed", "NodeAffinity")
-        assert status["message"] == "Pod was rejected: Predicate NodeAffinity failed"
-        there.add_pod(
-            "big",
-            volumes=[],
-            containers=[
-                {"name": "c", "image": "i", "resources": {"requests": {"cpu": "65"}}},
-            ],
-        )
-        big = there.pod("big")
-        assert (big["status"]["phase"], big["status"]["reason"]) == ("Failed", "OutOfcpu")
-        there.delete_pod("far")
-        assert not there.has_pod("far")
-
-
-@pytest.mark.parametrize(
-    ("annotations", "phase", "code", "reason"),
-    [({}, "Succeeded", 0, "Completed"), ({EXIT_CODE: "3"}, "Failed", 3, "Error")],
-)
-def test_a_pod_that_is_not_restarted_ends(
-    annotations: Json, phase: str, code: int, reason: str
-) -> None:
-    """Its containers complete, its volumes are torn down, and the object stays."""
-    with world() as there:
-        there.add_driver()
-        containers = [
-            {"name": "c", "image": "i", "volumeMounts": [{"name": "vol", "mountPath": "/vol"}]}
-        ]
-        pod = {
-            "apiVersion": "v1",
-            "kind": "Pod",
-            "metadata": {
-                "name": "job",
-                "namespace": "n1",
-                "annotations": {**annotations, RUN_SECONDS: "30"},
-            },
-            "spec": {
-                "restartPolicy": "Never",
-                "containers": containers,
-                "volumes": [{"name": "vol", "csi": {"driver": "rig.csi.example.io"}}],
-            },
-        }
-        there.cluster.client.create(pod)
-        there.advance(29)
-        assert there.pod("job")["status"]["phase"] == "Running"
-        assert there.plugin.named("NodeUnpublishVolume") == []
-        there.advance(1)
-        ended = there.pod("job")
-        assert ended["status"]["phase"] == phase
-        state = ended["status"]["containerStatuses"][0]["state"]["terminated"]
-        assert (state["exitCode"], state["reason"]) == (code, reason)
-        assert len(there.plugin.named("NodeUnpublishVolume")) == 1
-        there.advance(60)
-        there.node.restart_kubelet()
-        there.delete_pod("job")
-        assert not there.has_pod("job")
-        assert len(there.plugin.named("NodeUnpublishVolume")) == 1
+def test_a_pod_that_is_not_restarted_succeeds(there: World) -> None:
+    """Its volume is unpublished once, and the object stays until it is deleted."""
+    there.add_pod("job", restartPolicy="Never")
+    assert there.pod("job")["status"]["phase"] == "Succeeded"
+    assert len(there.plugin.named("NodeUnpublishVolume")) == 1
+    there.node.restart_kubelet()
+    there.delete_pod("job")
+    assert not there.has_pod("job")
+    assert len(there.plugin.named("NodeUnpublishVolume")) == 1
 
 
 def test_pods_have_addresses_of_their_own() -> None:
@@ -209,6 +155,3 @@ def test_a_name_that_makes_sockets_impossible_is_refused() -> None:
         with pytest.raises(ValueError, match="107 are possible: give the node a shorter name"):
             cluster.add_node("n" * 80)
         assert cluster.nodes == ()
-        cluster.add_node("node-a", options=NodeOptions(disk_bytes=1000))
-        with pytest.raises(ValueError, match="there is a node 'node-a' already"):
-            cluster.add_node("node-a")

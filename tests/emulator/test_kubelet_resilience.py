@@ -75,29 +75,10 @@ def test_an_api_that_fails_holds_a_pod_up_and_no_longer(there: World) -> None:
     assert errors == []
 
 
-def test_other_kinds_of_volumes() -> None:
-    """A missing config map holds the Pod until it comes; a kind that is lacking is named."""
-    mounts = [{"name": "vol", "mountPath": "/vol"}]
-    containers = [{"name": "c", "image": "rig.local/pause:1", "volumeMounts": mounts}]
-    with world() as there:
-        there.add_pod(
-            "cm", containers=containers, volumes=[{"name": "vol", "configMap": {"name": "late"}}]
-        )
-        (event,) = there.events("cm", "FailedMount")
-        assert event["message"].endswith('volume "vol" : configmap "late" not found')
-        config = {
-            "apiVersion": "v1",
-            "kind": "ConfigMap",
-            "metadata": {"name": "late", "namespace": "n1"},
-        }
-        there.cluster.apply(config)
-        there.advance(1)
-        assert there.pod("cm")["status"]["phase"] == "Running"
-
-        claim = {"persistentVolumeClaim": {"claimName": "c"}}
-        there.add_pod("claim", containers=containers, volumes=[{"name": "vol", **claim}])
-        (event,) = there.events("claim", "FailedMount")
-        assert "the emulator has no persistentVolumeClaim volumes" in event["message"]
-        for name in ("cm", "claim"):
-            there.delete_pod(name)
-            assert not there.has_pod(name)
+def test_an_unsupported_volume_type_is_reported(there: World) -> None:
+    """The event names the type, and the Pod can still be deleted."""
+    there.add_pod("p", volumes=[{"name": "vol", "persistentVolumeClaim": {"claimName": "c"}}])
+    (event,) = there.events("p", "FailedMount")
+    assert "the emulator has no persistentVolumeClaim volumes" in event["message"]
+    there.delete_pod("p")
+    assert not there.has_pod("p")

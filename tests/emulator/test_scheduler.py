@@ -10,16 +10,14 @@ import pytest
 from emulator import Cluster
 from emulator.clock import ManualClock
 from emulator.contracts import Json
-from emulator.node import NodeOptions
 
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Return a cluster with two nodes in two zones, one of them with a GPU."""
+    """Return a cluster with two nodes in two zones."""
     with Cluster(clock=ManualClock()) as built:
         built.add_node("node-a", labels={"zone": "a"})
-        gpu = NodeOptions(allocatable={"nvidia.com/gpu": "1"})
-        built.add_node("node-b", labels={"zone": "b"}, options=gpu)
+        built.add_node("node-b", labels={"zone": "b"})
         assert built.settle()
         yield built
 
@@ -75,23 +73,6 @@ def test_a_pod_that_fits_nowhere_waits_and_says_why(cluster: Cluster) -> None:
     pod = cluster.client.get("v1", "Pod", "far", namespace="default")
     assert pod["spec"]["nodeName"] == "node-a"
     assert condition(pod)["status"] == "True"
-
-
-def test_what_a_pod_takes_is_gone_until_it_ends(cluster: Cluster) -> None:
-    """The second Pod for one GPU waits until the first has gone."""
-    resources = {"limits": {"nvidia.com/gpu": "1"}}
-    containers = [{"name": "c", "image": "i", "resources": resources}]
-    first = place(cluster, "first", containers=containers)
-    second = place(cluster, "second", containers=containers)
-    assert first["spec"]["nodeName"] == "node-b"
-    assert "nodeName" not in second["spec"]
-    assert "2 Insufficient nvidia.com/gpu" in condition(second)["message"]
-    cluster.client.delete("v1", "Pod", "first", namespace="default")
-    assert cluster.settle()
-    assert (
-        cluster.client.get("v1", "Pod", "second", namespace="default")["spec"]["nodeName"]
-        == "node-b"
-    )
 
 
 def test_a_cordoned_node_gets_nothing(cluster: Cluster) -> None:
