@@ -19,7 +19,7 @@ LOADER = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 
 
 def given(files: Iterable[Path], settings: Iterable[str]) -> Json:
-    """Merge YAML files in order, then KEY=VALUE settings.
+    """Merge YAML files in order, then KEY=VALUE settings; nulls stay, to remove defaults later.
 
     Args:
         settings: such as `worker.replicas=2`; the value is YAML, so `a.b=[1, 2]` is a list.
@@ -29,9 +29,9 @@ def given(files: Iterable[Path], settings: Iterable[str]) -> Json:
     """
     values: Json = {}
     for file in files:
-        values = laid_over(values, mapping(file))
+        values = laid_over(values, mapping(file), keep_none=True)
     for text in settings:
-        values = laid_over(values, _setting(text))
+        values = laid_over(values, _setting(text), keep_none=True)
     return values
 
 
@@ -50,14 +50,14 @@ def mapping(path: Path) -> Json:
     return content
 
 
-def laid_over(base: Json, over: Mapping[str, Value]) -> Json:
-    """Deep-merge `over` into a copy of `base`; None removes a key."""
+def laid_over(base: Json, over: Mapping[str, Value], *, keep_none: bool = False) -> Json:
+    """Deep-merge `over` into a copy of `base`; None removes a key unless `keep_none`."""
     result = dict(base)
     for key, value in over.items():
-        if value is None:
+        if value is None and not keep_none:
             result.pop(key, None)
         elif isinstance(value, Mapping) and isinstance(result.get(key), dict):
-            result[key] = laid_over(result[key], value)
+            result[key] = laid_over(result[key], value, keep_none=keep_none)
         else:
             result[key] = value
     return result

@@ -179,9 +179,9 @@ def test_a_chart_becomes_objects(chart: Path) -> None:
     assert objects[2]["spec"] == {"image": "x:two", "pull": "Always"}
 
 
-def test_a_null_value_takes_a_key_away(chart: Path) -> None:
-    """None in the values removes what the chart has, as in Helm."""
-    objects = render(chart, release="r", namespace="ns", values={"extra": None})
+def test_a_null_setting_removes_a_default(chart: Path) -> None:
+    """`--set KEY=null` removes the chart's own value, as in Helm."""
+    objects = render(chart, release="r", namespace="ns", values=given([], ["extra=null"]))
     assert [obj["kind"] for obj in objects] == ["CustomResourceDefinition", "Pod"]
 
 
@@ -200,7 +200,7 @@ def test_values_come_from_files_and_settings(tmp_path: Path) -> None:
     one.write_text("a: {b: 1, c: 2}\nd: x\n", "utf-8")
     two.write_text("a: {b: 3}\n", "utf-8")
     values = given([one, two], ["a.c=[4, five]", "e.f.g=true", "h=", "d=null"])
-    assert values == {"a": {"b": 3, "c": [4, "five"]}, "e": {"f": {"g": True}}, "h": ""}
+    assert values == {"a": {"b": 3, "c": [4, "five"]}, "d": None, "e": {"f": {"g": True}}, "h": ""}
 
 
 @pytest.mark.parametrize(
