@@ -12,7 +12,7 @@ from typing import Any
 
 Step = Callable[[Any], Iterator[Any]]
 _TOKEN = re.compile(
-    r"\.(?P<field>[A-Za-z_$][\w$-]*)"
+    r"\.(?P<field>[A-Za-z_$][\w$/\x00-]*)"
     r"|\[(?P<index>-?\d+)\]"
     r"|(?P<all>\.\*|\[\*\])"
     r"|\['(?P<quoted>[^']*)'\]"
@@ -28,7 +28,7 @@ class Path:
     def __init__(self, text: str) -> None:
         self._steps: list[Step] = []
         position = 0
-        escaped = text.replace("\\.", "\0")
+        escaped = text.replace("\\.", "\0")  # NUL stands for an escaped dot
         while position < len(escaped):
             found = _TOKEN.match(escaped, position)
             if found is None:

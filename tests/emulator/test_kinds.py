@@ -9,6 +9,7 @@ import pytest
 from emulator.client import Client
 from emulator.contracts import Json
 from emulator.errors import ApiError
+from emulator.kinds.jsonpath import Path
 from tests.emulator.rig import definition
 from tests.emulator.type_table import TABLE, rendered
 
@@ -182,3 +183,18 @@ def test_versions_of_a_crd_are_views_of_one_object(client: Client) -> None:
 def test_table_says_what_the_client_says() -> None:
     """`types.json` is what the official client's models give; `type_table` writes it again."""
     assert TABLE.read_text("utf-8") == rendered()
+
+
+@pytest.mark.parametrize(
+    ("path", "value"),
+    [
+        (r".labels.example\.io/zone", "a"),
+        (".labels['example.io/zone']", "a"),
+        (".items[-1]", 2),
+        (".items[*]", 1),
+        (".items[2]", None),
+    ],
+)
+def test_json_paths_of_columns(path: str, value: object) -> None:
+    """Escaped dots, quoted keys, indexes and wildcards select their first match."""
+    assert Path(path).first({"labels": {"example.io/zone": "a"}, "items": [1, 2]}) == value
