@@ -58,6 +58,10 @@ __all__ = [
     "Stall",
     "Status",
     "Unmeasured",
+    "Virtual",
     "WrongRange",
     "mask_digests",
 ]
+
+
+Virtual = GeneratedFile  # its name in the first release
