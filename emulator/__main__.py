@@ -32,7 +32,7 @@ from emulator.errors import ApiError
 from emulator.gpu import GPU_LABELS, GPU_RESOURCES
 from emulator.hubs.errors import HubError
 from emulator.hubs.huggingface import HuggingFaceHub
-from emulator.kinds.metadata import label_faults
+from emulator.kinds.metadata import label_errors
 from emulator.terminal import Parser, one_line, plain, whole_number
 
 _STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM}
@@ -52,7 +52,7 @@ _EXPECTED = (UsageError, ApiError, ChartError, CommandError, HubError, OSError, 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command; return 0, or 2 after an error."""
     for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, TextIOWrapper):  # whose encoding may lack a letter
+        if isinstance(stream, TextIOWrapper):  # its encoding may lack a character
             stream.reconfigure(errors="backslashreplace")
     arguments = _parser().parse_args(argv)
     # Every thread inherits the mask, so only the main thread's sigwait receives these signals.
@@ -64,16 +64,16 @@ def main(argv: Sequence[str] | None = None) -> int:
             if arguments.stays:
                 signal.sigwait(_STOP_SIGNALS)
     except _EXPECTED as error:
-        sys.stderr.write(f"emulator: {one_line(_words(error))}\n")
+        sys.stderr.write(f"emulator: {one_line(_message(error))}\n")
         return 2
     finally:
         while signal.sigtimedwait(_STOP_SIGNALS, 0):
-            pass  # told twice
+            pass  # a second signal
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
     return 0
 
 
-def _words(error: Exception) -> str:
+def _message(error: Exception) -> str:
     """Return an error's message without the errno prefix."""
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
@@ -217,7 +217,7 @@ def _fault(arguments: argparse.Namespace, _: ExitStack) -> None:
         _send(arguments.command, HTTPConnection(host, port, timeout=_FAULT_SECONDS), headers)
     except (OSError, HTTPException) as error:
         raise UsageError(
-            f"the cluster of {arguments.file} does not answer at {host}:{port}: {_words(error)}"
+            f"the cluster of {arguments.file} does not answer at {host}:{port}: {_message(error)}"
         ) from None
 
 
@@ -255,8 +255,8 @@ def _path(text: str) -> Path:
 
 
 def _label(text: str) -> str:
-    if faults := label_faults(text):
-        raise argparse.ArgumentTypeError(f"{text!r}: {faults[0]}")
+    if errors := label_errors(text):
+        raise argparse.ArgumentTypeError(f"{text!r}: {errors[0]}")
     return text
 
 

@@ -37,7 +37,7 @@ from emulator.kinds.kind import Kind
 from emulator.objects import ObjectStore
 from emulator.reads import Reads
 from emulator.state import State
-from emulator.subresources import PodPosts, Scales, check_verb
+from emulator.subresources import PodSubresources, Scales, check_verb
 from emulator.watching import ServerWatch
 from emulator.writes import Writes
 
@@ -68,7 +68,7 @@ class Api:
         self._reads = Reads(self._state)
         self._writes = Writes(self._state)
         self._deletion = Deletion(self._state, self._reads)
-        self._pods = PodPosts(self._state, self._writes, self._deletion)
+        self._pods = PodSubresources(self._state, self._writes, self._deletion)
         self._scales = Scales(self._state, self._writes)
         self._watches: set[ServerWatch] = set()
         self._root_ca = root_ca
@@ -274,6 +274,6 @@ class Api:
         if target.subresource:
             return
         if target.resource.collection == ("", "namespaces") and created:
-            self._namespaces.furnish(name, self._root_ca)
+            self._namespaces.populate(name, self._root_ca)
         elif target.resource.collection == _DEFINITIONS:
             self._definitions.establish(name)

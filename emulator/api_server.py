@@ -150,8 +150,8 @@ class ApiServer:
             return self._api.patch(caller, target, patch, options)
         kind = "CreateOptions" if route.verb == "create" else "UpdateOptions"
         write_options(route, kind)
-        body, complaints = decode_object(request.body, content_type, target.resource)
-        options = write_options(route, kind, complaints)
+        body, field_errors = decode_object(request.body, content_type, target.resource)
+        options = write_options(route, kind, field_errors)
         verb = self._api.create if route.verb == "create" else self._api.update
         return verb(caller, target, body, options)
 

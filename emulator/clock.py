@@ -63,16 +63,16 @@ class _Waiter:
     thread: int = field(default_factory=threading.get_native_id)
 
 
-class Guest(Protocol):
+class ClockFollower(Protocol):
     """Another process that follows a manual clock; see `clock_service`."""
 
-    def stirs(self) -> bool:
+    def is_active(self) -> bool:
         """Return whether it is runnable or has run since the last call."""
 
     def next_deadline(self) -> float:
         """Return its earliest deadline; infinity for none."""
 
-    def show(self, elapsed: float) -> None:
+    def set_time(self, elapsed: float) -> None:
         """Set the time that it reads."""
 
     def wake(self) -> None:
@@ -89,31 +89,31 @@ class ManualClock:
         because a test may block a transfer on purpose.
         """
         self._epoch = start
-        self._face: MutableSequence[float] | memoryview[float] = [0.0, math.inf]
-        """The time, and the next moment that anybody waits for."""
+        self._times: MutableSequence[float] | memoryview[float] = [0.0, math.inf]
+        """The elapsed time and the earliest deadline."""
         self._patience_seconds = patience_seconds
         self._lock = threading.Lock()
         self._advancing = threading.Lock()
         self._waiters: list[_Waiter] = []  # in the order in which they began to wait
         self._waiting: Counter[threading.Condition] = Counter()  # how many of them wait on each
-        self.guests: list[Guest] = []
+        self.guests: list[ClockFollower] = []
 
     def now(self) -> float:
         return self._epoch + self.monotonic()
 
     def monotonic(self) -> float:
         """Return the seconds that this clock has been moved by."""
-        return self._face[0]
+        return self._times[0]
 
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
         """Wait on a held condition until notified or `seconds` were advanced; may return early."""
         if seconds is not None and seconds <= 0:
             return
         with self._lock:
-            waiter = _Waiter(condition, None if seconds is None else self._face[0] + seconds)
+            waiter = _Waiter(condition, None if seconds is None else self._times[0] + seconds)
             self._waiters.append(waiter)
             self._waiting[condition] += 1
-            self._show_next()
+            self._publish_deadline()
         try:
             condition.wait()
         finally:
@@ -122,7 +122,7 @@ class ManualClock:
                 self._waiting[condition] -= 1
                 if not self._waiting[condition]:
                     del self._waiting[condition]
-                self._show_next()
+                self._publish_deadline()
 
     def advance(self, seconds: float) -> None:
         """Move time forward, stopping at every deadline, and return when all threads are idle.
@@ -133,22 +133,22 @@ class ManualClock:
         if seconds < 0:
             raise ValueError("a clock does not go back: advance it by zero seconds or more")
         with self._advancing:
-            self.rest()
+            self.wait_idle()
             self._advance_to(self.monotonic() + seconds)
 
     def _advance_to(self, target: float) -> None:
         while (moment := self._next_up_to(target)) is not None:
-            self._show(max(self.monotonic(), moment))
+            self._set_time(max(self.monotonic(), moment))
             for guest in [g for g in self.guests if g.next_deadline() <= moment]:
                 guest.wake()
-                self.rest()
+                self.wait_idle()
             self._wake_due()
-        self._show(target)
+        self._set_time(target)
 
     def _wake_due(self) -> None:
         """Wake this process's due threads, one at a time."""
         with self._lock:
-            now = self._face[0]
+            now = self._times[0]
             due = [w for w in self._waiters if w.deadline is not None and w.deadline <= now]
         for waiter in due:
             self._wake(waiter)
@@ -156,36 +156,34 @@ class ManualClock:
     def _next_up_to(self, target: float) -> float | None:
         """Return the earliest deadline, None if it is after the target."""
         guests = list(self.guests)
-        moment = min([self._face[1], *(guest.next_deadline() for guest in guests)])
+        moment = min([self._times[1], *(guest.next_deadline() for guest in guests)])
         return moment if moment <= target else None
 
-    def _show(self, elapsed: float) -> None:
-        self._face[0] = elapsed
+    def _set_time(self, elapsed: float) -> None:
+        self._times[0] = elapsed
         for guest in list(self.guests):
-            guest.show(elapsed)
+            guest.set_time(elapsed)
 
-    def _show_next(self) -> None:
+    def _publish_deadline(self) -> None:
         """Publish the earliest deadline; the caller holds the lock."""
         deadlines = (w.deadline for w in self._waiters if w.deadline is not None)
-        self._face[1] = min(deadlines, default=math.inf)
+        self._times[1] = min(deadlines, default=math.inf)
 
-    def rest(self) -> None:
+    def wait_idle(self) -> None:
         """Wait until this process and all its followers are idle at the same time.
 
         Gives up after `patience_seconds`, so that a busy thread cannot stop time for good.
         """
-        wait_for_rest(
-            self._anybody_stirs, patience_seconds=self._patience_seconds, asleep=self.asleep
-        )
+        wait_for_rest(self._any_active, patience_seconds=self._patience_seconds, asleep=self.asleep)
 
     def asleep(self) -> frozenset[int]:
         """Return the native identifiers of the threads that wait on this clock."""
         with self._lock:
             return frozenset(waiter.thread for waiter in self._waiters)
 
-    def _anybody_stirs(self) -> bool:
+    def _any_active(self) -> bool:
         # No short circuit: each call also resets that process's CPU time baseline.
-        return any([self.stirring(), *(guest.stirs() for guest in list(self.guests))])
+        return any([self.stirring(), *(guest.is_active() for guest in list(self.guests))])
 
     def _wake(self, waiter: _Waiter) -> None:
         with waiter.condition:
@@ -194,7 +192,7 @@ class ManualClock:
             if not gone:
                 waiter.condition.notify_all()
         if not gone:
-            self.rest()
+            self.wait_idle()
 
     def stirring(self) -> bool:
         """Return whether a thread has been notified but has not run, or is about to wait.

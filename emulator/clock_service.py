@@ -24,7 +24,7 @@ from emulator.clock import ManualClock
 from emulator.stillness import runnable
 
 
-class _Line:
+class _JsonConnection:
     """JSON values over a socket, one a line."""
 
     def __init__(self, sock: socket.socket) -> None:
@@ -48,7 +48,7 @@ class _Line:
         pid: int = struct.unpack("3i", told)[0]
         return pid
 
-    def hang_up(self) -> None:
+    def shutdown(self) -> None:
         """Unblock another thread's `receive`."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
@@ -58,7 +58,7 @@ class _Line:
         self._socket.close()
 
 
-class _Face:
+class _SharedTimes:
     """Two native doubles in a file that the server and one follower map.
 
     The server writes the first, the time. The follower writes the second, its earliest deadline
@@ -87,35 +87,35 @@ class _Follower:
     neither.
     """
 
-    def __init__(self, line: _Line, pid: int, face: _Face) -> None:
+    def __init__(self, line: _JsonConnection, pid: int, times: _SharedTimes) -> None:
         self._line = line
-        self._face = face
+        self._times = times
         self._tasks = f"/proc/{pid}/task"
         # Linux' name for the CPU time of all threads of a process: clock_getcpuclockid(3).
         self._cpu_clock = None if pid in {0, os.getpid()} else (~pid << 3) | 2
-        self._burnt = 0
+        self._cpu_time = 0
         self.gone = threading.Event()
 
-    def stirs(self) -> bool:
+    def is_active(self) -> bool:
         if self._cpu_clock is None or self.gone.is_set():
             return False
         try:
-            burnt = time.clock_gettime_ns(self._cpu_clock)
+            cpu_time = time.clock_gettime_ns(self._cpu_clock)
         except OSError:
             self.gone.set()
             return False
-        before, self._burnt = self._burnt, burnt
-        return before != burnt or runnable(self._tasks)
+        before, self._cpu_time = self._cpu_time, cpu_time
+        return before != cpu_time or runnable(self._tasks)
 
     def next_deadline(self) -> float:
-        return math.inf if self.gone.is_set() else float(self._face.numbers[1])
+        return math.inf if self.gone.is_set() else float(self._times.numbers[1])
 
-    def show(self, elapsed: float) -> None:
-        self._face.numbers[0] = elapsed
+    def set_time(self, elapsed: float) -> None:
+        self._times.numbers[0] = elapsed
 
     def wake(self) -> None:
         try:
-            self._line.send({"wake": self._face.numbers[0]})
+            self._line.send({"wake": self._times.numbers[0]})
             answer = self._line.receive()
         except OSError:
             answer = None
@@ -130,7 +130,7 @@ class ClockService:
         self._clock, self._path = clock, path
         self._listener: socket.socket | None = None
         self._lock = threading.Lock()
-        self._lines: dict[_Line, threading.Thread] = {}
+        self._lines: dict[_JsonConnection, threading.Thread] = {}
         self._followers: list[_Follower] = []
         self._served = 0
         self._acceptor: threading.Thread | None = None
@@ -169,7 +169,7 @@ class ClockService:
             for follower in self._followers:
                 follower.gone.set()
         for line in lines:
-            line.hang_up()
+            line.shutdown()
         for thread in lines.values():
             thread.join()
 
@@ -179,7 +179,7 @@ class ClockService:
                 sock, _ = listener.accept()
             except OSError:
                 return
-            line = _Line(sock)
+            line = _JsonConnection(sock)
             thread = threading.Thread(target=self._serve, args=(line,), name="clock-client")
             with self._lock:
                 if self._stopped:
@@ -188,13 +188,13 @@ class ClockService:
                 self._lines[line] = thread
             thread.start()
 
-    def _serve(self, line: _Line) -> None:
+    def _serve(self, line: _JsonConnection) -> None:
         try:
             hello = line.receive()
             if hello == {"role": "follower"}:
                 self._follow(line)
             elif hello is not None:
-                self._obey(line, hello)
+                self._serve_advances(line, hello)
         except OSError:
             pass  # it has gone
         finally:
@@ -202,13 +202,13 @@ class ClockService:
                 self._lines.pop(line, None)
             line.close()
 
-    def _follow(self, line: _Line) -> None:
+    def _follow(self, line: _JsonConnection) -> None:
         """Register a follower until it disconnects."""
         now, elapsed = self._clock.now(), self._clock.monotonic()
         with self._lock:
             self._served += 1
             file = self._path.with_name(f"{self._path.name}.{self._served}")
-        follower = _Follower(line, line.peer(), _Face.make(file, elapsed))
+        follower = _Follower(line, line.peer(), _SharedTimes.make(file, elapsed))
         with self._lock:
             self._followers.append(follower)
             if self._stopped:
@@ -223,7 +223,7 @@ class ClockService:
             with self._lock:
                 self._followers.remove(follower)
 
-    def _obey(self, line: _Line, asked: Any) -> None:
+    def _serve_advances(self, line: _JsonConnection, asked: Any) -> None:
         """Handle a connection's advance requests."""
         while asked is not None:
             try:
@@ -240,11 +240,11 @@ class RemoteClock(ManualClock):
     def __init__(self, path: Path) -> None:
         """Follow the clock that is served at a path. Raises OSError when there is none."""
         self._path = path
-        self._line = _Line(_connected(path))
+        self._line = _JsonConnection(_connected(path))
         self._line.send({"role": "follower"})
         hello = self._line.receive()
         super().__init__(hello["epoch"])
-        self._face = _Face(Path(hello["face"])).numbers
+        self._times = _SharedTimes(Path(hello["face"])).numbers
         self._thread = threading.Thread(target=self._follow, name="clock-follower", daemon=True)
         # Block signals in this thread, or their default action could end a program that waits for
         # them with sigwait.
@@ -258,7 +258,7 @@ class RemoteClock(ManualClock):
         Raises:
             ValueError: for a negative number, or when the server does not answer.
         """
-        line = _Line(_connected(self._path))
+        line = _JsonConnection(_connected(self._path))
         try:
             line.send({"advance": seconds})
             answer = line.receive()
@@ -269,7 +269,7 @@ class RemoteClock(ManualClock):
 
     def close(self) -> None:
         """Disconnect; time stands still in this process."""
-        self._line.hang_up()
+        self._line.shutdown()
         self._thread.join()
         self._line.close()
 

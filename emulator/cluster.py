@@ -20,7 +20,6 @@ from typing import Self
 
 import yaml
 
-from emulator import picture
 from emulator.access.features import full_version
 from emulator.aggregation.front_proxy import FrontProxy
 from emulator.client import Client
@@ -28,6 +27,7 @@ from emulator.clock import ManualClock, SystemClock
 from emulator.contracts import Caller, Json
 from emulator.control_plane import ControlPlane
 from emulator.disk import EmulatedDisk, unchanged
+from emulator.dump import dump_lines
 from emulator.faults.cluster_faults import ClusterFaults
 from emulator.faults.relay import Relay
 from emulator.folders import remove_folder
@@ -41,7 +41,7 @@ from emulator.stillness import wait_for_rest
 
 _FIRST = ("Namespace", "CustomResourceDefinition", "ServiceAccount")
 # Longer than a loopback packet is in transit, during which no thread is runnable.
-_CALM_SECONDS = 0.02
+_QUIET_SECONDS = 0.02
 
 
 class Cluster:
@@ -78,7 +78,8 @@ class Cluster:
         self._folder: Path | None = None
         self._plane = ControlPlane(kubernetes, self.clock, self._nodes, seed)
         self.api = self._plane.api
-        self.paper_nodes = self._plane.paper_nodes
+        self.fake_nodes = self._plane.fake_nodes
+        self.paper_nodes = self.fake_nodes  # its name in the first release
         self.webhooks = self._plane.webhooks
         self.client = Client(self.api)
         self._users: dict[Path, tuple[str, tuple[str, str] | None]] = {}  # of kubeconfigs
@@ -168,7 +169,7 @@ class Cluster:
                 raise ValueError(f"there is a node {name!r} already: choose another name")
             before.unmount_all()
         self._node_count += 1
-        facts = NodeDescription(
+        description = NodeDescription(
             name=name,
             address=f"127.20.{self._node_count}.1",  # 127/8 can be bound to, so each has its own
             version=full_version(self.kubernetes),
@@ -185,13 +186,13 @@ class Cluster:
         caller = Caller(
             f"system:node:{name}",
             ("system:nodes", "system:authenticated"),
-            user_agent=f"kubelet/{facts.version}",
+            user_agent=f"kubelet/{description.version}",
         )
-        node = Node(Client(self.api, caller), facts, folder, disk, mounts)
+        node = Node(Client(self.api, caller), description, folder, disk, mounts)
         self._nodes[name] = node
         node.start_kubelet()
         if isinstance(self.clock, ManualClock):
-            self.clock.rest()  # so that what comes next is always the same
+            self.clock.wait_idle()  # keeps seeded runs deterministic
         if labels:
             self.client.patch("v1", "Node", name, {"metadata": {"labels": labels}})
         return node
@@ -293,7 +294,7 @@ class Cluster:
 
     def dump(self) -> str:
         """Return a text summary of the cluster's state, without secrets."""
-        found = picture.lines(self.client, self.nodes, self._hubs, self.faults.rules())
+        found = dump_lines(self.client, self.nodes, self._hubs, self.faults.rules())
         return "\n".join(found) + "\n"
 
     def settle(self, patience_seconds: float = 30.0) -> bool:
@@ -308,9 +309,11 @@ class Cluster:
             before, seen = seen, self.api.store.version
             return before != seen or not self.api.idle()
 
-        wait = partial(wait_for_rest, patience_seconds=patience_seconds, calm_seconds=_CALM_SECONDS)
+        wait = partial(
+            wait_for_rest, patience_seconds=patience_seconds, quiet_seconds=_QUIET_SECONDS
+        )
         if isinstance(clock := self.clock, ManualClock):
-            clock.rest()
+            clock.wait_idle()
             return wait(lambda: busy() or clock.stirring(), asleep=clock.asleep)
         return wait(busy)
 

@@ -70,7 +70,7 @@ class Caller:
 
 
 ADMIN = Caller("kubernetes-admin", ("system:masters", "system:authenticated"))
-"""The cluster's first user, whom no rule binds."""
+"""The cluster administrator."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +184,7 @@ class WriteOptions:
     field_manager: str = ""
     field_validation: str = "Warn"  # Ignore, Warn or Strict
     force: bool = False  # server-side apply only
-    complaints: tuple[str, ...] = ()  # what strict decoding of the body found: duplicate fields
+    field_errors: tuple[str, ...] = ()  # duplicate fields in the body
 
     def to_wire(self, kind: str) -> Json:
         """Return the CreateOptions or UpdateOptions object that an admission request carries."""

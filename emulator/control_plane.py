@@ -20,11 +20,11 @@ from emulator.client import Client
 from emulator.contracts import Caller, Clock, Json, Target
 from emulator.discovery.handler import Discovery
 from emulator.errors import ApiError, failure
+from emulator.fake_nodes import FakeNodes
 from emulator.faults.requests import RequestFaults
 from emulator.http_server import Request, Response, Server
 from emulator.node import Node
 from emulator.node_lifecycle import NodeLifecycle
-from emulator.paper import PaperNodes
 from emulator.routes import Route
 from emulator.scheduler import Scheduler
 from emulator.state import State
@@ -57,9 +57,9 @@ class ControlPlane:
             NodeRestriction(state.store), Policies(state), self.webhooks
         )
         self.security = Security(state, kubernetes)
-        state.bookmarks_at_rest = self.security.features.bookmarks_at_rest
+        state.bookmarks_before_first_write = self.security.features.bookmarks_before_first_write
         self.api = Api(state, root_ca=self.authority.certificate_pem)
-        self.paper_nodes = PaperNodes(self.api, clock, full_version(kubernetes))
+        self.fake_nodes = FakeNodes(self.api, clock, full_version(kubernetes))
         self.security.install(self.api)
         self.front_proxy = FrontProxy(self.security.features, self.authority.certificate_pem)
         self.aggregation = Aggregation(
@@ -103,7 +103,7 @@ class ControlPlane:
     def start_server(self) -> None:
         """Serve again after `stop_server`, at the same address."""
         self.request_faults.gate.shut = True
-        self.api.store.begin_anew()
+        self.api.store.mark_restarted()
         self._server.start()
 
     def stop_server(self) -> None:
@@ -135,7 +135,7 @@ class ControlPlane:
         }
 
     def _token(self, user: str, pod: tuple[str, str] | None) -> str:
-        """Return a token that outlives any test: whoever reads a file once cannot renew it."""
+        """Return a token that outlives any test: a client may read its file only once."""
         if not user.startswith(PREFIX):
             return self.security.user_token(user)
         namespace, _, name = user.removeprefix(PREFIX).partition(":")
@@ -164,7 +164,7 @@ class ControlPlane:
         """Pass a request on to a node's kubelet."""
         name = target.name.split(":")[0]
         self.api.get(Target(target.resource, name=name))
-        node = self._nodes.get(name) or self.paper_nodes.get(name)
+        node = self._nodes.get(name) or self.fake_nodes.get(name)
         configuration = node.configz() if node is not None else None
         if configuration is None:
             address = node.address if node is not None else name

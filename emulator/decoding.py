@@ -51,9 +51,9 @@ def decode_object(
         return k8s_wire.decode(body), ()
     if content_type == YAML:
         found: Any = _yaml(body)
-        complaints: tuple[str, ...] = ()
+        field_errors: tuple[str, ...] = ()
     elif content_type == JSON:
-        found, complaints = _json(body, resource)
+        found, field_errors = _json(body, resource)
     else:
         accepted = ", ".join((JSON, YAML, PROTOBUF))
         text = (
@@ -67,7 +67,7 @@ def decode_object(
         )
     if resource.custom and not found.get("kind"):
         raise bad_request(missing_kind(resource, body.decode("utf-8", "replace")))
-    return found, complaints
+    return found, field_errors
 
 
 def decode_patch(body: bytes, content_type: str) -> Any:
@@ -167,27 +167,27 @@ def _repeated(value: Any, path: str) -> Iterator[str]:
             yield from _repeated(below, f"{path}[{index}]")
 
 
-def write_options(route: Route, kind: str, complaints: tuple[str, ...] = ()) -> WriteOptions:
+def write_options(route: Route, kind: str, field_errors: tuple[str, ...] = ()) -> WriteOptions:
     """Return write parameters; `kind` names them in a refusal. Raises ApiError 422."""
-    faults = [*_dry_run_faults(route.query.get("dryRun", ()))]
+    errors = [*_dry_run_errors(route.query.get("dryRun", ()))]
     validation = route.parameter("fieldValidation")
     if validation not in ("", "Ignore", "Strict", "Warn"):
-        faults.append(
+        errors.append(
             not_supported("fieldValidation", validation, ("", "Ignore", "Strict", "Warn"))
         )
     manager = route.parameter("fieldManager")
     if len(manager) > 128:
-        faults.append(
+        errors.append(
             Cause("fieldManager", "FieldValueTooLong", "Too long: may not be more than 128 bytes")
         )
-    if faults:
-        raise invalid("meta.k8s.io", kind, "", faults)
+    if errors:
+        raise invalid("meta.k8s.io", kind, "", errors)
     return WriteOptions(
         dry_run=bool(route.query.get("dryRun")),
         field_manager=manager,
         field_validation=validation or "Warn",
         force=bool(route.flag("force")),
-        complaints=complaints,
+        field_errors=field_errors,
     )
 
 
@@ -198,7 +198,7 @@ def check_patch_options(route: Route, content_type: str) -> None:
         raise invalid("meta.k8s.io", "PatchOptions", "", [cause])
 
 
-def _dry_run_faults(values: tuple[str, ...]) -> Iterator[Cause]:
+def _dry_run_errors(values: tuple[str, ...]) -> Iterator[Cause]:
     if values and any(value != "All" for value in values):
         yield not_supported("dryRun", list(values), ("All",))
 
@@ -223,12 +223,12 @@ def read_delete_options(sent: Json) -> DeleteOptions:
     wire = {name: part for name, part in sent.items() if name not in ("kind", "apiVersion")}
     if not isinstance(wire.get("gracePeriodSeconds"), int | None):
         raise bad_request("DeleteOptions.gracePeriodSeconds is to be a number of seconds")
-    faults = [*_dry_run_faults(tuple(wire.get("dryRun") or ()))]
+    errors = [*_dry_run_errors(tuple(wire.get("dryRun") or ()))]
     if wire.get("propagationPolicy") is not None and wire.get("orphanDependents") is not None:
         text = "orphanDependents and deletionPropagation cannot be both set"
-        faults.append(invalid_value("propagationPolicy", wire["propagationPolicy"], text))
-    if faults:
-        raise invalid("meta.k8s.io", "DeleteOptions", "", faults)
+        errors.append(invalid_value("propagationPolicy", wire["propagationPolicy"], text))
+    if errors:
+        raise invalid("meta.k8s.io", "DeleteOptions", "", errors)
     preconditions = wire.get("preconditions") or {}
     policy = wire.get("propagationPolicy") or ""
     if not policy and wire.get("orphanDependents") is not None:

@@ -34,16 +34,18 @@ class Deletion:
         self._reads = reads
 
     def delete(
-        self, caller: Caller, target: Target, options: DeleteOptions, *, judged: bool = True
+        self, caller: Caller, target: Target, options: DeleteOptions, *, admit: bool = True
     ) -> Outcome:
         """Delete an object; return a Status, or the object while it is terminating.
 
-        An eviction has passed admission already and sets `judged` to False.
+        An eviction has passed admission already and sets `admit` to False.
         """
         _check_policy(options)
         warnings: dict[str, None] = {}  # each once, in order
-        review = self._review(caller, target, options, warnings.setdefault) if judged else _unheard
-        ended = self._ended(target, options, review)
+        review = (
+            self._review(caller, target, options, warnings.setdefault) if admit else _skip_admission
+        )
+        ended = self._delete(target, options, review)
         return Outcome(ended, warnings=tuple(warnings))
 
     def delete_collection(
@@ -58,13 +60,13 @@ class Deletion:
             # As on a real server, admission is called for each object, without its name.
             review = self._review(caller, replace(one, name=""), options)
             try:
-                self._ended(one, options, review)
+                self._delete(one, options, review)
             except ApiError as error:
-                if error.code != 404:  # somebody else was faster, which is as good
+                if error.code != 404:  # already deleted
                     raise
         return found
 
-    def _ended(self, target: Target, options: DeleteOptions, review: Review) -> Json:
+    def _delete(self, target: Target, options: DeleteOptions, review: Review) -> Json:
         kind = self._state.kind(target.resource)
 
         def attempt() -> Json | None:
@@ -86,7 +88,7 @@ class Deletion:
         """Return a function that runs validating admission on a deletion."""
         admission = self._state.admission
         if admission is None:
-            return _unheard
+            return _skip_admission
         wire = {"kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1", **options.wire}
 
         def review(old: Json) -> None:
@@ -102,12 +104,14 @@ class Deletion:
         store, key = self._state.store, collection_of(kind.resource)
         marked = copied(stored)
         self._mark(kind, options, marked)
-        held = kind.die(marked, self._state.now())
+        held = kind.prepare_for_delete(marked, self._state.now())
         if options.dry_run:
             return (
-                kind.convert(marked) if held or not kind.released(marked) else _answer(kind, stored)
+                kind.convert(marked)
+                if held or not kind.can_be_removed(marked)
+                else _answer(kind, stored)
             )
-        if not held and kind.released(marked):
+        if not held and kind.can_be_removed(marked):
             return self._removed(kind, stored, marked, review)
         if marked == stored:
             return kind.convert(stored)
@@ -127,7 +131,7 @@ class Deletion:
         if gone is None and kind.resource.kind == "Pod":
             metadata = stored["metadata"]
             if store.get(key, metadata["namespace"], metadata["name"]) is None:
-                gone = stored  # its kubelet saw it die and was faster
+                gone = stored  # its kubelet deleted it first
         return None if gone is None else _answer(kind, gone)
 
     def _mark(self, kind: Kind, options: DeleteOptions, object_: Json) -> None:
@@ -146,7 +150,7 @@ class Deletion:
             metadata["deletionGracePeriodSeconds"] = grace
 
 
-def _unheard(_: Json) -> None:
+def _skip_admission(_: Json) -> None:
     """Ask nobody."""
 
 

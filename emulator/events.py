@@ -34,7 +34,7 @@ class _Similar:
 
 
 @dataclass(slots=True)
-class _Allowance:
+class _TokenBucket:
     """The token bucket of one source and object."""
 
     left: float
@@ -53,7 +53,7 @@ class Recorder:
         self._lock = threading.Lock()
         self._similar: dict[Key, _Similar] = {}
         self._written: dict[Key, Json] = {}
-        self._allowances: dict[str, _Allowance] = {}
+        self._allowances: dict[str, _TokenBucket] = {}
 
     def normal(self, obj: Json, reason: str, message: str, field_path: str = "") -> None:
         self._record("Normal", self._reference(obj, field_path), reason, message)
@@ -111,7 +111,7 @@ class Recorder:
         return alike, _COMBINED + message
 
     def _allowed(self, subject: str, now: float) -> bool:
-        allowance = self._allowances.setdefault(subject, _Allowance(_BURST, now))
+        allowance = self._allowances.setdefault(subject, _TokenBucket(_BURST, now))
         refilled = allowance.left + (now - allowance.since) * _REFILL_PER_SECOND
         allowance.left, allowance.since = min(refilled, _BURST), now
         if allowance.left < 1:

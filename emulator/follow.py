@@ -58,7 +58,7 @@ class Follower:
             for kind, obj in watch:
                 if kind == "ERROR":
                     break
-                self._tell(kind, obj)
+                self._notify(kind, obj)
 
     def _open(self) -> Watch | None:
         """List, report the differences and open a watch; return None when stopped."""
@@ -82,15 +82,15 @@ class Follower:
             self._before(found)
             self._before = None
         for uid in self._known.keys() - found.keys():
-            self._tell("DELETED", self._known[uid])
+            self._notify("DELETED", self._known[uid])
         for uid, obj in found.items():
             known = self._known.get(uid)
             if known is None:
-                self._tell("ADDED", obj)
+                self._notify("ADDED", obj)
             elif known["metadata"]["resourceVersion"] != obj["metadata"]["resourceVersion"]:
-                self._tell("MODIFIED", obj)
+                self._notify("MODIFIED", obj)
 
-    def _tell(self, kind: str, obj: Json) -> None:
+    def _notify(self, kind: str, obj: Json) -> None:
         uid = obj["metadata"]["uid"]
         if kind == "DELETED":
             self._known.pop(uid, None)
@@ -99,14 +99,14 @@ class Follower:
         self._seen(kind, obj)
 
 
-class FollowingController(ABC):
+class InformerController(ABC):
     """Reconciles on its own thread after informer events and at requested times."""
 
     def __init__(self, clock: Clock, name: str, *followers: Follower) -> None:
         """Event handlers call `_wake` while holding `_condition`."""
         self._clock = clock
         self._condition = threading.Condition()
-        self._news = self._stopped = False
+        self._dirty = self._stopped = False
         self._followers = followers
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
@@ -124,7 +124,7 @@ class FollowingController(ABC):
         self._thread.join()
 
     def _wake(self) -> None:
-        self._news = True
+        self._dirty = True
         self._condition.notify_all()
 
     def _run(self) -> None:
@@ -132,12 +132,12 @@ class FollowingController(ABC):
         while True:
             with self._condition:
                 left = None if due is None else due - self._clock.monotonic()
-                wait_until(self._clock, self._condition, lambda: self._stopped or self._news, left)
+                wait_until(self._clock, self._condition, lambda: self._stopped or self._dirty, left)
                 if self._stopped:
                     return
-                self._news = False
-            due = self._act()
+                self._dirty = False
+            due = self._reconcile()
 
     @abstractmethod
-    def _act(self) -> float | None:
+    def _reconcile(self) -> float | None:
         """Reconcile; return the monotonic time of the next resync, if any."""

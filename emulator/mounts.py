@@ -158,7 +158,7 @@ def enter_private_namespace() -> None:
     """
     own = Path("/proc/thread-self/ns/mnt").readlink()
     parent = Path(f"/proc/{os.getppid()}/ns/mnt")
-    with suppress(OSError):  # one that has ended, or whose namespaces are not for us to see
+    with suppress(OSError):  # the parent has exited or may not be inspected
         if parent.readlink() != own:
             return
     _checked(_LIBC.unshare(_CLONE_NEWNS), "a private mount namespace")

@@ -69,21 +69,21 @@ class Node:
     def __init__(
         self,
         client: Client,
-        facts: NodeDescription,
+        description: NodeDescription,
         folder: Path,
         disk: EmulatedDisk,
         mounts: MountTable | NodeKernelMounts,
     ) -> None:
         """Create the node's folders. Raises ValueError if its socket paths would be too long."""
-        self.name = facts.name
-        self.address = facts.address
+        self.name = description.name
+        self.address = description.address
         self.kubelet_dir = folder / "kubelet"
         self.cache_root = folder / "cache"
         self.disk = disk
         self.mounts = mounts
         self.configuration: dict[str, Any] = {}
         self._client = client
-        self._facts = facts
+        self._description = description
         self._runtime = Runtime()
         self._deadlines = Deadlines()
         self._kubelet: Kubelet | None = None
@@ -120,10 +120,12 @@ class Node:
                 mounts=self.mounts,
                 runtime=self._runtime,
                 pod_network=self.address.rpartition(".")[0],
-                minor=int(self._facts.version.split(".")[1]),
+                minor=int(self._description.version.split(".")[1]),
                 deadlines=self._deadlines,
             )
-            self._kubelet = Kubelet(self._client, self._client.api.clock, self._facts, machine)
+            self._kubelet = Kubelet(
+                self._client, self._client.api.clock, self._description, machine
+            )
             self._kubelet.start()
 
     def stop_kubelet(self) -> None:

@@ -17,7 +17,7 @@ from emulator.client import Client
 from emulator.contracts import Clock, DeleteOptions, Json, condition_of, new_condition
 from emulator.errors import ApiError
 from emulator.events import Recorder
-from emulator.follow import Follower, FollowingController
+from emulator.follow import Follower, InformerController
 from emulator.timestamps import seconds_of, time
 
 _GRACE_HEARTBEATS = 4
@@ -26,7 +26,7 @@ _NOT_READY, _UNREACHABLE = "node.kubernetes.io/not-ready", "node.kubernetes.io/u
 _OURS = {_NOT_READY, _UNREACHABLE}
 
 
-class NodeLifecycle(FollowingController):
+class NodeLifecycle(InformerController):
     """The controller, on one thread of its own."""
 
     def __init__(self, client: Client, clock: Clock) -> None:
@@ -44,9 +44,11 @@ class NodeLifecycle(FollowingController):
         self._taint_events = Recorder(client, clock, "taint-eviction-controller")
         self._nodes: dict[str, Json] = {}
         self._pods: dict[str, Json] = {}
-        self._heard: dict[str, float] = {}  # when each node's Lease was last seen to change
+        self._last_heartbeat: dict[
+            str, float
+        ] = {}  # when each node's Lease was last seen to change
         self._leased: set[str] = set()  # the Lease is the last thing that a new kubelet makes
-        self._evicted: set[str] = set()  # uids of Pods that were told to go, and are still there
+        self._evicted: set[str] = set()  # uids of evicted Pods that still exist
         self._missing: dict[str, float] = {}  # since when a Pod's node has not existed
 
     def _node_seen(self, kind: str, node: Json) -> None:
@@ -54,12 +56,12 @@ class NodeLifecycle(FollowingController):
         with self._condition:
             if kind == "DELETED":
                 self._nodes.pop(name, None)
-                self._heard.pop(name, None)
+                self._last_heartbeat.pop(name, None)
                 self._leased.discard(name)
             else:
                 # A report of the node's status shows that it lives, as a renewed Lease does.
                 if name not in self._nodes or _reported(node) != _reported(self._nodes[name]):
-                    self._heard[name] = self._clock.monotonic()
+                    self._last_heartbeat[name] = self._clock.monotonic()
                 self._nodes[name] = node
             self._wake()
 
@@ -68,10 +70,10 @@ class NodeLifecycle(FollowingController):
             return
         with self._condition:
             name = lease["metadata"]["name"]
-            news = name not in self._leased or self._silent(name)
+            changed = name not in self._leased or self._is_expired(name)
             self._leased.add(name)
-            self._heard[name] = self._clock.monotonic()
-            if news:  # a heartbeat in time changes nothing that anybody waits for
+            self._last_heartbeat[name] = self._clock.monotonic()
+            if changed:  # a timely renewal needs no reconcile
                 self._wake()
 
     def _pod_seen(self, kind: str, pod: Json) -> None:
@@ -87,38 +89,38 @@ class NodeLifecycle(FollowingController):
     def _grace_seconds(self) -> float:
         return _GRACE_HEARTBEATS * self._client.api.heartbeat_seconds
 
-    def _silent(self, name: str) -> bool:
-        heard = self._heard.get(name)
-        return heard is not None and self._clock.monotonic() - heard >= self._grace_seconds
+    def _is_expired(self, name: str) -> bool:
+        last = self._last_heartbeat.get(name)
+        return last is not None and self._clock.monotonic() - last >= self._grace_seconds
 
-    def _act(self) -> float | None:
+    def _reconcile(self) -> float | None:
         with self._condition:
             nodes, pods = dict(self._nodes), list(self._pods.values())
-        times = [self._look_after(node, pods, nodes) for node in nodes.values()]
+        times = [self._reconcile_node(node, pods, nodes) for node in nodes.values()]
         times += [self._collect(pod, nodes) for pod in pods]
         return min((t for t in times if t is not None), default=None)
 
-    def _look_after(self, node: Json, pods: list[Json], nodes: dict[str, Json]) -> float | None:
+    def _reconcile_node(self, node: Json, pods: list[Json], nodes: dict[str, Json]) -> float | None:
         """Reconcile a node's taints and Pods; return when to check again."""
         name = node["metadata"]["name"]
         there = [
             p for p in pods if p["spec"].get("nodeName") == name and not predicates.finished(p)
         ]
         with self._condition:
-            silent, registered = self._silent(name), name in self._leased
-            again = self._heard.get(name, 0.0) + self._grace_seconds
-        if silent and _ready(node) != "Unknown":
-            self._lose(node, there)
+            expired, registered = self._is_expired(name), name in self._leased
+            again = self._last_heartbeat.get(name, 0.0) + self._grace_seconds
+        if expired and _ready(node) != "Unknown":
+            self._mark_unknown(node, there)
             return None  # the write comes back by the watch
-        if not registered and not silent:
+        if not registered and not expired:
             return again
         wanted = _taints(node, evicting=any(_ready(other) == "True" for other in nodes.values()))
         self._taint(node, wanted)
         evictions = [self._evict(pod, node) for pod in there]
-        times = [t for t in evictions if t is not None] + ([] if silent else [again])
+        times = [t for t in evictions if t is not None] + ([] if expired else [again])
         return min(times, default=None)
 
-    def _lose(self, node: Json, pods: list[Json]) -> None:
+    def _mark_unknown(self, node: Json, pods: list[Json]) -> None:
         """Set a node's conditions to Unknown and its Pods to not ready."""
         now = time(self._clock.now())
 
@@ -184,7 +186,7 @@ class NodeLifecycle(FollowingController):
         metadata = pod["metadata"]
         with self._condition:
             if metadata["uid"] in self._evicted:
-                return None  # what was written has not come back by the watch yet
+                return None  # the watch has not shown the deletion yet
             self._evicted.add(metadata["uid"])
         text = f"Marking for deletion Pod {metadata['namespace']}/{metadata['name']}"
         self._taint_events.normal(pod, "TaintManagerEviction", text)

@@ -169,7 +169,7 @@ class ObjectStore:
         self.lock = threading.RLock()
         self.moved = threading.Condition(self.lock)  # notified at each new version
         self.version = 1
-        self.taps: list[Callable[[Change], None]] = []  # hear every change, as controllers must
+        self.observers: list[Callable[[Change], None]] = []  # called for every change
         self._collections: dict[CollectionKey, ObjectCollection] = {}
 
     def open(self, key: CollectionKey) -> None:
@@ -255,7 +255,7 @@ class ObjectStore:
                 collection.changes.clear()
                 collection.oldest = self.version
 
-    def begin_anew(self) -> None:
+    def mark_restarted(self) -> None:
         """Mark all collections as unwritten, as after a server restart."""
         with self.lock:
             for collection in self._collections.values():
@@ -263,6 +263,6 @@ class ObjectStore:
 
     def _publish(self, collection: ObjectCollection, change: Change) -> None:
         collection.note(change)
-        for tap in self.taps:
+        for tap in self.observers:
             tap(change)
         self.moved.notify_all()

@@ -98,7 +98,7 @@ def _tolerates(toleration: Json, taint: Json) -> bool:
 
 
 def _term(term: Json, node: Json) -> bool:
-    """Judge one node selector term: all its expressions hold, and there is at least one."""
+    """Evaluate one node selector term: all its expressions hold, and there is at least one."""
     labels = node["metadata"].get("labels") or {}
     fields = {"metadata.name": node["metadata"]["name"]}
     expressions = term.get("matchExpressions") or ()
@@ -126,7 +126,7 @@ def holds(expression: Json, facts: Mapping[str, str]) -> bool:
 
 
 def _compared(operator: str, value: str | None, bound: str) -> bool:
-    """Judge Gt and Lt, which compare integers and hold for nothing else."""
+    """Evaluate Gt and Lt, which are false for non-integers."""
     try:
         number, limit = int(value or ""), int(bound)
     except ValueError:

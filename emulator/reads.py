@@ -188,34 +188,34 @@ def parsed_version(text: str, field: str = "") -> int:
 
 def check_list_options(options: ListOptions, *, watch: bool) -> None:
     """Raise ApiError 422 for parameters that do not go together."""
-    faults = _watch_option_faults(options) if watch else _option_faults(options)
-    if faults:
-        raise invalid("meta.k8s.io", "ListOptions", "", faults)
+    errors = _watch_option_errors(options) if watch else _option_errors(options)
+    if errors:
+        raise invalid("meta.k8s.io", "ListOptions", "", errors)
 
 
-def _option_faults(options: ListOptions) -> list[Cause]:
+def _option_errors(options: ListOptions) -> list[Cause]:
     field, match = "resourceVersionMatch", options.resource_version_match
     if options.send_initial_events is not None:
         return [refused_field("sendInitialEvents", "sendInitialEvents is forbidden for list")]
     if not match:
         return []
-    fault = ""
+    error = ""
     if not options.resource_version:
-        fault = f"{field} is forbidden unless resourceVersion is provided"
+        error = f"{field} is forbidden unless resourceVersion is provided"
     elif options.continue_token:
-        fault = f"{field} is forbidden when continue is provided"
+        error = f"{field} is forbidden when continue is provided"
     elif match not in ("Exact", "NotOlderThan"):
         return [not_supported(field, match, ("Exact", "NotOlderThan", ""))]
     elif match == "Exact" and options.resource_version == "0":
-        fault = f'{field} "exact" is forbidden for resourceVersion "0"'
-    return [refused_field(field, fault)] if fault else []
+        error = f'{field} "exact" is forbidden for resourceVersion "0"'
+    return [refused_field(field, error)] if error else []
 
 
-def _watch_option_faults(options: ListOptions) -> list[Cause]:
+def _watch_option_errors(options: ListOptions) -> list[Cause]:
     field, initial = "resourceVersionMatch", options.send_initial_events
-    fault = ""
+    error = ""
     if options.resource_version_match and initial is None:
-        fault = f"{field} is forbidden for watch unless sendInitialEvents is provided"
+        error = f"{field} is forbidden for watch unless sendInitialEvents is provided"
     elif initial is not None and options.resource_version_match != "NotOlderThan":
-        fault = f"sendInitialEvents requires setting {field} to NotOlderThan"
-    return [refused_field(field, fault)] if fault else []
+        error = f"sendInitialEvents requires setting {field} to NotOlderThan"
+    return [refused_field(field, error)] if error else []

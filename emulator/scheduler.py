@@ -14,13 +14,13 @@ from emulator.client import Client
 from emulator.contracts import Clock, Json, new_condition
 from emulator.errors import ApiError
 from emulator.events import Recorder
-from emulator.follow import Follower, FollowingController
+from emulator.follow import Follower, InformerController
 from emulator.timestamps import time
 
 _NAME = "default-scheduler"
 
 
-class Scheduler(FollowingController):
+class Scheduler(InformerController):
     """The cluster's scheduler, on one thread of its own."""
 
     def __init__(self, client: Client, clock: Clock) -> None:
@@ -46,18 +46,18 @@ class Scheduler(FollowingController):
                 known[uid] = obj
             self._wake()
 
-    def _act(self) -> None:
+    def _reconcile(self) -> None:
         with self._condition:
             pods, nodes = list(self._pods.values()), list(self._nodes.values())
         for pod in sorted(pods, key=_waiting_since):
-            if _waits(pod):
+            if _is_pending(pod):
                 self._place(pod, nodes, pods)
 
     def _place(self, pod: Json, nodes: list[Json], pods: list[Json]) -> None:
         """Bind a Pod, or say why it cannot be bound."""
-        demand = predicates.unsupported(pod)
-        if demand:
-            text = f"the emulator's scheduler does not judge {demand}"
+        constraint = predicates.unsupported(pod)
+        if constraint:
+            text = f"the emulator's scheduler does not support {constraint}"
             self._refuse(pod, f"{text}: take it out, or set spec.nodeName")
             return
         reasons = {node["metadata"]["name"]: predicates.why_not(pod, node) for node in nodes}
@@ -73,7 +73,7 @@ class Scheduler(FollowingController):
         try:
             self._client.bind(metadata["namespace"], metadata["name"], node)
         except ApiError:
-            return  # it went, or somebody else was faster; what is true now comes by the watch
+            return  # deleted or already bound; the watch will show it
         # Count the Pod against the node before the watch event arrives.
         pod["spec"]["nodeName"] = node
         text = f"Successfully assigned {metadata['namespace']}/{metadata['name']} to {node}"
@@ -85,18 +85,18 @@ class Scheduler(FollowingController):
             "PodScheduled", "False", "Unschedulable", message, time(self._clock.now())
         )
         conditions: list[Json] = pod["status"].get("conditions") or []
-        said: Json = next((c for c in conditions if c["type"] == "PodScheduled"), {})
-        if said.get("message") == message:
+        previous: Json = next((c for c in conditions if c["type"] == "PodScheduled"), {})
+        if previous.get("message") == message:
             return
-        pod["status"]["conditions"] = [c for c in conditions if c is not said] + [condition]
+        pod["status"]["conditions"] = [c for c in conditions if c is not previous] + [condition]
         try:
             self._client.update_status(pod)
         except ApiError:
-            return  # it changed: it is weighed again when the watch says how
+            return  # it changed; the watch event triggers a retry
         self._recorder.warning(pod, "FailedScheduling", message)
 
 
-def _waits(pod: Json) -> bool:
+def _is_pending(pod: Json) -> bool:
     """Return whether a Pod is ours to place, and not placed yet."""
     spec = pod["spec"]
     return (

@@ -29,7 +29,7 @@ HOP_BY_HOP = frozenset(
 """Header fields that are for the next program alone, and not passed on."""
 
 
-class ServiceFault(Exception):
+class ServiceError(Exception):
     """A Service cannot be resolved."""
 
 
@@ -48,12 +48,12 @@ class Routes(MutableMapping[tuple[str, str], tuple[str, int]]):
     def __setitem__(self, service: tuple[str, str], address: tuple[str, int]) -> None:
         with self._lock:
             self._routes[service] = address
-        self._tell(service)
+        self._notify(service)
 
     def __delitem__(self, service: tuple[str, str]) -> None:
         with self._lock:
             del self._routes[service]
-        self._tell(service)
+        self._notify(service)
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
         with self._lock:
@@ -62,7 +62,7 @@ class Routes(MutableMapping[tuple[str, str], tuple[str, int]]):
     def __len__(self) -> int:
         return len(self._routes)
 
-    def _tell(self, service: tuple[str, str]) -> None:
+    def _notify(self, service: tuple[str, str]) -> None:
         for listener in tuple(self.listeners):
             listener(service)
 
@@ -87,13 +87,13 @@ def resolve(
     """Return the host and port that a Service's port leads to.
 
     Raises:
-        ServiceFault: there is no such Service, or nothing behind it.
+        ServiceError: there is no such Service, or nothing behind it.
     """
     if (namespace, name) in routes:
         return routes[namespace, name]
     found = objects.get(("", "services"), namespace, name)
     if found is None:
-        raise ServiceFault(f"service {json.dumps(name)} not found")
+        raise ServiceError(f"service {json.dumps(name)} not found")
     spec = found.get("spec") or {}
     if spec.get("type") == "ExternalName":
         return spec.get("externalName", ""), port
@@ -101,7 +101,7 @@ def resolve(
         for address in subset.get("addresses") or ():
             ports = subset.get("ports") or [{}]
             return address["ip"], ports[0].get("port", port)
-    raise ServiceFault(f"no endpoints available for service {json.dumps(name)}")
+    raise ServiceError(f"no endpoints available for service {json.dumps(name)}")
 
 
 def connect(
@@ -121,21 +121,21 @@ def connect(
 
 
 FAILURES = (OSError, http.client.HTTPException)
-"""What a call to a program may end in."""
+"""The exceptions of a failed call."""
 
 
-def reason(fault: Exception, address: Address) -> str:
+def reason(error: Exception, address: Address) -> str:
     """Return a failed call as a Go client words it."""
-    if isinstance(fault, http.client.HTTPException):
+    if isinstance(error, http.client.HTTPException):
         return "EOF"
-    if isinstance(fault, TimeoutError):
+    if isinstance(error, TimeoutError):
         return "context deadline exceeded"
-    if isinstance(fault, ssl.SSLCertVerificationError):
-        unknown = fault.verify_code in _UNKNOWN_AUTHORITY
-        detail = "certificate signed by unknown authority" if unknown else fault.verify_message
+    if isinstance(error, ssl.SSLCertVerificationError):
+        unknown = error.verify_code in _UNKNOWN_AUTHORITY
+        detail = "certificate signed by unknown authority" if unknown else error.verify_message
         return f"tls: failed to verify certificate: x509: {detail}"
-    if isinstance(fault, ConnectionRefusedError):
+    if isinstance(error, ConnectionRefusedError):
         return f"dial tcp {address.host}:{address.port}: connect: connection refused"
-    if isinstance(fault, ConnectionResetError):
+    if isinstance(error, ConnectionResetError):
         return "read: connection reset by peer"
-    return str(fault)
+    return str(error)

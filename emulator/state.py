@@ -49,7 +49,7 @@ class State:
         self.registry = KindRegistry()
         self.virtuals: dict[tuple[str, str, str], Virtual] = {}
         self.listeners: list[Callable[[Access], None]] = []
-        self.bookmarks_at_rest = True
+        self.bookmarks_before_first_write = True
         self.heartbeat_seconds = HEARTBEAT_SECONDS
         self.closed = False
         for kind in self.registry.kinds():

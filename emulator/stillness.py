@@ -16,16 +16,13 @@ from collections.abc import Callable, Collection
 _PAUSE_SECONDS = 0.0001
 _LONGEST_PAUSE_SECONDS = 0.002
 _GROWTH = 1.25
-"""How long whoever waits steps aside for the others: longer, the longer they have been at it."""
+"""The pause between two checks grows by this factor while other threads stay busy."""
 
 _NOISE_SECONDS = 0.000005
-"""CPU time of other threads that counts as none: what two clocks read in turn may differ by."""
+"""The measurement error of reading the process's and the thread's CPU clocks in turn."""
 
 _POLLING_SHARE = 0.003
-"""What part of a calm's time may go to gRPC's threads, which look for work many times a second.
-
-Whoever receives something and answers takes longer.
-"""
+"""The CPU share that gRPC's idle polling may use; handling a request takes more."""
 
 _TASKS = "/proc/self/task"
 _STAT_BYTES = 512
@@ -36,48 +33,50 @@ def wait_for_rest(
     busy: Callable[[], bool],
     *,
     patience_seconds: float,
-    calm_seconds: float = 0.0,
+    quiet_seconds: float = 0.0,
     asleep: Callable[[], Collection[int]] = frozenset,
 ) -> bool:
     """Wait in real time until `busy` is false and no other thread runs; return False on timeout.
 
-    The process must stay idle for `calm_seconds`. `asleep` returns the native ids of threads that
+    The process must stay idle for `quiet_seconds`. `asleep` returns the native ids of threads that
     `busy` already covers.
     """
     give_up = time.monotonic() + patience_seconds
     pause = _PAUSE_SECONDS
-    burnt = _burnt_by_others()
+    cpu_time = _others_cpu_seconds()
     while time.monotonic() < give_up:
-        if _at_rest(busy, asleep, burnt):
-            if not calm_seconds:
+        if _is_idle(busy, asleep, cpu_time):
+            if not quiet_seconds:
                 return True
-            _sleep(calm_seconds)
-            if _at_rest(busy, asleep, burnt + calm_seconds * _POLLING_SHARE):
+            _sleep(quiet_seconds)
+            if _is_idle(busy, asleep, cpu_time + quiet_seconds * _POLLING_SHARE):
                 return True
             pause = _PAUSE_SECONDS
-        burnt = _burnt_by_others()
+        cpu_time = _others_cpu_seconds()
         _sleep(pause)
         pause = min(pause * _GROWTH, _LONGEST_PAUSE_SECONDS)
     return False
 
 
-def step_aside() -> None:
+def yield_cpu() -> None:
     """Let other threads run for a moment of real time."""
     _sleep(_PAUSE_SECONDS)
 
 
-def _at_rest(busy: Callable[[], bool], asleep: Callable[[], Collection[int]], burnt: float) -> bool:
+def _is_idle(
+    busy: Callable[[], bool], asleep: Callable[[], Collection[int]], cpu_time: float
+) -> bool:
     """Return whether nothing is busy or runnable and the CPU time has not grown."""
     return (
-        _burnt_by_others() - burnt < _NOISE_SECONDS
+        _others_cpu_seconds() - cpu_time < _NOISE_SECONDS
         and not busy()
         and not runnable(_TASKS, but={threading.get_native_id(), *asleep()})
         and not busy()
-        and _burnt_by_others() - burnt < _NOISE_SECONDS
+        and _others_cpu_seconds() - cpu_time < _NOISE_SECONDS
     )
 
 
-def _burnt_by_others() -> float:
+def _others_cpu_seconds() -> float:
     """Return the CPU seconds that all threads but the caller's have used so far."""
     return time.process_time() - time.thread_time()
 

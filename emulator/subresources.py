@@ -131,7 +131,7 @@ def _scale(kind: Kind, object_: Json) -> Json:
     }
 
 
-class PodPosts:
+class PodSubresources:
     """The binding and eviction subresources of Pods."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
@@ -142,7 +142,7 @@ class PodPosts:
         node = body.get("target", {}).get("name", "")
         annotations = body.get("metadata", {}).get("annotations", {})
         binding = {"kind": "Binding", "apiVersion": "v1", **body}
-        self._judge(caller, target, binding, options, tracked=True)
+        self._admit(caller, target, binding, options, tracked=True)
         now = self._state.now()
 
         def change(pod: Json) -> None:
@@ -162,7 +162,7 @@ class PodPosts:
         options = replace(options, dry_run=deleting.dry_run)
         before = self._state.stored(target)
         check_preconditions(self._state.kind(target.resource), deleting, before["metadata"])
-        self._judge(caller, target, eviction, options, tracked=False)
+        self._admit(caller, target, eviction, options, tracked=False)
         condition = new_condition(
             "DisruptionTarget",
             "True",
@@ -176,10 +176,10 @@ class PodPosts:
             pod["status"].setdefault("conditions", []).append(condition)
 
         self._writes.modify(caller, status, change, options, silent=True)
-        self._deletion.delete(caller, replace(target, subresource=""), deleting, judged=False)
+        self._deletion.delete(caller, replace(target, subresource=""), deleting, admit=False)
         return _created()
 
-    def _judge(
+    def _admit(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions, *, tracked: bool
     ) -> None:
         """Run admission on the posted object, as a create."""
@@ -188,11 +188,11 @@ class PodPosts:
         metadata = {**body.get("metadata", {}), "name": target.name, "namespace": target.namespace}
         object_ = {**body, "metadata": metadata}
         admission = self._state.admission
-        stations = WriteSteps(self._state)
+        steps = WriteSteps(self._state)
         if tracked:
-            self._state.patcher.track(target, None, object_, stations.field_write(write))
+            self._state.patcher.track(target, None, object_, steps.field_write(write))
         if admission is not None:
-            attributes = stations.attributes(write, None, object_)
+            attributes = steps.attributes(write, None, object_)
             admission.mutate(attributes, write.warnings.append)
             admission.validate(attributes, write.warnings.append)
 

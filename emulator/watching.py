@@ -73,9 +73,9 @@ class ServerWatch:
         else:
             self._after = version or store.version
             for change in collection.since(self._after):
-                self._sort(change)
+                self._enqueue(change)
         self._collection = collection
-        collection.listen(self._interest, self._hear)
+        collection.listen(self._interest, self._on_change)
 
     def _snapshot(self, collection: ObjectCollection) -> None:
         for index in collection.span(self._target.namespace):
@@ -83,17 +83,17 @@ class ServerWatch:
             if not self._selection or self._selection.matches(object_):
                 self._queue.append(Event("ADDED", object_))
 
-    def _hear(self, change: Change | None) -> None:
+    def _on_change(self, change: Change | None) -> None:
         """Handle a change under the store's lock. None means the collection is gone."""
         with self._wake:
             if change is None:
                 self._over = True
             elif change.version > self._after:
-                self._sort(change)
+                self._enqueue(change)
             if self._over or self._queue:
                 self._wake.notify_all()
 
-    def _sort(self, change: Change) -> None:
+    def _enqueue(self, change: Change) -> None:
         if self._target.namespace and change.namespace != self._target.namespace:
             return
         if not self._selection:
@@ -156,13 +156,13 @@ class ServerWatch:
     def _due_bookmark(self) -> Event | None:
         """Return a bookmark at the current version, unless a change came in the meantime."""
         with self._state.store.lock, self._wake:
-            if self._queue or self._over or not self._speaks():
+            if self._queue or self._over or not self._sends_bookmarks():
                 return None
             return self._bookmark({})
 
-    def _speaks(self) -> bool:
+    def _sends_bookmarks(self) -> bool:
         """Return whether bookmarks are sent; up to 1.32 only after the resource's first write."""
-        if self._state.bookmarks_at_rest:
+        if self._state.bookmarks_before_first_write:
             return True
         return self._collection is not None and self._collection.moved
 
@@ -170,7 +170,7 @@ class ServerWatch:
         """End the watch. Thread-safe and idempotent."""
         with self._state.store.lock:
             if self._collection is not None:
-                self._collection.unlisten(self._interest, self._hear)
+                self._collection.unlisten(self._interest, self._on_change)
         with self._wake:
             self._over = True
             self._wake.notify_all()

@@ -15,7 +15,7 @@ from emulator.contracts import (
     WriteOptions,
 )
 from emulator.errors import bad_request, internal, invalid, not_found
-from emulator.kinds.kind import Admitting, Kind
+from emulator.kinds.kind import AdmissionContext, Kind
 from emulator.state import State
 
 APPLY = "application/apply-patch+yaml"
@@ -32,7 +32,7 @@ class Write:
     warnings: list[str]
     operation: str = "CREATE"
     applied: bool = False  # by server-side apply, which has done the managed fields already
-    silent: bool = False  # a binding owns no fields and is judged as what it is, not as a Pod
+    silent: bool = False  # skip field tracking and admission, as for a binding
     shown: Callable[[Json], Json] | None = None  # what admission sees instead of the object
 
 
@@ -68,7 +68,9 @@ class WriteSteps:
             self._state.patcher.track(write.target, old, object_, self.field_write(write))
         if old is None:
             name = object_["metadata"].get("name", "")
-            given = Admitting(write.caller, self._state.store.get, lambda: self._state.suffix(name))
+            given = AdmissionContext(
+                write.caller, self._state.store.get, lambda: self._state.suffix(name)
+            )
             write.kind.admit(object_, given)
         if admission is None or write.silent:
             return object_
@@ -79,19 +81,19 @@ class WriteSteps:
             text = "a mutating webhook changed a scale, which is not emulated"
             raise internal(text)
         object_, _ = write.kind.decode(mutated)
-        write.kind.fill(object_)
+        write.kind.set_defaults(object_)
         if old is not None:
-            carry_metadata(object_["metadata"], old["metadata"])
-            write.kind.carry(object_, old, write.target.subresource)
+            preserve_metadata(object_["metadata"], old["metadata"])
+            write.kind.prepare_for_update(object_, old, write.target.subresource)
         return object_
 
     def check(self, write: Write, old: Json | None, object_: Json) -> None:
         """Refuse an object that breaks the rules of its kind. Raises ApiError 422."""
-        faults = write.kind.faults(object_, old, write.target.subresource)
+        errors = write.kind.validate(object_, old, write.target.subresource)
         write.warnings.extend(write.kind.warnings(object_))
-        if faults:
+        if errors:
             resource, name = write.target.resource, object_["metadata"].get("name", "")
-            raise invalid(_group_in_messages(resource.group), resource.kind, name, faults)
+            raise invalid(_group_in_messages(resource.group), resource.kind, name, errors)
 
     def validate(self, write: Write, old: Json | None, object_: Json) -> None:
         """Let validating admission refuse the write. Raises ApiError."""
@@ -113,9 +115,9 @@ class WriteSteps:
             dry_run=write.options.dry_run,
         )
 
-    def complain(self, write: Write, complaints: list[str]) -> None:
+    def report_field_errors(self, write: Write, field_errors: list[str]) -> None:
         """Warn of strict decoding errors, or raise ApiError 400, by fieldValidation."""
-        if not complaints or write.options.field_validation == "Ignore":
+        if not field_errors or write.options.field_validation == "Ignore":
             return
         if write.options.field_validation == "Strict":
             kind, version = write.target.resource.kind, write.target.resource.version
@@ -123,11 +125,11 @@ class WriteSteps:
                 f'{kind} in version "{version}" cannot be handled as a {kind}: strict decoding '
                 f"error: "
             )
-            raise bad_request(text + ", ".join(complaints))
-        write.warnings.extend(complaints)
+            raise bad_request(text + ", ".join(field_errors))
+        write.warnings.extend(field_errors)
 
 
-def carry_metadata(metadata: Json, old: Json) -> None:
+def preserve_metadata(metadata: Json, old: Json) -> None:
     """Preserve the server-owned metadata in an update."""
     for part in ("uid", "creationTimestamp"):
         metadata.setdefault(part, old[part])

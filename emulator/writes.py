@@ -33,7 +33,7 @@ from emulator.errors import (
 from emulator.kinds.kind import Kind
 from emulator.reads import parsed_version
 from emulator.state import State, collection_of
-from emulator.write_steps import APPLY, Write, WriteSteps, carry_metadata
+from emulator.write_steps import APPLY, Write, WriteSteps, preserve_metadata
 
 _LARGEST_BYTES = 1_572_864
 _NAME_ATTEMPTS = 8
@@ -47,21 +47,21 @@ class Writes:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._stations = WriteSteps(state)
+        self._steps = WriteSteps(state)
 
     def create(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
         write = Write(caller, target, self._state.kind(target.resource), options, [])
-        object_, complaints = write.kind.decode(body)
-        self._stations.complain(write, [*options.complaints, *complaints])
+        object_, field_errors = write.kind.decode(body)
+        self._steps.report_field_errors(write, [*options.field_errors, *field_errors])
         _place(target, object_)
         return self._creation(write, object_)
 
     def update(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
         kind = self._state.kind(target.resource)
         write = Write(caller, target, kind, options, [], "UPDATE")
-        object_, complaints = kind.decode(body)
+        object_, field_errors = kind.decode(body)
         _place(target, object_)
-        self._stations.complain(write, [*options.complaints, *complaints])
+        self._steps.report_field_errors(write, [*options.field_errors, *field_errors])
 
         def attempt() -> Json | None:
             stored = self._state.stored(target)
@@ -86,11 +86,11 @@ class Writes:
             write.warnings.clear()
             stored = state.stored(target)
             # Copied, because a patcher may share with the stored object what it did not touch.
-            patched, complaints = kind.decode(
-                copied(self._stations.patched(write, patch, kind.convert(stored)))
+            patched, field_errors = kind.decode(
+                copied(self._steps.patched(write, patch, kind.convert(stored)))
             )
             _place(target, patched)
-            self._stations.complain(write, complaints)
+            self._steps.report_field_errors(write, field_errors)
             return self._updated(write, stored, patched)
 
         return Outcome(state.retrying(attempt), warnings=tuple(write.warnings))
@@ -130,8 +130,8 @@ class Writes:
                 f"was found"
             )
             raise conflict(target.resource.group, target.resource.plural, target.name, text)
-        object_, complaints = write.kind.decode(self._stations.patched(write, patch, None))
-        self._stations.complain(write, complaints)
+        object_, field_errors = write.kind.decode(self._steps.patched(write, patch, None))
+        self._steps.report_field_errors(write, field_errors)
         _place(target, object_)
         return self._creation(write, object_)
 
@@ -158,12 +158,12 @@ class Writes:
             metadata.pop(part, None)
         place = f"{kind.resource.plural} {metadata.get('namespace', '')}/{metadata.get('name', '')}"
         metadata.update(uid=state.uid(place), creationTimestamp=state.now())
-        kind.fill(object_)
+        kind.set_defaults(object_)
         self._check_namespace(write, metadata.get("name", ""))
-        object_ = self._stations.track_and_mutate(write, None, object_)
-        kind.begin(object_)
-        self._stations.check(write, None, object_)
-        self._stations.validate(write, None, object_)
+        object_ = self._steps.track_and_mutate(write, None, object_)
+        kind.prepare_for_create(object_)
+        self._steps.check(write, None, object_)
+        self._steps.validate(write, None, object_)
         if asked_version:
             raise internal("resourceVersion should not be set on objects to be created")
         _check_size(object_)
@@ -208,17 +208,17 @@ class Writes:
         """Validate and store a decoded copy; return None when another write came first."""
         kind, target = write.kind, write.target
         old = kind.convert(stored)
-        kind.fill(object_)
+        kind.set_defaults(object_)
         if replaces:
             _check_uid(target, object_["metadata"], old["metadata"])
         _check_version(kind, target, object_["metadata"], old["metadata"])
-        carry_metadata(object_["metadata"], old["metadata"])
-        kind.carry(object_, old, target.subresource)
+        preserve_metadata(object_["metadata"], old["metadata"])
+        kind.prepare_for_update(object_, old, target.subresource)
         if kind.bumps_generation(object_, old):
             object_["metadata"]["generation"] = old["metadata"].get("generation", 0) + 1
-        object_ = self._stations.track_and_mutate(write, old, object_)
-        self._stations.check(write, old, object_)
-        self._stations.validate(write, old, object_)
+        object_ = self._steps.track_and_mutate(write, old, object_)
+        self._steps.check(write, old, object_)
+        self._steps.validate(write, old, object_)
         return self._replaced(write, stored, object_)
 
     def _replaced(self, write: Write, stored: Json, object_: Json) -> Json | None:
@@ -226,7 +226,7 @@ class Writes:
         old = kind.convert(stored)
         object_["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"]
         key = collection_of(write.target.resource)
-        if object_["metadata"].get("deletionTimestamp") and kind.released(object_):
+        if object_["metadata"].get("deletionTimestamp") and kind.can_be_removed(object_):
             # The update removed the last finalizer of a terminating object.
             if not write.options.dry_run and store.remove(key, stored) is None:
                 return None

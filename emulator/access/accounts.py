@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from emulator.access.features import Features
-from emulator.access.tokens import Signer, TokenFault
+from emulator.access.tokens import Signer, TokenError
 from emulator.contracts import Caller, Json
 from emulator.state import State
 
@@ -44,7 +44,7 @@ class TokenRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted:
+class VerifiedToken:
     """A valid token's user, and the requested audiences that it matches."""
 
     caller: Caller
@@ -79,23 +79,23 @@ class ServiceAccounts:
         }
         return self._signer.sign(claims), float(now + grant.seconds)
 
-    def judge(self, token: str, audiences: Sequence[str]) -> Accepted:
-        """Return the token's user. Raises TokenFault unless it is valid for an audience."""
+    def verify(self, token: str, audiences: Sequence[str]) -> VerifiedToken:
+        """Return the token's user. Raises TokenError unless it is valid for an audience."""
         claims = self._signer.claims(token)
         now = self._clock.now()
         if now >= claims["exp"]:
-            raise TokenFault("service account token has expired")
+            raise TokenError("service account token has expired")
         if now < claims["nbf"]:
-            raise TokenFault("service account token is not valid yet")
+            raise TokenError("service account token is not valid yet")
         matching = tuple(audience for audience in audiences if audience in claims["aud"])
         if not matching:
-            raise TokenFault(
+            raise TokenError(
                 f"token audiences {_listed(claims['aud'])} is invalid "
                 f"for the target audiences {_listed(audiences)}"
             )
         private = claims["kubernetes.io"]
         self._check(private)
-        return Accepted(_caller(claims, private), matching)
+        return VerifiedToken(_caller(claims, private), matching)
 
     def _check(self, private: Json) -> None:
         namespace, account = private["namespace"], private["serviceaccount"]
@@ -110,7 +110,7 @@ class ServiceAccounts:
     def _require(self, key: tuple[str, str], namespace: str, reference: Json) -> None:
         found = self._objects.get(key, namespace, reference["name"])
         if found is None or found["metadata"]["uid"] != reference["uid"]:
-            raise TokenFault("service account token has been invalidated")
+            raise TokenError("service account token has been invalidated")
 
 
 def _listed(audiences: Sequence[str]) -> str:

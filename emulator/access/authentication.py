@@ -17,12 +17,12 @@ from urllib.parse import unquote
 from emulator.access.accounts import (
     AUTHENTICATED,
     PREFIX,
-    Accepted,
     ServiceAccounts,
+    VerifiedToken,
     account_groups,
 )
 from emulator.access.features import Features
-from emulator.access.tokens import TokenFault
+from emulator.access.tokens import TokenError
 from emulator.contracts import Access, Authorizer, Caller
 from emulator.errors import ApiError, access_denied, bad_request, internal, unauthorized
 from emulator.http_server import Headers, Request
@@ -55,16 +55,16 @@ class Credentials:
         with self._lock:
             self._users[token] = caller
 
-    def judge(self, token: str, audiences: Sequence[str] = ()) -> Accepted:
-        """Return the token's user; `audiences` defaults to the server's. Raises TokenFault."""
+    def verify(self, token: str, audiences: Sequence[str] = ()) -> VerifiedToken:
+        """Return the token's user; `audiences` defaults to the server's. Raises TokenError."""
         with self._lock:
             user = self._users.get(token)
             revoked = token in self._revoked
         if revoked:
-            raise TokenFault("service account token has expired")
+            raise TokenError("service account token has expired")
         if user is not None:
-            return Accepted(user, tuple(audiences or self.audiences))
-        return self._accounts.judge(token, audiences or self.audiences)
+            return VerifiedToken(user, tuple(audiences or self.audiences))
+        return self._accounts.verify(token, audiences or self.audiences)
 
 
 class RequestAuthenticator:
@@ -99,8 +99,8 @@ class RequestAuthenticator:
         if scheme.lower() != "bearer" or not token:
             return ANONYMOUS
         try:
-            return self._credentials.judge(token).caller
-        except TokenFault:
+            return self._credentials.verify(token).caller
+        except TokenError:
             raise unauthorized() from None
 
     def _impersonated(self, caller: Caller, request: Request) -> Caller:

@@ -49,7 +49,7 @@ class Features:
         return self.minor >= 32
 
     @property
-    def bookmarks_at_rest(self) -> bool:
+    def bookmarks_before_first_write(self) -> bool:
         """Return whether a resource without writes since the server's start gets bookmarks."""
         return self.minor >= 33
 

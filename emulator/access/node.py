@@ -54,7 +54,7 @@ class NodeAuthorizer:
         return Decision(allowed=False, reason=", ".join(reasons))
 
     def _decide(self, node: str, access: Access) -> Decision:
-        judge = {
+        check = {
             ("", "secrets"): self._reads,
             ("", "configmaps"): self._reads,
             ("", "persistentvolumeclaims"): self._gets,
@@ -64,36 +64,38 @@ class NodeAuthorizer:
             ("", "nodes"): _node,
             ("", "pods"): self._pod,
         }.get((access.group, access.plural))
-        if judge is not None and not access.path:
-            return judge(node, access)
+        if check is not None and not access.path:
+            return check(node, access)
         return Decision(allowed=any(covers(rule, access) for rule in _RULES))
 
     def _reads(self, node: str, access: Access) -> Decision:
         if access.verb not in {"get", "list", "watch"}:
-            return _no("can only read resources of this type")
+            return _deny("can only read resources of this type")
         if access.subresource:
-            return _no("cannot read subresource")
+            return _deny("cannot read subresource")
         if not access.namespace:
-            return _no("can only read namespaced object of this type")
+            return _deny("can only read namespaced object of this type")
         return self._related(node, access)
 
     def _gets(self, node: str, access: Access) -> Decision:
         if access.verb != "get":
-            return _no("can only get individual resources of this type")
-        return _no("cannot get subresource") if access.subresource else self._related(node, access)
+            return _deny("can only get individual resources of this type")
+        return (
+            _deny("cannot get subresource") if access.subresource else self._related(node, access)
+        )
 
     def _tokens(self, node: str, access: Access) -> Decision:
         if access.verb != "create" or access.subresource != "token":
-            return _no("can only create tokens for individual service accounts")
+            return _deny("can only create tokens for individual service accounts")
         return self._related(node, access)
 
     def _related(self, node: str, access: Access) -> Decision:
         if not access.name:
-            return _no("No Object name found")
+            return _deny("No Object name found")
         wanted = (access.plural, access.name)
         if any(wanted in references(pod) for pod in self._pods(node, access.namespace)):
             return _ALLOW
-        return _no(f"no relationship found between node '{node}' and this object")
+        return _deny(f"no relationship found between node '{node}' and this object")
 
     def _pod(self, node: str, access: Access) -> Decision:
         if access.subresource:
@@ -102,12 +104,12 @@ class NodeAuthorizer:
         if access.verb in {"list", "watch"}:
             if f"spec.nodeName={node}" in access.field_selector.split(","):
                 return _ALLOW
-            return _no("can only list/watch pods with spec.nodeName field selector")
+            return _deny("can only list/watch pods with spec.nodeName field selector")
         if access.verb == "get":
             names = {pod["metadata"]["name"] for pod in self._pods(node, access.namespace)}
             if access.name in names:
                 return _ALLOW
-            return _no(f"no relationship found between node '{node}' and this object")
+            return _deny(f"no relationship found between node '{node}' and this object")
         return Decision(allowed=access.verb in {"create", "delete"})
 
     def _pods(self, node: str, namespace: str) -> Iterator[Json]:
@@ -156,27 +158,27 @@ def _volume(volume: Json) -> Iterator[tuple[str, str]]:
         yield "configmaps", (source.get("configMap") or {}).get("name", "")
 
 
-def _no(reason: str) -> Decision:
+def _deny(reason: str) -> Decision:
     return Decision(allowed=False, reason=reason)
 
 
 def _lease(node: str, access: Access) -> Decision:
     if access.verb not in _OWN_VERBS:
-        return _no("can only get, create, update, patch, or delete a node lease")
+        return _deny("can only get, create, update, patch, or delete a node lease")
     if access.namespace != LEASES:
-        return _no(f'can only access leases in the "{LEASES}" system namespace')
+        return _deny(f'can only access leases in the "{LEASES}" system namespace')
     if access.verb != "create" and access.name != node:
-        return _no("can only access node lease with the same name as the requesting node")
+        return _deny("can only access node lease with the same name as the requesting node")
     return _ALLOW
 
 
 def _csi_node(node: str, access: Access) -> Decision:
     if access.verb not in _OWN_VERBS:
-        return _no("can only get, create, update, patch, or delete a CSINode")
+        return _deny("can only get, create, update, patch, or delete a CSINode")
     if access.subresource:
-        return _no("cannot authorize CSINode subresources")
+        return _deny("cannot authorize CSINode subresources")
     if access.verb != "create" and access.name != node:
-        return _no("can only access CSINode with the same name as the requesting node")
+        return _deny("can only access CSINode with the same name as the requesting node")
     return _ALLOW
 
 
@@ -191,6 +193,6 @@ def _node(node: str, access: Access) -> Decision:
         if access.name == node or (not access.name and selected):
             return _ALLOW
         if access.name:
-            return _no(f"node '{node}' cannot read '{access.name}', only its own Node object")
-        return _no(f"node '{node}' cannot read all nodes, only its own Node object")
+            return _deny(f"node '{node}' cannot read '{access.name}', only its own Node object")
+        return _deny(f"node '{node}' cannot read all nodes, only its own Node object")
     return Decision(allowed=False)

@@ -19,11 +19,11 @@ MASTERS = "system:masters"
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """A rule that applies to a caller and its binding; `fault` is set if the role is missing."""
+    """A rule that applies to a caller and its binding; `error` is set if the role is missing."""
 
     rule: Json
     because: str
-    fault: str = ""
+    error: str = ""
 
 
 class Rbac:
@@ -36,15 +36,15 @@ class Rbac:
         """Authorize a request; the reason names the allowing binding or a missing role."""
         if MASTERS in access.caller.groups:
             return Decision(allowed=True)
-        faults: list[str] = []
+        errors: list[str] = []
         for granted in self.granted(access.caller, access.namespace):
-            if granted.fault:
-                faults.append(granted.fault)
+            if granted.error:
+                errors.append(granted.error)
             elif covers(granted.rule, access):
                 return Decision(allowed=True, reason=f"RBAC: allowed by {granted.because}")
-        if not faults:
+        if not errors:
             return Decision(allowed=False)
-        listed = faults[0] if len(faults) == 1 else "[" + ", ".join(faults) + "]"
+        listed = errors[0] if len(errors) == 1 else "[" + ", ".join(errors) + "]"
         return Decision(allowed=False, reason=f"RBAC: {listed}")
 
     def granted(self, caller: Caller, namespace: str) -> Iterator[Granted]:
@@ -67,8 +67,8 @@ class Rbac:
         because = f'{kind} "{name}" of {role["kind"]} "{role["name"]}" to {subject_text}'
         rules = self._rules(role, namespace)
         if rules is None:
-            fault = f'{role["kind"].lower()}.{GROUP} "{role["name"]}" not found'
-            yield Granted({}, because, fault)
+            error = f'{role["kind"].lower()}.{GROUP} "{role["name"]}" not found'
+            yield Granted({}, because, error)
             return
         for rule in rules:
             yield Granted(rule, because)

@@ -5,10 +5,10 @@ Each is a create that stores nothing and returns 201, even when access is denied
 
 from __future__ import annotations
 
-from emulator.access.answers import Stamp, cleaned, user_info
 from emulator.access.authentication import Credentials
 from emulator.access.rbac import Rbac
-from emulator.access.tokens import TokenFault
+from emulator.access.responses import FieldTracker, cleaned, user_info
+from emulator.access.tokens import TokenError
 from emulator.contracts import (
     Access,
     Authorizer,
@@ -31,11 +31,11 @@ class Reviews:
     """The virtual resources of authentication.k8s.io and authorization.k8s.io."""
 
     def __init__(
-        self, credentials: Credentials, authorizer: Authorizer, rbac: Rbac, stamp: Stamp
+        self, credentials: Credentials, authorizer: Authorizer, rbac: Rbac, tracker: FieldTracker
     ) -> None:
         """`rbac` lists a caller's rules; `authorizer` also covers node identities."""
         self._credentials, self._authorizer = credentials, authorizer
-        self._rbac, self._stamp = rbac, stamp
+        self._rbac, self._tracker = rbac, tracker
 
     def virtuals(self) -> dict[tuple[str, str], Virtual]:
         """Return the handler of each resource, by (group, plural)."""
@@ -55,12 +55,12 @@ class Reviews:
         if not spec.get("token"):
             raise bad_request("token is required for TokenReview in authentication")
         try:
-            accepted = self._credentials.judge(spec["token"], spec.get("audiences") or ())
-        except TokenFault as fault:
-            error = "invalid bearer token"
-            if fault.reason:
-                error = f"[{error}, {fault.reason}]"
-            review["status"] = {"user": {}, "error": error}
+            accepted = self._credentials.verify(spec["token"], spec.get("audiences") or ())
+        except TokenError as error:
+            message = "invalid bearer token"
+            if error.reason:
+                message = f"[{message}, {error.reason}]"
+            review["status"] = {"user": {}, "error": message}
         else:
             review["status"] = {
                 "authenticated": True,
@@ -77,7 +77,7 @@ class Reviews:
             {
                 "kind": "SelfSubjectReview",
                 "apiVersion": target.resource.api_version,
-                "metadata": {"creationTimestamp": time(self._stamp.now)},
+                "metadata": {"creationTimestamp": time(self._tracker.now)},
                 "status": {"userInfo": user_info(caller)},
             },
             201,
@@ -152,7 +152,7 @@ class Reviews:
             "metadata": {},
             "spec": cleaned(body.get("spec") or {}),
         }
-        self._stamp.track(review, target.resource, caller, options)
+        self._tracker.track(review, target.resource, caller, options)
         return review
 
     def _status(self, access: Access) -> Json:

@@ -11,11 +11,11 @@ from emulator.access.accounts import (
     ServiceAccounts,
     TokenRequest,
 )
-from emulator.access.answers import Stamp
 from emulator.access.authentication import Credentials, RequestAuthenticator
 from emulator.access.features import Features
 from emulator.access.node import NodeAuthorizer
 from emulator.access.rbac import Rbac
+from emulator.access.responses import FieldTracker
 from emulator.access.reviews import Reviews
 from emulator.access.token_request import TokenRequests
 from emulator.access.tokens import Signer
@@ -44,18 +44,18 @@ class Security:
         self.rbac = Rbac(state.store)
         self.authorizer = state.authorizer = NodeAuthorizer(state.store, self.rbac)
         self.authenticator = RequestAuthenticator(self.credentials, self.authorizer, self.features)
-        self._stamp = Stamp(state.patcher, state.clock)
+        self._tracker = FieldTracker(state.patcher, state.clock)
         self._state = state
 
     def install(self, api: Api) -> None:
         """Register the review and token handlers and create the default roles."""
-        reviews = Reviews(self.credentials, self.authorizer, self.rbac, self._stamp)
+        reviews = Reviews(self.credentials, self.authorizer, self.rbac, self._tracker)
         for (group, plural), virtual in reviews.virtuals().items():
             api.register(api.resource(group, "v1", plural), "", virtual)
         tokens = TokenRequests(
             self.accounts,
             self._state.store,
-            self._stamp,
+            self._tracker,
             self.audiences,
             self.features,
             self._state.admission,

@@ -6,8 +6,8 @@ import copy
 from typing import Any
 
 from emulator.access.accounts import BoundObject, ServiceAccounts, TokenRequest
-from emulator.access.answers import Stamp, cleaned
 from emulator.access.features import Features
+from emulator.access.responses import FieldTracker, cleaned
 from emulator.contracts import (
     Admission,
     Attributes,
@@ -46,13 +46,13 @@ class TokenRequests:
         self,
         accounts: ServiceAccounts,
         objects: ObjectStore,
-        stamp: Stamp,
+        tracker: FieldTracker,
         audiences: tuple[str, ...],
         features: Features,
         admission: Admission | None = None,
     ) -> None:
         """`audiences` is the default for requests that name none."""
-        self._accounts, self._objects, self._stamp = accounts, objects, stamp
+        self._accounts, self._objects, self._tracker = accounts, objects, tracker
         self._audiences, self._features, self._admission = audiences, features, admission
 
     def __call__(
@@ -64,7 +64,7 @@ class TokenRequests:
         metadata.setdefault("name", target.name)
         metadata.setdefault("namespace", target.namespace)
         metadata["uid"] = account["metadata"]["uid"]
-        metadata["creationTimestamp"] = time(self._stamp.now)
+        metadata["creationTimestamp"] = time(self._tracker.now)
         spec = request["spec"]
         spec["audiences"] = spec.get("audiences") or list(self._audiences)
         spec.setdefault("boundObjectRef", None)
@@ -91,7 +91,7 @@ class TokenRequests:
             "metadata": metadata,
             "spec": spec,
         }
-        self._stamp.track(request, RESOURCE, caller, options, "token")
+        self._tracker.track(request, RESOURCE, caller, options, "token")
         return request
 
     def _account(self, target: Target) -> Json:

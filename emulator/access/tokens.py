@@ -18,7 +18,7 @@ from emulator.contracts import Json
 _MOST_CHECKED = 4096
 
 
-class TokenFault(Exception):
+class TokenError(Exception):
     """A token is rejected. `reason`, as in a TokenReview, is empty for a foreign token."""
 
     def __init__(self, reason: str = "") -> None:
@@ -45,7 +45,7 @@ class Signer:
         return f"{signed}.{_encode(signature)}"
 
     def claims(self, token: str) -> Json:
-        """Verify the signature and return the claims. Raises TokenFault.
+        """Verify the signature and return the claims. Raises TokenError.
 
         The caller checks times and audiences. Results are cached, because clients send the same
         token with every request.
@@ -63,14 +63,14 @@ class Signer:
     def _verified(self, token: str) -> Json:
         claims = unverified_claims(token)
         if claims.get("iss") != self.issuer:
-            raise TokenFault
+            raise TokenError
         signed, _, signature = token.rpartition(".")
         try:
             self._key().public_key().verify(
                 _decode(signature), signed.encode(), padding.PKCS1v15(), hashes.SHA256()
             )
         except (InvalidSignature, binascii.Error):
-            raise TokenFault("go-jose/go-jose: error in cryptographic primitive") from None
+            raise TokenError("go-jose/go-jose: error in cryptographic primitive") from None
         return claims
 
     def key_set(self) -> Json:
@@ -97,16 +97,16 @@ class Signer:
 
 
 def unverified_claims(token: str) -> Json:
-    """Decode a token's claims. Raises TokenFault if it is not a JWT."""
+    """Decode a token's claims. Raises TokenError if it is not a JWT."""
     parts = token.split(".")
     if len(parts) != 3:
-        raise TokenFault
+        raise TokenError
     try:
         claims: Any = json.loads(_decode(parts[1]))
     except ValueError:  # not base64, not UTF-8, not JSON
-        raise TokenFault from None
+        raise TokenError from None
     if not isinstance(claims, dict):
-        raise TokenFault
+        raise TokenError
     return claims
 
 

@@ -13,10 +13,10 @@ from urllib.parse import urlsplit
 import msgspec
 
 from emulator import services
-from emulator.admission.review import ReviewFault
+from emulator.admission.review import WebhookError
 from emulator.contracts import Json
 from emulator.objects import ObjectStore
-from emulator.services import Address, Routes, ServiceFault
+from emulator.services import Address, Routes, ServiceError
 
 DEFAULT_TIMEOUT_SECONDS = 10
 
@@ -29,20 +29,20 @@ class WebhookClient:
         self._reader, self._routes = reader, routes
 
     def post(self, client: Json, review: Json, timeout_seconds: int) -> Any:
-        """Return the JSON that a webhook answers. Raises ReviewFault with the reason otherwise."""
+        """Return the JSON that a webhook answers. Raises WebhookError with the reason otherwise."""
         url = f"{_url(client)}?timeout={timeout_seconds}s"
         address = self._address(client, url)
         try:
             status, headers, body = _exchange(address, url, client, review, timeout_seconds)
-        except services.FAILURES as fault:
-            text = services.reason(fault, address)
-            raise ReviewFault(f'failed to call webhook: Post "{url}": {text}') from None
+        except services.FAILURES as error:
+            text = services.reason(error, address)
+            raise WebhookError(f'failed to call webhook: Post "{url}": {text}') from None
         if not 200 <= status < 300:
-            raise ReviewFault(f"failed to call webhook: {_status_reason(status, headers, body)}")
+            raise WebhookError(f"failed to call webhook: {_status_reason(status, headers, body)}")
         try:
             return json.loads(body)
-        except ValueError as fault:
-            raise ReviewFault(f"failed to call webhook: {fault}") from None
+        except ValueError as error:
+            raise WebhookError(f"failed to call webhook: {error}") from None
 
     def _address(self, client: Json, url: str) -> Address:
         parts = urlsplit(url)
@@ -54,8 +54,8 @@ class WebhookClient:
             host, port = services.resolve(
                 self._reader, self._routes, service["namespace"], service["name"], port
             )
-        except ServiceFault as fault:
-            raise ReviewFault(f'failed to call webhook: Post "{url}": {fault}') from None
+        except ServiceError as error:
+            raise WebhookError(f'failed to call webhook: Post "{url}": {error}') from None
         return Address(host, port, name)
 
 
@@ -72,7 +72,7 @@ def _exchange(
 ) -> tuple[int, http.client.HTTPMessage, bytes]:
     parts = urlsplit(url)
     body = msgspec.json.encode(review)
-    connection = services.connect(address, _trusting(client), timeout_seconds)
+    connection = services.connect(address, _tls_context(client), timeout_seconds)
     try:
         headers = {
             "Host": parts.netloc,
@@ -91,7 +91,7 @@ def _exchange(
         connection.close()
 
 
-def _trusting(client: Json) -> ssl.SSLContext:
+def _tls_context(client: Json) -> ssl.SSLContext:
     bundle = client.get("caBundle")
     if not bundle:
         return ssl.create_default_context()

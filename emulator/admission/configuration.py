@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from urllib.parse import urlsplit
 
-from emulator.admission.matching import GROUP, fault
+from emulator.admission.matching import GROUP, compile_error
 from emulator.contracts import Attributes, Json
 from emulator.errors import ApiError, Cause, invalid, invalid_value
 
@@ -21,29 +21,29 @@ def refusal(attributes: Attributes) -> ApiError | None:
     causes = [
         cause
         for place, webhook in enumerate(attributes.object.get("webhooks") or ())
-        for cause in _faults(f"webhooks[{place}]", webhook)
+        for cause in _errors(f"webhooks[{place}]", webhook)
     ]
     if not causes:
         return None
     return invalid(GROUP, resource.kind, attributes.object["metadata"]["name"], causes)
 
 
-def _faults(field: str, webhook: Json) -> Iterator[Cause]:
+def _errors(field: str, webhook: Json) -> Iterator[Cause]:
     name = webhook.get("name", "")
     if name.count(".") < 2:
         detail = "should be a domain with at least three segments separated by dots"
         yield invalid_value(f"{field}.name", name, detail)
     url = (webhook.get("clientConfig") or {}).get("url")
     if url is not None:
-        yield from _url_faults(f"{field}.clientConfig.url", url)
+        yield from _url_errors(f"{field}.clientConfig.url", url)
     for place, condition in enumerate(webhook.get("matchConditions") or ()):
-        wrong = fault(condition.get("expression", ""))
+        wrong = compile_error(condition.get("expression", ""))
         if wrong:
             where = f"{field}.matchConditions[{place}].expression"
             yield invalid_value(where, condition["expression"], f"compilation failed: {wrong}")
 
 
-def _url_faults(field: str, url: str) -> Iterator[Cause]:
+def _url_errors(field: str, url: str) -> Iterator[Cause]:
     parts = urlsplit(url)
     if parts.scheme != "https":
         detail = f"'https' is the only allowed URL scheme; {_DESIRED}"

@@ -134,7 +134,7 @@ def _compiled(text: str) -> Expression:
     return compile_expression(text, _VARIABLES)
 
 
-def fault(expression: str) -> str:
+def compile_error(expression: str) -> str:
     """Return why an expression cannot be compiled, or ""."""
     try:
         _compiled(expression)
@@ -143,7 +143,7 @@ def fault(expression: str) -> str:
     return ""
 
 
-def hold(match: Match, attributes: Attributes) -> bool:
+def conditions_match(match: Match, attributes: Attributes) -> bool:
     """Return whether all conditions are true.
 
     One false condition decides. Otherwise an evaluation error raises ApiError 403, or skips the

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any
 
 from emulator.admission import review
-from emulator.admission.matching import GROUP, Match, hold, matching
+from emulator.admission.matching import GROUP, Match, conditions_match, matching
 from emulator.cel.functions import EvaluationError
 from emulator.cel.parser import CompileError, Expression, compile_expression
 from emulator.contracts import Attributes, Json
@@ -51,7 +51,7 @@ class Policies:
             policy = self._state.store.get(_POLICIES, "", binding["spec"].get("policyName", ""))
             match = self._match(policy, binding, attributes) if policy is not None else None
             if policy is not None and match is not None:
-                self._judge(policy, binding, match, attributes, warn)
+                self._evaluate(policy, binding, match, attributes, warn)
 
     def _match(self, policy: Json, binding: Json, attributes: Attributes) -> Match | None:
         """Return the match if both the policy and its binding select the request."""
@@ -72,9 +72,9 @@ class Policies:
             found = matching([configuration], attributes, self._state)
             if not found:
                 return None
-        return found[0] if hold(found[0], attributes) else None
+        return found[0] if conditions_match(found[0], attributes) else None
 
-    def _judge(
+    def _evaluate(
         self,
         policy: Json,
         binding: Json,
@@ -89,7 +89,7 @@ class Policies:
             f"'{binding['metadata']['name']}'"
         )
         for validation in policy["spec"].get("validations") or ():
-            text = self._fault(policy, validation, scope)
+            text = self._failure_message(policy, validation, scope)
             if text is not None and "Warn" in actions:
                 warn(f"Validation failed for {names}: {text}")
             if text is not None and "Deny" in actions:
@@ -119,10 +119,10 @@ class Policies:
             try:
                 variables[variable["name"]] = _compiled(variable["expression"]).eval(scope)
             except EvaluationError:
-                continue  # whoever uses it finds that it is not there
+                continue  # an expression that uses it fails
         return scope
 
-    def _fault(self, policy: Json, validation: Json, scope: dict[str, Any]) -> str | None:
+    def _failure_message(self, policy: Json, validation: Json, scope: dict[str, Any]) -> str | None:
         """Return the message of a failed validation, None if it passes."""
         expression = validation["expression"]
         try:
@@ -155,9 +155,9 @@ class Policies:
             raise not_emulated(
                 "validatingadmissionpolicies spec.matchConstraints.excludeResourceRules"
             )
-        faults = [Cause(f, "FieldValueInvalid", text) for f, text in _uncompiled(spec)]
-        if faults:
-            raise invalid(resource.group, resource.kind, attributes.target.name, faults)
+        errors = [Cause(f, "FieldValueInvalid", text) for f, text in _uncompiled(spec)]
+        if errors:
+            raise invalid(resource.group, resource.kind, attributes.target.name, errors)
 
 
 def _uncompiled(spec: Json) -> Iterator[tuple[str, str]]:

@@ -38,14 +38,14 @@ class NodeRestriction:
         node = node_name(attributes.caller)
         if not node:
             return None
-        judge = {
+        check = {
             ("", "nodes"): self._node,
             ("", "pods"): self._pod,
             ("", "serviceaccounts"): self._token,
             ("storage.k8s.io", "csinodes"): _csi_node,
             ("coordination.k8s.io", "leases"): _lease,
         }.get(attributes.target.resource.collection)
-        reason = judge(node, attributes) if judge else ""
+        reason = check(node, attributes) if check else ""
         if reason:
             raise forbidden(attributes.target.resource, _name(attributes), reason)
         return None
@@ -97,9 +97,9 @@ class NodeRestriction:
             return f'node requested token bound to a pod "{reference["name"]}" that is not there'
         if pod["spec"].get("nodeName") != node:
             return "node requested token bound to a pod scheduled on a different node"
-        return self._audience_fault(node, pod, spec.get("audiences") or ())
+        return self._audience_error(node, pod, spec.get("audiences") or ())
 
-    def _audience_fault(self, node: str, pod: Json, audiences: Iterable[str]) -> str:
+    def _audience_error(self, node: str, pod: Json, audiences: Iterable[str]) -> str:
         allowed = {*_SERVER_AUDIENCES, *_pod_audiences(pod, self._drivers(pod))}
         for audience in audiences:
             if audience not in allowed:

@@ -8,14 +8,14 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
-from emulator.access.answers import user_info
+from emulator.access.responses import user_info
 from emulator.contracts import Attributes, Json, Resource
 from emulator.errors import ApiError, shown
 
 _API_VERSION = "admission.k8s.io/v1"
 
 
-class ReviewFault(Exception):
+class WebhookError(Exception):
     """A webhook call failed or returned an invalid response."""
 
 
@@ -60,7 +60,7 @@ def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
 
 
 def verdict(answer: Any, uid: str, *, mutating: bool) -> Verdict:
-    """Parse a webhook's response. Raises ReviewFault if it violates the protocol."""
+    """Parse a webhook's response. Raises WebhookError if it violates the protocol."""
     response = answer.get("response") if isinstance(answer, dict) else None
     if not isinstance(response, dict):
         raise _invalid("webhook response was absent")
@@ -107,12 +107,12 @@ def _patch(response: Json, *, mutating: bool) -> Any:
         raise _invalid(f"webhook returned invalid response.patchType of {shown(kind)}")
     try:
         return json.loads(base64.b64decode(encoded, validate=True))
-    except (binascii.Error, ValueError) as fault:
-        raise _invalid(f"response.patch is not a base64 encoded JSON patch: {fault}") from None
+    except (binascii.Error, ValueError) as error:
+        raise _invalid(f"response.patch is not a base64 encoded JSON patch: {error}") from None
 
 
-def _invalid(reason: str) -> ReviewFault:
-    return ReviewFault(f"received invalid webhook response: {reason}")
+def _invalid(reason: str) -> WebhookError:
+    return WebhookError(f"received invalid webhook response: {reason}")
 
 
 def _kind(content: Json | None, resource: Resource) -> Json:

@@ -13,8 +13,8 @@ from dataclasses import replace
 
 from emulator.admission import configuration, review
 from emulator.admission.calling import DEFAULT_TIMEOUT_SECONDS, WebhookClient
-from emulator.admission.matching import GROUP, Match, hold, matching
-from emulator.admission.review import ReviewFault, Verdict
+from emulator.admission.matching import GROUP, Match, conditions_match, matching
+from emulator.admission.review import Verdict, WebhookError
 from emulator.contracts import Attributes, Json
 from emulator.errors import ApiError, failure
 from emulator.patches.documents import json_patch
@@ -80,8 +80,8 @@ class Webhooks:
             return None
         try:
             patched = json_patch(attributes.object, verdict.patch)
-        except ApiError as fault:
-            raise _internal(fault.message) from None
+        except ApiError as error:
+            raise _internal(error.message) from None
         return None if patched == attributes.object else patched
 
     def _ask(
@@ -90,13 +90,13 @@ class Webhooks:
         """Return a webhook's response, None if it is skipped or its failure is ignored."""
         name = str(match.webhook["name"])
         try:
-            if not hold(match, attributes):
+            if not conditions_match(match, attributes):
                 return None
             verdict = self._call(match, attributes, mutating=mutating)
-        except ReviewFault as fault:
+        except WebhookError as error:
             if match.webhook.get("failurePolicy", "Fail") == "Ignore":
                 return None
-            raise _internal(f"failed calling webhook {json.dumps(name)}: {fault}") from None
+            raise _internal(f"failed calling webhook {json.dumps(name)}: {error}") from None
         for warning in verdict.warnings:
             warn(warning)
         if not verdict.allowed:

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from urllib.parse import unquote
 
-from emulator.aggregation.availability import API_SERVICES, Availability
-from emulator.aggregation.backends import BackendFault, Backends, Outgoing, passed_on
-from emulator.aggregation.front_proxy import FrontProxy, names_somebody
+from emulator.aggregation.availability import API_SERVICES, AvailabilityController
+from emulator.aggregation.backends import BackendError, BackendRequest, Backends, end_to_end_headers
+from emulator.aggregation.front_proxy import FrontProxy, is_identity_header
 from emulator.aggregation.local import LocalServices
-from emulator.aggregation.specifications import Specifications
+from emulator.aggregation.specifications import OpenApiAggregator
 from emulator.client import Client
 from emulator.contracts import Caller, Clock, Json, condition_of
 from emulator.discovery.merging import RemoteVersion
 from emulator.http_server import Request, Response
-from emulator.services import Address, Routes, ServiceFault
+from emulator.services import Address, Routes, ServiceError
 
 _TEXT = [
     ("Content-Type", "text/plain; charset=utf-8"),
@@ -35,8 +35,10 @@ class Aggregation:
         self._store = client.api.store
         self._backends = Backends(self._store, routes, proxy)
         self._local = LocalServices(client)
-        self.specifications = Specifications(self._backends, self._services)
-        self._availability = Availability(client, clock, self._backends, self._local, routes)
+        self.specifications = OpenApiAggregator(self._backends, self._services)
+        self._availability = AvailabilityController(
+            client, clock, self._backends, self._local, routes
+        )
 
     def start(self) -> None:
         """Publish the front proxy's ConfigMap and start the availability controller."""
@@ -84,9 +86,9 @@ class Aggregation:
             return Response(501, list(_TEXT), text.encode())
         if request.path.startswith(_OPENAPI):
             self.specifications.wait()
-        return self._passed_on(found, caller, request, audit_id)
+        return self._proxy_request(found, caller, request, audit_id)
 
-    def _passed_on(
+    def _proxy_request(
         self, api_service: Json, caller: Caller, request: Request, audit_id: str
     ) -> Response:
         if not _available(api_service):
@@ -97,21 +99,21 @@ class Aggregation:
             return self._backends.send(
                 spec, address, self._outgoing(caller, request, address, audit_id)
             )
-        except ServiceFault:
+        except ServiceError:
             return _unavailable("service unavailable")
-        except BackendFault as fault:
-            return _unavailable(f"error trying to reach service: {fault}")
+        except BackendError as error:
+            return _unavailable(f"error trying to reach service: {error}")
 
     def _outgoing(
         self, caller: Caller, request: Request, address: Address, audit_id: str
-    ) -> Outgoing:
+    ) -> BackendRequest:
         """Return the request as the other server gets it."""
         host = f"{address.host}:{address.port}"
         before = request.headers.get_all("X-Forwarded-For")
         kept = [
             (key, value)
-            for key, value in passed_on(request.headers.items())
-            if not names_somebody(key) and key.lower() not in _FORWARDED
+            for key, value in end_to_end_headers(request.headers.items())
+            if not is_identity_header(key) and key.lower() not in _FORWARDED
         ]
         headers = [
             ("Host", host),
@@ -124,7 +126,7 @@ class Aggregation:
             *self._proxy.headers(caller),
         ]
         target = f"{request.path}?{request.query}" if request.query else request.path
-        return Outgoing(request.method, target, tuple(headers), request.body)
+        return BackendRequest(request.method, target, tuple(headers), request.body)
 
 
 def _available(api_service: Json) -> bool:

@@ -11,13 +11,13 @@ import threading
 from collections.abc import Iterable
 from typing import Any
 
-from emulator.aggregation.backends import BackendFault, Backends
+from emulator.aggregation.backends import BackendError, Backends
 from emulator.aggregation.local import DEFINITIONS, LocalServices
 from emulator.client import Client
 from emulator.contracts import Clock, Json, condition_of, new_condition
 from emulator.errors import ApiError
 from emulator.objects import Change, ObjectStore
-from emulator.services import Routes, ServiceFault
+from emulator.services import Routes, ServiceError
 from emulator.timestamps import time
 
 API_SERVICES = ("apiregistration.k8s.io", "apiservices")
@@ -27,7 +27,7 @@ _FIRST_RETRY_SECONDS = 0.05
 _WATCHED = frozenset((API_SERVICES, DEFINITIONS, ("", "services"), ("", "endpoints")))
 
 
-class Availability:
+class AvailabilityController:
     """One thread that checks APIServices, from `start` to `stop`."""
 
     def __init__(
@@ -51,10 +51,10 @@ class Availability:
         self._thread = threading.Thread(target=self._run, name="apiservices", daemon=True)
 
     def start(self) -> None:
-        self._store.taps.append(self._hear)
-        self._routes.listeners.append(lambda service: self._look_behind(*service))
+        self._store.observers.append(self._on_change)
+        self._routes.listeners.append(lambda service: self._enqueue_service(*service))
         for definition in self._store.all(DEFINITIONS):
-            self._look_at(self._local.concerned(definition))
+            self._enqueue(self._local.concerned(definition))
         self._thread.start()
 
     def stop(self) -> None:
@@ -68,31 +68,31 @@ class Availability:
         """Return the resources from an APIService's last successful check."""
         return self._served.get(name, [])
 
-    def _hear(self, change: Change) -> None:
+    def _on_change(self, change: Change) -> None:
         """Enqueue the APIServices that a change affects; runs under the store's lock."""
         if change.collection not in _WATCHED:
             return
         metadata = change.object["metadata"]
         if change.collection == DEFINITIONS:
-            self._look_at(self._local.concerned(change.object))
+            self._enqueue(self._local.concerned(change.object))
         elif change.collection != API_SERVICES:
-            self._look_behind(metadata["namespace"], metadata["name"])
+            self._enqueue_service(metadata["namespace"], metadata["name"])
         elif change.type == "DELETED":
             with self._wake:
                 for table in (self._due, self._pauses, self._served):
                     table.pop(metadata["name"], None)
         elif change.object["spec"].get("service") and _spec_changed(change):
-            self._look_at([metadata["name"]])
+            self._enqueue([metadata["name"]])
 
-    def _look_behind(self, namespace: str, service: str) -> None:
+    def _enqueue_service(self, namespace: str, service: str) -> None:
         wanted = (namespace, service)
-        self._look_at(
+        self._enqueue(
             one["metadata"]["name"]
             for one in self._store.all(API_SERVICES)
             if _service_of(one) == wanted
         )
 
-    def _look_at(self, names: Iterable[str]) -> None:
+    def _enqueue(self, names: Iterable[str]) -> None:
         chosen = list(names)
         with self._wake:
             for name in chosen:
@@ -105,7 +105,7 @@ class Availability:
             try:
                 reached = self._check(name)
             except ApiError:
-                reached = False  # somebody else wrote it meanwhile: the retry reads it anew
+                reached = False  # a conflict; the retry reads it again
             with self._wake:
                 if name in self._due or not self._is_remote(name):
                     continue  # something changed meanwhile, or nothing will by itself
@@ -152,25 +152,25 @@ class Availability:
 
     def _state(self, spec: Json, name: str) -> tuple[str, str]:
         """Return the reason and message of the condition."""
-        fault = self._network_fault(spec)
-        if fault is not None:
-            return fault
+        error = self._network_error(spec)
+        if error is not None:
+            return error
         path = f"/apis/{spec['group']}/{spec['version']}"
         try:
             address = self._backends.address(spec)
             url = f"https://{address.host}:{address.port}{path}"
             status, body = self._backends.ask(spec, path)
-        except ServiceFault as fault_text:
-            return "FailedDiscoveryCheck", str(fault_text)
-        except BackendFault as fault_text:
-            return "FailedDiscoveryCheck", f"failing or missing response from {url}: {fault_text}"
+        except ServiceError as error:
+            return "FailedDiscoveryCheck", str(error)
+        except BackendError as error:
+            return "FailedDiscoveryCheck", f"failing or missing response from {url}: {error}"
         if not 200 <= status < 300:
             text = f"bad status from {url}: {status}"
             return "FailedDiscoveryCheck", f"failing or missing response from {url}: {text}"
         self._served[name] = _resources(body)
         return "Passed", "all checks passed"
 
-    def _network_fault(self, spec: Json) -> tuple[str, str] | None:
+    def _network_error(self, spec: Json) -> tuple[str, str] | None:
         """Return reason and message if the Service, its port or its endpoints are missing."""
         namespace, name = spec["service"]["namespace"], spec["service"]["name"]
         what = f'service/{name} in "{namespace}"'

@@ -34,12 +34,12 @@ FORWARD_SECONDS = 60.0
 _OWN = frozenset(("audit-id", "content-length", "date"))
 
 
-class BackendFault(Exception):
+class BackendError(Exception):
     """An extension server did not respond; the message is worded like Go's."""
 
 
 @dataclass(frozen=True, slots=True)
-class Outgoing:
+class BackendRequest:
     """A request to an extension server."""
 
     method: str
@@ -49,7 +49,7 @@ class Outgoing:
 
 
 @dataclass(frozen=True, slots=True)
-class _Opened:
+class _BackendResponse:
     """A response whose headers have arrived."""
 
     connection: http.client.HTTPConnection
@@ -78,36 +78,38 @@ class Backends:
         return Address(host, port, server_name(namespace, name))
 
     def ask(self, spec: Json, path: str, caller: Caller = CHECKER) -> tuple[int, bytes]:
-        """GET a path; return status and body. Raises BackendFault or ServiceFault."""
+        """GET a path; return status and body. Raises BackendError or ServiceError."""
         address = self.address(spec)
         headers = (("Accept", "application/json"), *self._proxy.headers(caller))
-        outgoing = Outgoing("GET", path, (("Host", f"{address.host}:{address.port}"), *headers))
+        outgoing = BackendRequest(
+            "GET", path, (("Host", f"{address.host}:{address.port}"), *headers)
+        )
         try:
             with closing(self._exchange(spec, address, outgoing, CHECK_SECONDS)) as opened:
                 return opened.response.status, opened.response.read()
-        except FAILURES as fault:
+        except FAILURES as error:
             url = f"https://{address.host}:{address.port}{path}"
-            raise BackendFault(f'Get "{url}": {reason(fault, address)}') from None
+            raise BackendError(f'Get "{url}": {reason(error, address)}') from None
 
-    def send(self, spec: Json, address: Address, outgoing: Outgoing) -> Response:
-        """Proxy a request. Raises BackendFault."""
+    def send(self, spec: Json, address: Address, outgoing: BackendRequest) -> Response:
+        """Proxy a request. Raises BackendError."""
         try:
             opened = self._exchange(spec, address, outgoing, FORWARD_SECONDS)
-        except FAILURES as fault:
-            raise BackendFault(reason(fault, address)) from None
-        response, headers = opened.response, passed_on(opened.response.getheaders())
+        except FAILURES as error:
+            raise BackendError(reason(error, address)) from None
+        response, headers = opened.response, end_to_end_headers(opened.response.getheaders())
         if response.length is None:
             return Response(response.status, headers, StreamedBody(opened), live=True)
         with closing(opened):
             try:
                 return Response(response.status, headers, response.read())
             except FAILURES:
-                raise BackendFault("unexpected EOF") from None
+                raise BackendError("unexpected EOF") from None
 
     def _exchange(
-        self, spec: Json, address: Address, outgoing: Outgoing, timeout_seconds: float
-    ) -> _Opened:
-        connection = connect(address, self._trusting(spec), timeout_seconds)
+        self, spec: Json, address: Address, outgoing: BackendRequest, timeout_seconds: float
+    ) -> _BackendResponse:
+        connection = connect(address, self._tls_context(spec), timeout_seconds)
         opened_socket = connection.sock
         try:
             connection.putrequest(
@@ -118,12 +120,12 @@ class Backends:
             if outgoing.body or outgoing.method in {"POST", "PUT", "PATCH"}:
                 connection.putheader("Content-Length", str(len(outgoing.body)))
             connection.endheaders(outgoing.body or None)
-            return _Opened(connection, connection.getresponse(), opened_socket)
+            return _BackendResponse(connection, connection.getresponse(), opened_socket)
         except BaseException:
             connection.close()
             raise
 
-    def _trusting(self, spec: Json) -> ssl.SSLContext:
+    def _tls_context(self, spec: Json) -> ssl.SSLContext:
         """Return the cached TLS context for an APIService's caBundle or insecureSkipTLSVerify."""
         key = None if spec.get("insecureSkipTLSVerify") else str(spec.get("caBundle") or "")
         with self._lock:
@@ -132,7 +134,7 @@ class Backends:
             return self._trust[key]
 
 
-def passed_on(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+def end_to_end_headers(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
     """Drop hop-by-hop headers and those that this server sets itself."""
     return [pair for pair in headers if pair[0].lower() not in HOP_BY_HOP | _OWN]
 
@@ -151,7 +153,7 @@ def _context(bundle: str | None, proxy: FrontProxy) -> ssl.SSLContext:
 class StreamedBody:
     """A response body of unknown length; `close` is thread-safe and idempotent."""
 
-    def __init__(self, opened: _Opened) -> None:
+    def __init__(self, opened: _BackendResponse) -> None:
         self._opened = opened
         self._reading = threading.Lock()
         opened.socket.settimeout(None)  # a watch may be silent for as long as it likes

@@ -19,7 +19,7 @@ CLIENT_NAME = "front-proxy-client"
 CONFIGURATION = "extension-apiserver-authentication"
 READER = "extension-apiserver-authentication-reader"
 CHECKER = Caller("system:kube-aggregator", ("system:masters",))
-"""As whom availability is checked and discovery is read."""
+"""The user of availability checks and discovery requests."""
 
 _REMOTE = "x-remote-"
 _KEPT_IN_NAMES = "!#$&'*+-.^_`|~"
@@ -35,12 +35,12 @@ class FrontProxy:
         self.authority_pem = authority.certificate_pem
         self.pair = authority.issue(CLIENT_NAME, client=True)
         self._client_ca_pem = client_ca_pem
-        self._tells_uid = features.minor >= 33
+        self._sends_uid = features.minor >= 33
 
     def headers(self, caller: Caller) -> Iterator[tuple[str, str]]:
         """Yield the X-Remote-* headers of a caller."""
         yield "X-Remote-User", caller.name
-        if self._tells_uid and caller.uid:
+        if self._sends_uid and caller.uid:
             yield "X-Remote-Uid", caller.uid
         for group in caller.groups:
             yield "X-Remote-Group", group
@@ -61,7 +61,7 @@ class FrontProxy:
                 "requestheader-client-ca-file": self.authority_pem,
                 "requestheader-extra-headers-prefix": '["X-Remote-Extra-"]',
                 "requestheader-group-headers": '["X-Remote-Group"]',
-                **({"requestheader-uid-headers": '["X-Remote-Uid"]'} if self._tells_uid else {}),
+                **({"requestheader-uid-headers": '["X-Remote-Uid"]'} if self._sends_uid else {}),
                 "requestheader-username-headers": '["X-Remote-User"]',
             },
         }
@@ -84,7 +84,7 @@ class FrontProxy:
         }
 
 
-def names_somebody(header: str) -> bool:
+def is_identity_header(header: str) -> bool:
     """Return whether a header carries an identity; a client's is never forwarded."""
     lower = header.lower()
     return lower == "authorization" or lower.startswith((_REMOTE, "impersonate-"))

@@ -40,7 +40,7 @@ class LocalServices:
         if wanted and found is None:
             priorities = (CUSTOM_GROUP_PRIORITY, CUSTOM_VERSION_PRIORITY)
             self._create(group, version, "true", priorities)
-        elif found is not None and not wanted and _kept_here(found):
+        elif found is not None and not wanted and _is_automanaged(found):
             self._client.delete("apiregistration.k8s.io/v1", "APIService", name)
 
     def _declared(self, group: str, version: str) -> bool:
@@ -68,6 +68,6 @@ class LocalServices:
         )
 
 
-def _kept_here(api_service: Json) -> bool:
+def _is_automanaged(api_service: Json) -> bool:
     labels = api_service["metadata"].get("labels") or {}
     return labels.get(_MANAGED) == "true"

@@ -11,17 +11,17 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
-from emulator.aggregation.backends import BackendFault, Backends
+from emulator.aggregation.backends import BackendError, Backends
 from emulator.contracts import Caller, Json
-from emulator.services import ServiceFault
+from emulator.services import ServiceError
 
 AGGREGATOR = Caller("system:aggregator")
-"""As whom the servers are asked for their index and their version 2."""
+"""The user that fetches the v3 index and the v2 document."""
 
 _DEFINITIONS = "#/definitions/"
 
 
-class Specifications:
+class OpenApiAggregator:
     """The OpenAPI documents of extension servers. Thread-safe."""
 
     def __init__(
@@ -30,13 +30,13 @@ class Specifications:
         """`services` yields every APIService of another server, and whether it is available."""
         self._backends, self._services = backends, services
         self._lock = threading.Lock()
-        self._heard: dict[tuple[str, str], Json] = {}  # by APIService and path
-        self._asking = threading.Lock()
+        self._last_good: dict[tuple[str, str], Json] = {}  # by APIService and path
+        self._fetching = threading.Lock()
 
     def index(self) -> dict[str, Json]:
         """Return the entries of the other servers in the index of version 3."""
         found = {}
-        with self._asking:
+        with self._fetching:
             for spec, answer in self._answers("/openapi/v3"):
                 key = f"apis/{spec['group']}/{spec['version']}"
                 entry = (answer.get("paths") or {}).get(key)
@@ -46,7 +46,7 @@ class Specifications:
 
     def wait(self) -> None:
         """Block while an index is being fetched, as a real aggregator's lock does."""
-        with self._asking:
+        with self._fetching:
             pass
 
     def add_to(self, swagger: Json) -> None:
@@ -68,20 +68,20 @@ class Specifications:
     def _answers(self, path: str) -> Iterator[tuple[Json, Json]]:
         for service, available in self._services():
             name = service["metadata"]["name"], path
-            answer = self._asked(service["spec"], path) if available else None
+            answer = self._fetch(service["spec"], path) if available else None
             with self._lock:
                 if answer is not None:
-                    self._heard[name] = answer
-                answer = self._heard.get(name)
+                    self._last_good[name] = answer
+                answer = self._last_good.get(name)
             if answer is not None:
                 yield service["spec"], answer
 
-    def _asked(self, spec: Json, path: str) -> Json | None:
+    def _fetch(self, spec: Json, path: str) -> Json | None:
         """Fetch a document; return None on failure."""
         try:
             status, body = self._backends.ask(spec, path, caller=AGGREGATOR)
             found = json.loads(body) if status == 200 else {} if status == 404 else None
-        except (BackendFault, ServiceFault, ValueError):
+        except (BackendError, ServiceError, ValueError):
             return None
         return found if isinstance(found, dict) else None
 

@@ -18,7 +18,7 @@ from emulator.chart.errors import ChartError
 from emulator.chart.evaluation import Renderer
 from emulator.chart.functions import Value
 from emulator.chart.syntax import Node, parse
-from emulator.chart.values import LOADER, check, given, laid_over, mapping
+from emulator.chart.values import LOADER, check, given, mapping, merge_values
 from emulator.contracts import Json
 
 __all__ = ["ChartError", "given", "render"]
@@ -72,7 +72,7 @@ def _root(
     """Return what `.` and `$` are in a template."""
     meta = mapping(chart / "Chart.yaml")
     own = mapping(chart / "values.yaml") if (chart / "values.yaml").exists() else {}
-    merged = laid_over(own, values)
+    merged = merge_values(own, values)
     check(chart, merged)
     version = kubernetes if kubernetes.startswith("v") else f"v{kubernetes}"
     return {

@@ -29,9 +29,9 @@ def given(files: Iterable[Path], settings: Iterable[str]) -> Json:
     """
     values: Json = {}
     for file in files:
-        values = laid_over(values, mapping(file), keep_none=True)
+        values = merge_values(values, mapping(file), keep_none=True)
     for text in settings:
-        values = laid_over(values, _setting(text), keep_none=True)
+        values = merge_values(values, _setting(text), keep_none=True)
     return values
 
 
@@ -50,14 +50,14 @@ def mapping(path: Path) -> Json:
     return content
 
 
-def laid_over(base: Json, over: Mapping[str, Value], *, keep_none: bool = False) -> Json:
+def merge_values(base: Json, over: Mapping[str, Value], *, keep_none: bool = False) -> Json:
     """Deep-merge `over` into a copy of `base`; None removes a key unless `keep_none`."""
     result = dict(base)
     for key, value in over.items():
         if value is None and not keep_none:
             result.pop(key, None)
         elif isinstance(value, Mapping) and isinstance(result.get(key), dict):
-            result[key] = laid_over(result[key], value, keep_none=keep_none)
+            result[key] = merge_values(result[key], value, keep_none=keep_none)
         else:
             result[key] = value
     return result
@@ -69,10 +69,10 @@ def check(chart: Path, values: Mapping[str, Value]) -> None:
     if not path.exists():
         return
     schema = json.loads(path.read_text("utf-8"))
-    fault = jsonschema.exceptions.best_match(jsonschema.Draft7Validator(schema).iter_errors(values))
-    if fault is not None:
-        place = ".".join(map(str, fault.absolute_path)) or "the values"
-        raise ChartError(f"{place} does not fit {path.name}: {fault.message}")
+    error = jsonschema.exceptions.best_match(jsonschema.Draft7Validator(schema).iter_errors(values))
+    if error is not None:
+        place = ".".join(map(str, error.absolute_path)) or "the values"
+        raise ChartError(f"{place} does not fit {path.name}: {error.message}")
 
 
 def _setting(text: str) -> Json:

@@ -18,7 +18,7 @@ def hubs(cluster: Cluster) -> list[Any]:
     return list(cluster.hubs)
 
 
-def at(cluster: Cluster, name: str) -> Node:
+def find_node(cluster: Cluster, name: str) -> Node:
     """Return a node. Raises LookupError."""
     found = {node.name: node for node in cluster.nodes}
     if name not in found:
@@ -80,12 +80,12 @@ def release(cluster: Cluster) -> None:
 
 def fail_disk(cluster: Cluster, node: str, operation: str, error: str, times: int = 1) -> None:
     """Let disk operations of a node fail: usage, sync_file, sync_directory; error such as EIO."""
-    at(cluster, node).disk.fail(operation, _number(error), times=times)
+    find_node(cluster, node).disk.fail(operation, _number(error), times=times)
 
 
 def fail_mount(cluster: Cluster, node: str, error: str) -> None:
     """Let the next mount or unmount on a node fail with an error such as EIO."""
-    mounts: Any = at(cluster, node).mounts
+    mounts: Any = find_node(cluster, node).mounts
     if not hasattr(mounts, "fail_next"):
         raise ValueError("this cluster mounts with the kernel, which fails when it likes")
     mounts.fail_next(_number(error))

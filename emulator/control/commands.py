@@ -58,6 +58,7 @@ _HUB_FAULTS: Mapping[str, Callable[..., Any]] = {
     "hub.masked-digests": actions.masked_digests,
 }
 _PLACES = {"at": "str", "path": "str", "method": "str", "times": "int", "skip": "int"}
+_ALIASES = {"service.mend": "service.restore", "relay.mend": "relay.restore"}
 _SETTABLE = ("int", "float", "str", "bool", "bytes")
 
 
@@ -84,7 +85,7 @@ def run(cluster: Cluster, text: str) -> str:
     if not words:
         raise CommandError("an empty command: see the list")
     name, given = words[0], _pairs(words[1:])
-    command = _COMMANDS.get(name)
+    command = _COMMANDS.get(_ALIASES.get(name, name))
     if command is None:
         raise CommandError(f"there is no command {name!r}: see the list")
     for key in given.keys() - command.parameters.keys():
@@ -193,8 +194,8 @@ def _on_hubs(method: str, text: str) -> _Command:
 
 
 _on_faults = partial(_call, on=lambda cluster: cluster.faults)
-_on_node = partial(_call, on=actions.at, of="node")
-_on_disk = partial(_call, on=lambda cluster, node: actions.at(cluster, node).disk, of="node")
+_on_node = partial(_call, on=actions.find_node, of="node")
+_on_disk = partial(_call, on=lambda cluster, node: actions.find_node(cluster, node).disk, of="node")
 _on_relay = partial(_call, on=Cluster.relay, of="name")
 
 _COMMANDS: Mapping[str, _Command] = {
@@ -209,7 +210,7 @@ _COMMANDS: Mapping[str, _Command] = {
     "token.rotate": _on_faults(ClusterFaults.rotate_token),
     "service.route": _call(actions.route_service),
     "service.cut": _on_faults(ClusterFaults.cut_service),
-    "service.mend": _on_faults(ClusterFaults.mend_service),
+    "service.restore": _on_faults(ClusterFaults.restore_service),
     "node.add": _call(Cluster.add_node),
     "node.stop-kubelet": _on_node(Node.stop_kubelet),
     "node.start-kubelet": _on_node(Node.start_kubelet),
@@ -228,7 +229,7 @@ _COMMANDS: Mapping[str, _Command] = {
     "relay.open": _call(actions.open_relay),
     "relay.cut": _on_relay(Relay.cut),
     "relay.hold": _on_relay(Relay.hold),
-    "relay.mend": _on_relay(Relay.mend),
+    "relay.restore": _on_relay(Relay.restore),
     "clock.advance": _call(actions.advance),
     "show": _call(actions.show),
     "release": _call(actions.release),

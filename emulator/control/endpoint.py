@@ -1,7 +1,7 @@
 """The control endpoint: an HTTP server on loopback, protected by a bearer token.
 
 GET  /        the commands
-GET  /faults  the rules for API requests, and how often each has struck
+GET  /faults  the rules for API requests, and their hits
 POST /do      one command a line; the first that cannot be done ends it
 """
 

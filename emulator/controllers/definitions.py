@@ -6,7 +6,7 @@ A CRD is established synchronously, so that its creator can use it at once.
 from __future__ import annotations
 
 from emulator.contracts import Caller, DeleteOptions, Json, ListOptions, Target, new_condition
-from emulator.controllers.loop import Worklist
+from emulator.controllers.loop import WorkQueue
 from emulator.deletion import Deletion
 from emulator.kinds.custom import Custom
 from emulator.kinds.definitions import CLEANUP, terminate
@@ -30,7 +30,7 @@ class DefinitionController:
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
         self._resource = state.registry.find(*_COLLECTION[:1], "v1", _COLLECTION[1]).resource
-        self.work = Worklist("definitions")
+        self.work = WorkQueue("definitions")
 
     def establish(self, name: str) -> None:
         """Accept or refuse a definition's names, say so in its status, and serve it."""
@@ -122,7 +122,7 @@ class DefinitionController:
             conditions.append(new_condition(type_, status, reason, message, since))
         return [*conditions, *known.values()]
 
-    def hear(self, change: Change) -> None:
+    def on_change(self, change: Change) -> None:
         """Enqueue terminating CRDs and the CRDs of deleted objects."""
         if change.collection == _COLLECTION:
             if change.type != "DELETED" and CLEANUP in change.object["metadata"].get(
@@ -132,7 +132,7 @@ class DefinitionController:
         elif change.type == "DELETED":
             self.work.add(f"{change.collection[1]}.{change.collection[0]}")
 
-    def look(self, name: str) -> None:
+    def reconcile(self, name: str) -> None:
         """Delete the objects of a terminating CRD, then remove its finalizer."""
         definition = self._state.store.get(_COLLECTION, "", name)
         if definition is not None and CLEANUP in definition["metadata"].get("finalizers", ()):

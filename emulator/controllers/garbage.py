@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from emulator.contracts import Caller, DeleteOptions, Json, Target, WriteOptions
-from emulator.controllers.loop import Worklist
+from emulator.controllers.loop import WorkQueue
 from emulator.deletion import FOREGROUND, ORPHAN, Deletion
 from emulator.objects import Change
 from emulator.state import State, collection_of
@@ -39,9 +39,9 @@ class GarbageCollector:
         self._state, self._writes, self._deletion = state, writes, deletion
         self._places: dict[str, Place] = {}  # uid -> where it is
         self._dependents: dict[str, set[str]] = {}  # owner's uid -> uids
-        self.work = Worklist("garbage")  # uids
+        self.work = WorkQueue("garbage")  # uids
 
-    def hear(self, change: Change) -> None:
+    def on_change(self, change: Change) -> None:
         """Update the graph and enqueue the affected objects."""
         metadata = change.object["metadata"]
         uid: str = metadata["uid"]
@@ -63,10 +63,10 @@ class GarbageCollector:
         if metadata.get("deletionTimestamp") and FOREGROUND in metadata.get("finalizers", ()):
             self.work.add(*sorted(self._dependents.get(uid, ())))
 
-    def look(self, uid: str) -> None:
+    def reconcile(self, uid: str) -> None:
         found = self._object(uid)
         if found is not None:
-            self._judge(*found)
+            self._collect(*found)
 
     def _object(self, uid: str) -> tuple[Target, Json] | None:
         place = self._places.get(uid)
@@ -79,7 +79,7 @@ class GarbageCollector:
         kind = self._state.registry.find_kind(object_["apiVersion"], object_["kind"])
         return (Target(kind.resource, namespace, name), object_) if kind else None
 
-    def _judge(self, target: Target, object_: Json) -> None:
+    def _collect(self, target: Target, object_: Json) -> None:
         metadata = object_["metadata"]
         if metadata.get("deletionTimestamp"):
             finalizers = metadata.get("finalizers", ())
@@ -90,16 +90,18 @@ class GarbageCollector:
             return
         references = metadata.get("ownerReferences", [])
         if references:
-            self._follow(target, object_, self._sort(metadata.get("namespace", ""), references))
+            self._follow(
+                target, object_, self._classify_owners(metadata.get("namespace", ""), references)
+            )
 
-    def _sort(self, namespace: str, references: list[Json]) -> _Owners:
+    def _classify_owners(self, namespace: str, references: list[Json]) -> _Owners:
         solid = waiting = 0
         dangling: list[str] = []
         elsewhere: list[Json] = []
         for reference in references:
             kind = self._state.registry.find_kind(reference["apiVersion"], reference["kind"])
             if kind is None:
-                solid += 1  # of an unknown kind nobody can say that it is gone
+                solid += 1  # an owner of an unknown kind may still exist
                 continue
             place = namespace if kind.resource.namespaced else ""
             owner = self._state.store.get(collection_of(kind.resource), place, reference["name"])
@@ -109,8 +111,8 @@ class GarbageCollector:
                     elsewhere.append(reference)
                 continue
             owner_metadata = owner["metadata"]
-            dying = owner_metadata.get("deletionTimestamp")
-            if dying and FOREGROUND in owner_metadata.get("finalizers", ()):
+            terminating = owner_metadata.get("deletionTimestamp")
+            if terminating and FOREGROUND in owner_metadata.get("finalizers", ()):
                 waiting += 1
             else:
                 solid += 1

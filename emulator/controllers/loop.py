@@ -14,20 +14,20 @@ from emulator.objects import Change
 from emulator.state import State
 
 RETRY_SECONDS = 5.0
-_PATIENCE = 1024  # changes that may wait unheard until one comes that a controller acts on
+_MAX_PENDING = 1024  # irrelevant changes that may queue up before the thread is woken
 
 
 class Controller(Protocol):
     """Reacts to changes."""
 
     @property
-    def work(self) -> Worklist:
+    def work(self) -> WorkQueue:
         """Return the controller's work queue."""
 
-    def hear(self, change: Change) -> None:
+    def on_change(self, change: Change) -> None:
         """Enqueue the keys that a change affects; called for every change, in order."""
 
-    def look(self, key: str) -> None:
+    def reconcile(self, key: str) -> None:
         """Reconcile one key. An ApiError schedules a retry."""
 
 
@@ -43,7 +43,7 @@ class Loop:
         self._busy = False
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="emulator-controllers", daemon=True)
-        state.store.taps.append(self._tap)
+        state.store.observers.append(self._enqueue)
 
     def start(self) -> None:
         self._thread.start()
@@ -68,10 +68,10 @@ class Loop:
                 self._state.clock, self._wake, lambda: self._closed or not (self._due or self._busy)
             )
 
-    def _tap(self, change: Change) -> None:
+    def _enqueue(self, change: Change) -> None:
         with self._wake:
             self._changes.append(change)
-            if not self._due and (_matters(change) or len(self._changes) > _PATIENCE):
+            if not self._due and (_is_relevant(change) or len(self._changes) > _MAX_PENDING):
                 self._due = True
                 self._wake.notify_all()
 
@@ -86,23 +86,23 @@ class Loop:
                 self._due, self._busy = False, True
             for controller in self._controllers:
                 for change in batch:
-                    controller.hear(change)
+                    controller.on_change(change)
             for controller in self._controllers:
-                controller.work.drain(controller.look)
+                controller.work.drain(controller.reconcile)
             with self._wake:
                 self._busy = False
                 self._wake.notify_all()
 
     def _await_work(self) -> None:
         """Wait for a relevant change, or until failed keys are due for a retry."""
-        refused = [one.work for one in self._controllers if one.work.refused]
-        seconds = RETRY_SECONDS if refused else None
+        failed = [one.work for one in self._controllers if one.work.failed]
+        seconds = RETRY_SECONDS if failed else None
         wait_until(self._state.clock, self._wake, lambda: self._due or self._closed, seconds)
-        for work in refused:
-            work.revive()
+        for work in failed:
+            work.retry_failed()
 
 
-def _matters(change: Change) -> bool:
+def _is_relevant(change: Change) -> bool:
     """Return whether a change involves a deletion or an owner reference."""
     metadata = change.object["metadata"]
     return (
@@ -114,39 +114,39 @@ _LOG = logging.getLogger(__name__)
 _RACES = 5  # lost in a row before a key has to wait
 
 
-class Worklist:
+class WorkQueue:
     """An ordered set of keys; used on the controllers' thread alone."""
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._keys: dict[str, None] = {}
-        self._refused: dict[str, None] = {}
+        self._failed: dict[str, None] = {}
 
     def add(self, *keys: str) -> None:
         self._keys.update(dict.fromkeys(keys))
 
-    def drain(self, look: Callable[[str], None]) -> None:
+    def drain(self, reconcile: Callable[[str], None]) -> None:
         """Reconcile until the queue is empty; keep failed keys for a retry."""
         races: Counter[str] = Counter()
         while self._keys:
             key = next(iter(self._keys))
             del self._keys[key]
             try:
-                look(key)
+                reconcile(key)
             except ApiError as error:
                 races[key] += 1
                 if error.code in (404, 409) and races[key] < _RACES:
-                    self._keys[key] = None  # somebody else was faster: look again at what is now
+                    self._keys[key] = None  # lost a race: retry at once
                     continue
                 _LOG.info("controller=%s key=%s refused=%s", self._name, key, error.message)
-                self._refused[key] = None
+                self._failed[key] = None
 
     @property
-    def refused(self) -> bool:
+    def failed(self) -> bool:
         """Return whether a key has failed, for example on an unreachable webhook."""
-        return bool(self._refused)
+        return bool(self._failed)
 
-    def revive(self) -> None:
+    def retry_failed(self) -> None:
         """Enqueue the failed keys again."""
-        self._keys.update(self._refused)
-        self._refused.clear()
+        self._keys.update(self._failed)
+        self._failed.clear()

@@ -14,7 +14,7 @@ from emulator.contracts import (
     WriteOptions,
     new_condition,
 )
-from emulator.controllers.loop import Worklist
+from emulator.controllers.loop import WorkQueue
 from emulator.deletion import Deletion
 from emulator.errors import ApiError
 from emulator.objects import Change
@@ -33,7 +33,7 @@ _ROOT_CA_TEXT = (
 )
 
 
-_CALM = {
+_HEALTHY = {
     "NamespaceDeletionDiscoveryFailure": (
         "ResourcesDiscovered",
         "All resources successfully discovered",
@@ -60,10 +60,10 @@ class NamespaceController:
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
-        self.work = Worklist("namespaces")
+        self.work = WorkQueue("namespaces")
         self._resource = state.registry.find("", "v1", "namespaces").resource
 
-    def furnish(self, name: str, root_ca: str) -> None:
+    def populate(self, name: str, root_ca: str) -> None:
         """Give a new namespace its default ServiceAccount and the server's CA."""
         accounts = self._state.registry.find("", "v1", "serviceaccounts").resource
         body: Json = {"metadata": {"name": "default"}}
@@ -75,7 +75,7 @@ class NamespaceController:
             body = {"metadata": metadata, "data": {"ca.crt": root_ca}}
             self._writes.create(CONTROLLER, Target(maps, name), body, WriteOptions())
 
-    def hear(self, change: Change) -> None:
+    def on_change(self, change: Change) -> None:
         """Enqueue a terminating namespace when it or its content changes."""
         if change.collection == ("", "namespaces"):
             if change.type != "DELETED" and change.object["metadata"].get("deletionTimestamp"):
@@ -85,7 +85,7 @@ class NamespaceController:
             if holder is not None and holder["metadata"].get("deletionTimestamp"):
                 self.work.add(change.namespace)
 
-    def look(self, name: str) -> None:
+    def reconcile(self, name: str) -> None:
         """Empty a namespace that terminates, as far as finalizers allow."""
         if self._state.store.get(("", "namespaces"), "", name) is None:
             return
@@ -110,7 +110,7 @@ class NamespaceController:
     def _conditions(self, name: str) -> list[Json]:
         """Return the conditions of a terminating namespace."""
         left, held = self._left(name)
-        troubles = {
+        problems = {
             "NamespaceContentRemaining": (
                 "SomeResourcesRemain",
                 f"Some resources are remaining: {left}" if left else "",
@@ -121,9 +121,9 @@ class NamespaceController:
             ),
         }
         conditions = []
-        for type_, (calm_reason, calm) in _CALM.items():
-            reason, trouble = troubles.get(type_, ("", ""))
-            state = ("True", reason, trouble) if trouble else ("False", calm_reason, calm)
+        for type_, (healthy_reason, healthy) in _HEALTHY.items():
+            reason, problem = problems.get(type_, ("", ""))
+            state = ("True", reason, problem) if problem else ("False", healthy_reason, healthy)
             conditions.append(new_condition(type_, *state, self._state.now()))
         return conditions
 

@@ -64,12 +64,12 @@ class ClusterFaults(RequestFaults):
             raise LookupError(f"no route stands for service {name} in {namespace}: set one first")
         if service in self._cut:
             return
-        deaf = socket.socket()  # bound, so that nobody else takes the port, and never listening
-        deaf.bind(("127.0.0.1", 0))
-        self._cut[service] = (route, deaf)
-        self._routes[service] = deaf.getsockname()
+        closed_port = socket.socket()  # bound to reserve the port, but never listening
+        closed_port.bind(("127.0.0.1", 0))
+        self._cut[service] = (route, closed_port)
+        self._routes[service] = closed_port.getsockname()
 
-    def mend_service(self, namespace: str, name: str) -> None:
+    def restore_service(self, namespace: str, name: str) -> None:
         """Make a cut Service reachable again.
 
         Raises:
@@ -77,22 +77,24 @@ class ClusterFaults(RequestFaults):
         """
         if (namespace, name) not in self._cut:
             raise LookupError(f"service {name} in {namespace} is not cut")
-        route, deaf = self._cut.pop((namespace, name))
-        deaf.close()
+        route, closed_port = self._cut.pop((namespace, name))
+        closed_port.close()
         self._routes[namespace, name] = route
+
+    mend_service = restore_service  # its name in the first release
 
     def clear(self) -> None:
         """Remove all faults of requests, watches and Services."""
         super().clear()
         for service in list(self._cut):
-            self.mend_service(*service)
+            self.restore_service(*service)
 
     def close(self) -> None:
         """Release blocked requests and sockets when the cluster stops."""
         self.gate.shut = False
         super().clear()
-        for _, deaf in self._cut.values():
-            deaf.close()
+        for _, closed_port in self._cut.values():
+            closed_port.close()
         self._cut.clear()
 
 

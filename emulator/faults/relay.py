@@ -39,7 +39,7 @@ class Relay:
         self._allowance: int | None = None
         self._stopped = True
         self._listener: socket.socket | None = None
-        self._lines: dict[_RelayedConnection, threading.Thread] = {}
+        self._threads: dict[_RelayedConnection, threading.Thread] = {}
         self._acceptor: threading.Thread | None = None
 
     @property
@@ -67,7 +67,7 @@ class Relay:
             self._listener.close()
         if self._acceptor is not None:
             self._acceptor.join()
-        self._break_lines()
+        self._reset_all()
 
     def cut(self, after_bytes: int = 0) -> None:
         """Reset every connection, and every new one, after so many more bytes to clients."""
@@ -75,19 +75,21 @@ class Relay:
             self._allowance = after_bytes or None
             self._down = not after_bytes
         if not after_bytes:
-            self._break_lines()
+            self._reset_all()
 
     def hold(self) -> None:
         """Forward nothing while connections stay open, as if packets were lost."""
         with self._changed:
             self._held = True
 
-    def mend(self) -> None:
+    def restore(self) -> None:
         """Undo a cut or a hold."""
         with self._changed:
             self._down = self._held = False
             self._allowance = None
             self._changed.notify_all()
+
+    mend = restore  # its name in the first release
 
     def __enter__(self) -> Self:
         return self.start()
@@ -107,35 +109,35 @@ class Relay:
             if refused:
                 _reset(client)
                 continue
-            line = _RelayedConnection(client)
-            thread = threading.Thread(target=self._carry, args=(line,), name="relay-line")
+            connection = _RelayedConnection(client)
+            thread = threading.Thread(target=self._forward, args=(connection,), name="relay-line")
             with self._changed:
-                self._lines[line] = thread
+                self._threads[connection] = thread
             thread.start()
 
-    def _carry(self, line: _RelayedConnection) -> None:
+    def _forward(self, connection: _RelayedConnection) -> None:
         try:
-            line.connect(self.target)
-            while (piece := line.receive()) is not None:
-                if not self._may_pass(line, piece):
-                    line.broken = True
+            connection.connect(self.target)
+            while (piece := connection.receive()) is not None:
+                if not self._may_pass(connection, piece):
+                    connection.broken = True
                     return
-                line.send(piece)
+                connection.send(piece)
         except OSError:
-            line.broken = True  # either side has gone
+            connection.broken = True  # either side has gone
         finally:
-            line.close()
+            connection.close()
             with self._changed:
-                self._lines.pop(line, None)
+                self._threads.pop(connection, None)
 
-    def _may_pass(self, line: _RelayedConnection, piece: tuple[socket.socket, bytes]) -> bool:
+    def _may_pass(self, connection: _RelayedConnection, piece: tuple[socket.socket, bytes]) -> bool:
         """Block while the relay is held; return whether the whole piece may be sent."""
         with self._changed:
-            while self._held and not self._stopped and not line.broken:
+            while self._held and not self._stopped and not connection.broken:
                 self._changed.wait()
-            if self._stopped or self._down or line.broken:
+            if self._stopped or self._down or connection.broken:
                 return False
-            if piece[0] is not line.client:
+            if piece[0] is not connection.client:
                 return True
             size = len(piece[1])
             if self._allowance is not None:
@@ -144,20 +146,20 @@ class Relay:
                 self._down = self._allowance == 0
                 if passing < size:
                     self.passed_bytes += passing
-                    line.send((line.client, piece[1][:passing]))
+                    connection.send((connection.client, piece[1][:passing]))
                     return False
             self.passed_bytes += size
             return True
 
-    def _break_lines(self) -> None:
+    def _reset_all(self) -> None:
         with self._changed:
-            lines = dict(self._lines)
+            connections = dict(self._threads)
             self._changed.notify_all()
-        for line in lines:
-            line.stop()
+        for connection in connections:
+            connection.stop()
         with self._changed:
             self._changed.notify_all()
-        for thread in lines.values():
+        for thread in connections.values():
             if thread is not threading.current_thread():
                 thread.join()
 
@@ -174,7 +176,7 @@ class _RelayedConnection:
     def connect(self, target: tuple[str, int]) -> None:
         self._server = socket.create_connection(target, _CONNECT_SECONDS)
         self._server.settimeout(None)
-        for end in (self.client, self._server):  # what came in goes out, without delay
+        for end in (self.client, self._server):
             end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def receive(self) -> tuple[socket.socket, bytes] | None:

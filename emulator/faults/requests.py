@@ -4,7 +4,7 @@
     ...
     assert rule.hits == 3
 
-The first rule that matches decides. Only requests over HTTP are struck: kubelets, the scheduler and
+The first matching rule wins. Only requests over HTTP are affected: kubelets, the scheduler and
 `cluster.client` talk to the API in this process, and stay reliable.
 """
 
@@ -41,7 +41,7 @@ class RequestRule(CountedRule):
     name: str = "*"
     user: str = "*"
 
-    def fits(self, route: Route, who: Callable[[], str]) -> bool:
+    def matches(self, route: Route, user_of: Callable[[], str]) -> bool:
         if self.verb not in {"*", route.verb, "write"}:
             return False
         if self.verb == "write" and route.verb not in WRITES:
@@ -51,18 +51,18 @@ class RequestRule(CountedRule):
             fnmatch.fnmatchcase(resource, self.resource)
             and fnmatch.fnmatchcase(route.namespace, self.namespace)
             and fnmatch.fnmatchcase(route.name, self.name)
-            and (self.user == "*" or fnmatch.fnmatchcase(who(), self.user))
+            and (self.user == "*" or fnmatch.fnmatchcase(user_of(), self.user))
         )
 
 
 class RequestFaults(FaultRules[RequestRule]):
     """The rules of one API server, and its open watches. Thread-safe."""
 
-    def __init__(self, clock: Clock, who: Callable[[Request], str]) -> None:
-        """`who` returns the name of a request's user, "" if authentication fails."""
+    def __init__(self, clock: Clock, user_of: Callable[[Request], str]) -> None:
+        """`user_of` returns the name of a request's user, "" if authentication fails."""
         super().__init__(clock)
-        self._who = who
-        self._watches: weakref.WeakSet[_Watched] = weakref.WeakSet()
+        self._user_of = user_of
+        self._watches: weakref.WeakSet[_TrackedWatch] = weakref.WeakSet()
 
     def add(self, effect: Effect, **selection: Any) -> RequestRule:
         """Add and return a rule; `selection` sets the fields of `RequestRule`."""
@@ -93,18 +93,18 @@ class RequestFaults(FaultRules[RequestRule]):
         """Handle a request, applying the first matching rule."""
         if not self._rules:  # the usual case costs nothing
             response = handle(request)
-            return self._kept(response, _route(request)) if response.live else response
+            return self._track(response, _route(request)) if response.live else response
         route = _route(request)
-        rule = self.pick(lambda rule: rule.fits(route, lambda: self._who(request)))
+        rule = self.pick(lambda rule: rule.matches(route, lambda: self._user_of(request)))
         if rule is None:
             response = handle(request)
         else:
             response = rule.effect.strike(route, lambda: handle(request), self.gate)
-        return self._kept(response, route) if response.live else response
+        return self._track(response, route) if response.live else response
 
-    def _kept(self, response: Response, route: Route) -> Response:
+    def _track(self, response: Response, route: Route) -> Response:
         """Track a watch, so that it can be silenced or dropped."""
-        watched = _Watched(response.body, route.plural, self.gate)
+        watched = _TrackedWatch(response.body, route.plural, self.gate)
         with self._lock:
             self._watches.add(watched)
         response.body = watched
@@ -114,7 +114,7 @@ class RequestFaults(FaultRules[RequestRule]):
         """Return how many watches are open, by resource."""
         return Counter(watch.resource for watch in self._open("*"))
 
-    def _open(self, resource: str) -> list[_Watched]:
+    def _open(self, resource: str) -> list[_TrackedWatch]:
         with self._lock:
             watches = list(self._watches)
         fitting = [one for one in watches if fnmatch.fnmatchcase(one.resource, resource)]
@@ -125,7 +125,7 @@ def _route(request: Request) -> Route:
     return parse(request.method, request.path, request.query)
 
 
-class _Watched:
+class _TrackedWatch:
     """The body of a watch, which can be silenced and ended from outside."""
 
     def __init__(self, body: Any, resource: str, gate: Gate) -> None:
@@ -145,7 +145,7 @@ class _Watched:
             while self.silenced:
                 line = next(self._body)
         except StopIteration:
-            if self.silenced:  # not even its end is heard of
+            if self.silenced:  # hide the end of the stream, too
                 self._gate.wait(None, lambda: self.closed)
             if self._reset:
                 raise ConnectionResetError from None

@@ -15,16 +15,16 @@ from dataclasses import dataclass
 from emulator.http_server import Request, Response
 from emulator.hubs.gate import Gate
 from emulator.hubs.replies import HubReply
-from emulator.hubs.wrong_answers import AnyAnswer
+from emulator.hubs.wrong_answers import UnconditionalFault
 
 
 @dataclass(frozen=True)
-class Within:
+class FaultAtOffset:
     """A fault at one byte of a file; it applies only to responses that contain this byte."""
 
     offset: int = 0
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
         holds = reply.start <= self.offset < reply.start + reply.length
         return holds and request.method == "GET" and reply.status in {200, 206}
 
@@ -39,10 +39,10 @@ class Within:
 
 
 @dataclass(frozen=True)
-class _Spoiled(Within, ABC):
+class _DamagedBody(FaultAtOffset, ABC):
     """A response with the correct Content-Length and a damaged body."""
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [*reply.headers, ("Content-Length", str(reply.length))]
         return Response(reply.status, headers, self.body(reply))
 
@@ -52,7 +52,7 @@ class _Spoiled(Within, ABC):
 
 
 @dataclass(frozen=True)
-class Flip(_Spoiled):
+class Flip(_DamagedBody):
     """One byte with some of its bits flipped."""
 
     mask: int = 0xFF
@@ -65,7 +65,7 @@ class Flip(_Spoiled):
         yield from rest
 
 
-class Reset(_Spoiled):
+class Reset(_DamagedBody):
     """The connection is reset in front of the byte."""
 
     def body(self, reply: HubReply) -> Iterator[bytes]:
@@ -73,7 +73,7 @@ class Reset(_Spoiled):
         raise ConnectionResetError
 
 
-class Close(_Spoiled):
+class Close(_DamagedBody):
     """The connection is closed before the byte, short of the Content-Length."""
 
     def body(self, reply: HubReply) -> Iterator[bytes]:
@@ -82,7 +82,7 @@ class Close(_Spoiled):
 
 
 @dataclass(frozen=True)
-class Stall(Within):
+class Stall(FaultAtOffset):
     """Nothing more from the byte on, the connection staying open.
 
     Args:
@@ -92,7 +92,7 @@ class Stall(Within):
 
     seconds: float | None = None
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [*reply.headers, ("Content-Length", str(reply.length))]
         body = _Stalled(self, reply, gate)
         return Response(reply.status, headers, body, live=True)
@@ -126,12 +126,12 @@ class _Stalled:
 
 
 @dataclass(frozen=True)
-class Overrun(AnyAnswer):
+class Overrun(UnconditionalFault):
     """More bytes than the Content-Length says; they look like the next answer's beginning."""
 
     extra: bytes = b"overrun"
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
 
         def send(sock: socket.socket) -> None:
             sock.sendall(_head(reply, ("Content-Length", str(reply.length))))
@@ -142,10 +142,10 @@ class Overrun(AnyAnswer):
         return Response(reply.status, body=send)
 
 
-class BrokenChunks(Within):
+class BrokenChunks(FaultAtOffset):
     """A body in chunks, in which garbage takes the place of a chunk's size."""
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
 
         def send(sock: socket.socket) -> None:
             sock.sendall(_head(reply, ("Transfer-Encoding", "chunked")))
@@ -156,14 +156,14 @@ class BrokenChunks(Within):
         return Response(reply.status, body=send)
 
 
-class Hangup(AnyAnswer):
+class Hangup(UnconditionalFault):
     """The connection is closed without a response."""
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         return Response(body=lambda _: None)
 
 
 def _head(reply: HubReply, framing: tuple[str, str]) -> bytes:
-    lines = [f"HTTP/1.1 {reply.status} Spoiled"]
+    lines = [f"HTTP/1.1 {reply.status} OK"]
     lines += [f"{name}: {value}" for name, value in (*reply.headers, framing)]
     return ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1")

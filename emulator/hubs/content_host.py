@@ -50,7 +50,7 @@ class ContentHost:
     def _reply(self, request: Request, digest: str) -> HubReply:
         if request.method not in {"GET", "HEAD"}:
             return _refusal(405, "MethodNotAllowed", "Only GET and HEAD are served here")
-        if objection := self._objection(request):
+        if objection := self._signature_error(request):
             return _refusal(403, *objection)
         with self._lock:
             content = self._contents.get(digest)
@@ -61,7 +61,7 @@ class ContentHost:
             return _refusal(400, "InvalidRequest", "A file this large is given out in ranges only")
         return content_reply(content, digest, request)
 
-    def _objection(self, request: Request) -> tuple[str, str] | None:
+    def _signature_error(self, request: Request) -> tuple[str, str] | None:
         """Return the error code and message for an invalid or expired signature."""
         query = parse_qs(request.query)
         expires, signature = query.get("Expires", [""])[0], query.get("Signature", [""])[0]

@@ -4,9 +4,9 @@
     hub.faults.add(Flip(offset=70_000_000), path="model-00001*")
     hub.faults.add(Status(500), at="tree", skip=2, times=1)          # the third page fails
 
-A rule strikes the requests that are about its place and path; the first rule that matches
-decides. A fault with an offset strikes only answers that carry that byte of the file, so it does
-not matter how a client cuts a file into ranges. The ways of going wrong are in `wrong_answers`
+A rule selects requests by endpoint (`at`), path and method, and the first matching rule
+wins. A fault with an offset applies only to responses with that byte of the file, so it does
+not matter how a client cuts a file into ranges. The faults are in `wrong_answers`
 and `broken_bodies`.
 """
 
@@ -24,10 +24,10 @@ from emulator.hubs.replies import HubReply, Subject
 class Fault(Protocol):
     """A fault of one response."""
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
         """Return whether the fault can apply to this response."""
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         """Return the faulty response."""
 
 
@@ -40,12 +40,12 @@ class FaultRule(CountedRule):
     path: str
     method: str
 
-    def fits(self, request: Request, subject: Subject, reply: HubReply) -> bool:
+    def matches(self, request: Request, subject: Subject, reply: HubReply) -> bool:
         return (
             (self.at == "any" or self.at in subject.places)
             and fnmatch.fnmatchcase(subject.path, self.path)
             and fnmatch.fnmatchcase(request.method, self.method)
-            and self.fault.strikes(request, reply)
+            and self.fault.applies_to(request, reply)
         )
 
 
@@ -67,14 +67,14 @@ class Faults(FaultRules[FaultRule]):
         Args:
             at: a place that `replies.Subject` names, or `any`.
             path: a pattern for the file's path within its repository.
-            times: how many requests it strikes; None for all.
+            times: how many requests it applies to; None for all.
             skip: how many matching requests it lets pass first.
         """
         return self.append(FaultRule(fault, at, path, method, times=times, skip=skip))
 
     def respond(self, request: Request, subject: Subject, reply: HubReply) -> Response:
         """Return the response, applying the first matching rule."""
-        rule = self.pick(lambda rule: rule.fits(request, subject, reply))
+        rule = self.pick(lambda rule: rule.matches(request, subject, reply))
         if rule is None:
             return reply.response()
-        return rule.fault.spoil(request, reply, self.gate)
+        return rule.fault.apply(request, reply, self.gate)

@@ -106,11 +106,11 @@ class FaultRules(Generic[Rule]):
         """Release all blocked requests."""
         self.gate.open()
 
-    def pick(self, fits: Callable[[Rule], bool]) -> Rule | None:
+    def pick(self, matches: Callable[[Rule], bool]) -> Rule | None:
         """Return the first matching rule and count the hit."""
         with self._lock:
             for rule in self._rules:
-                if rule.times == 0 or not fits(rule):
+                if rule.times == 0 or not matches(rule):
                     continue
                 if rule.skip > 0:
                     rule.skip -= 1

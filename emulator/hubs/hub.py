@@ -47,7 +47,7 @@ class Hub(ABC):
         self.requests = RequestLog(clock)
         self.content = ContentHost(clock)
         self._lock = threading.Lock()
-        self._turning = threading.Lock()  # a start waits for the stop before it
+        self._lifecycle_lock = threading.Lock()  # a start waits for the stop before it
         self._repositories: dict[str, Repository] = {}
         self._users: dict[str, str] = {}
         self._authority = authority
@@ -117,7 +117,7 @@ class Hub(ABC):
 
     def start(self) -> Self:
         """Listen; a restart keeps the ports."""
-        with self._turning:
+        with self._lifecycle_lock:
             self.faults.gate.shut = True
             self._cdn.start()
             try:
@@ -129,7 +129,7 @@ class Hub(ABC):
 
     def stop(self) -> None:
         """Close open connections and refuse new ones."""
-        with self._turning:
+        with self._lifecycle_lock:
             self.faults.gate.shut = False
             self.faults.release()
             self._hub.stop(drain_seconds=0.0)

@@ -20,15 +20,15 @@ _PAGE = (
 ).ljust(627) + "</html>\n"
 
 
-class AnyAnswer:
+class UnconditionalFault:
     """A fault that applies to every response."""
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
         return True
 
 
 @dataclass(frozen=True)
-class Status(AnyAnswer):
+class Status(UnconditionalFault):
     """A status instead of the answer.
 
     Args:
@@ -41,7 +41,7 @@ class Status(AnyAnswer):
     retry_after: int | str | datetime | None = None
     headers: Sequence[tuple[str, str]] = ()
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [("Content-Type", "text/plain; charset=utf-8"), *self.headers]
         if isinstance(self.retry_after, datetime):
             headers.append(("Retry-After", format_datetime(self.retry_after, usegmt=True)))
@@ -51,35 +51,35 @@ class Status(AnyAnswer):
 
 
 @dataclass(frozen=True)
-class HtmlPage(AnyAnswer):
+class HtmlPage(UnconditionalFault):
     """A proxy's or captive portal's page where something else was expected."""
 
     status: int = 200
     body: str = _PAGE
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [("Content-Type", "text/html; charset=utf-8")]
         return Response(self.status, headers, self.body.encode())
 
 
 @dataclass(frozen=True)
-class Redirect(AnyAnswer):
+class Redirect(UnconditionalFault):
     """A redirect; without a location, a redirect loop."""
 
     location: str = ""
     status: int = 302
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         return Response(self.status, [("Location", self.location or request.target)])
 
 
 @dataclass(frozen=True)
-class Delay(AnyAnswer):
+class Delay(UnconditionalFault):
     """The response is delayed; without seconds, until `release`."""
 
     seconds: float | None = None
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         gate.wait(self.seconds)
         return reply.response()
 
@@ -87,10 +87,10 @@ class Delay(AnyAnswer):
 class IgnoreRange:
     """200 and the whole file, whatever range was asked for."""
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
         return reply.status == 206
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         reply.status, reply.start, reply.length = 200, 0, reply.content.size_bytes
         reply.set_header("Content-Range", "")
         return reply.response()
@@ -108,63 +108,63 @@ class WrongRange(IgnoreRange):
     start_by: int = 0
     total_by: int = 0
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         start, total = reply.start + self.start_by, reply.content.size_bytes + self.total_by
         reply.set_header("Content-Range", f"bytes {start}-{start + reply.length - 1}/{total}")
         return reply.response()
 
 
 @dataclass(frozen=True)
-class Resize(AnyAnswer):
+class Resize(UnconditionalFault):
     """A correctly framed body that is padded with zeros or truncated."""
 
     by: int
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         data = b"".join(reply.content.pieces(reply.start, reply.length))
         data = data + bytes(self.by) if self.by > 0 else data[: max(len(data) + self.by, 0)]
         return Response(reply.status, list(reply.headers), data)
 
 
-class Gzip(AnyAnswer):
+class Gzip(UnconditionalFault):
     """The response is gzip-encoded although the client did not accept that."""
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         data = b"".join(reply.content.pieces(reply.start, reply.length))
         headers = [*reply.headers, ("Content-Encoding", "gzip")]
         return Response(reply.status, headers, gzip.compress(data, mtime=0))
 
 
-class Unmeasured(AnyAnswer):
+class Unmeasured(UnconditionalFault):
     """The response is chunked, without Content-Length."""
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         pieces = reply.content.pieces(reply.start, reply.length)
         return Response(reply.status, list(reply.headers), pieces)
 
 
 @dataclass(frozen=True)
-class Rewrite(AnyAnswer):
+class Rewrite(UnconditionalFault):
     """A JSON response transformed by `change`."""
 
     change: Callable[[Any], Any]
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
         return reply.header("Content-Type").startswith("application/json")
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         value = json.loads(b"".join(reply.content.pieces(0, reply.content.size_bytes)))
         data = json.dumps(self.change(value)).encode()
         return Response(reply.status, list(reply.headers), data)
 
 
 @dataclass(frozen=True)
-class NextLink(AnyAnswer):
+class NextLink(UnconditionalFault):
     """A page whose `Link` names another next page; the header as given when it holds a `<`."""
 
     url: str
 
-    def spoil(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         link = self.url if "<" in self.url else f'<{self.url}>; rel="next"'
         reply.set_header("Link", link)
         return reply.response()

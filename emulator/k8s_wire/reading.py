@@ -91,8 +91,8 @@ def decode(body: bytes) -> Json:
         declared = kubernetes_pb2 if hasattr(kubernetes_pb2, kind) else workloads_pb2
         message = getattr(declared, kind)()
         message.ParseFromString(unknown.raw)
-    except DecodeError as fault:
-        raise bad_request(f"the body is not Kubernetes protobuf: {fault}") from None
+    except DecodeError as error:
+        raise bad_request(f"the body is not Kubernetes protobuf: {error}") from None
     strange = _undeclared(message)
     if strange:
         raise failure(

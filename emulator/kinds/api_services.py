@@ -13,9 +13,9 @@ from emulator.kinds.kind import PrinterColumn
 class ApiServices(Builtin):
     """A local APIService is available from its creation."""
 
-    def begin(self, object_: Json) -> None:
+    def prepare_for_create(self, object_: Json) -> None:
         """Reset status; what this server serves itself needs no check."""
-        super().begin(object_)
+        super().prepare_for_create(object_)
         if object_.get("spec", {}).get("service"):
             return
         condition = new_condition(

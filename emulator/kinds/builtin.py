@@ -19,7 +19,7 @@ class Profile:
     generation: bool = False
     unconditional_update: bool = True
     returns_deleted: bool = False
-    namer: Callable[[str], list[str]] = metadata.subdomain_faults
+    name_validator: Callable[[str], list[str]] = metadata.subdomain_errors
     # Selectable field -> dotted path; a final "?" marks a boolean.
     fields: Mapping[str, str] = field(default_factory=dict)
     status: Json | None = None  # status at creation, where the kind has one
@@ -43,8 +43,8 @@ class Builtin(Kind):
         self._columns = columns
 
     @property
-    def namer(self) -> Callable[[str], list[str]]:
-        return self.profile.namer
+    def name_validator(self) -> Callable[[str], list[str]]:
+        return self.profile.name_validator
 
     def decode(self, body: Json) -> tuple[Json, list[str]]:
         """Return a cleaned copy of a body. Raises ApiError 400 in the decoder's words."""
@@ -56,7 +56,7 @@ class Builtin(Kind):
                 f"{kind}: no kind {given[1]} is registered at this path"
             )
         try:
-            cleaned, complaints = typed.decode(self.class_name, body)
+            cleaned, field_errors = typed.decode(self.class_name, body)
         except typed.UndecodableError as error:
             raise bad_request(
                 f'{kind} in version "{version}" cannot be handled as a {kind}: {error}'
@@ -71,13 +71,13 @@ class Builtin(Kind):
             "apiVersion": self.resource.api_version,
             "metadata": cleaned.get("metadata", {}),
         }
-        return {**head, **rest}, complaints
+        return {**head, **rest}, field_errors
 
-    def fill(self, object_: Json) -> None:
+    def set_defaults(self, object_: Json) -> None:
         defaults.apply(self.class_name, object_)
 
-    def begin(self, object_: Json) -> None:
-        super().begin(object_)
+    def prepare_for_create(self, object_: Json) -> None:
+        super().prepare_for_create(object_)
         if self.profile.status is not None:
             object_["status"] = dict(self.profile.status)
 
@@ -108,12 +108,12 @@ _TEMPLATES = "deprecated.daemonset.template.generation"
 class DaemonSets(Builtin):
     """DaemonSets count template changes in a deprecated annotation."""
 
-    def fill(self, object_: Json) -> None:
-        super().fill(object_)
+    def set_defaults(self, object_: Json) -> None:
+        super().set_defaults(object_)
         object_["metadata"].setdefault("annotations", {}).setdefault(_TEMPLATES, "1")
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
-        super().carry(object_, old, subresource)
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
+        super().prepare_for_update(object_, old, subresource)
         count = int(old["metadata"].get("annotations", {}).get(_TEMPLATES, "1"))
         changed = object_["spec"].get("template") != old["spec"].get("template")
         object_["metadata"]["annotations"][_TEMPLATES] = str(count + 1 if changed else count)
@@ -122,7 +122,7 @@ class DaemonSets(Builtin):
 class WebhookConfigurations(Builtin):
     """The configurations of admission webhooks."""
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         for index, webhook in enumerate(object_.get("webhooks", [])):
             field_ = f"webhooks[{index}]"
             if not webhook.get("admissionReviewVersions"):

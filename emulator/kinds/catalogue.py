@@ -69,7 +69,7 @@ class R:
 
 _SPEC = Profile(generation=True)
 _STRICT = Profile(unconditional_update=False)
-_RBAC = Profile(namer=metadata.path_segment_faults)
+_RBAC = Profile(name_validator=metadata.path_segment_errors)
 _RETURNS = Profile(returns_deleted=True)
 
 
@@ -90,7 +90,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("namespaces", "Namespace", "ns", namespaced=False, subresources="status finalize",
           verbs=_USUAL.replace("deletecollection ", ""),
           columns=columns.NAMESPACES, rules=Namespaces,
-          profile=Profile(returns_deleted=True, namer=metadata.label_faults,
+          profile=Profile(returns_deleted=True, name_validator=metadata.label_errors,
                           fields={"status.phase": "status.phase"})),
         R("nodes", "Node", "no", namespaced=False, subresources="status", columns=columns.NODES,
           rules=Nodes, profile=Profile(fields={"spec.unschedulable": "spec.unschedulable?"})),
@@ -104,7 +104,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
           profile=Profile(fields={"type": "type"})),
         R("serviceaccounts", "ServiceAccount", "sa", profile=_RETURNS),
         R("services", "Service", "svc", subresources="status", categories="all", rules=Services,
-          profile=Profile(returns_deleted=True, namer=metadata.dns1035_faults,
+          profile=Profile(returns_deleted=True, name_validator=metadata.dns1035_errors,
                           status={"loadBalancer": {}},
                           fields={"spec.clusterIP": "spec.clusterIP", "spec.type": "spec.type"})),
     ),
@@ -151,7 +151,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("apiservices", "APIService", namespaced=False, subresources="status",
           categories="api-extensions", columns=api_services.COLUMNS, rules=ApiServices,
           profile=Profile(unconditional_update=False, status={},
-                          namer=metadata.path_segment_faults)),
+                          name_validator=metadata.path_segment_errors)),
     ),
     "admissionregistration.k8s.io/v1": (
         R("mutatingwebhookconfigurations", "MutatingWebhookConfiguration", namespaced=False,

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from emulator.contracts import Json, copied
 from emulator.errors import Cause, forbidden, invalid_value, required
 from emulator.kinds.builtin import Builtin, immutable_data
-from emulator.kinds.kind import Admitting
+from emulator.kinds.kind import AdmissionContext
 from emulator.patches.builtin import EMPTY
 
-_IMMORTAL = frozenset(("default", "kube-system", "kube-public"))
+_UNDELETABLE = frozenset(("default", "kube-system", "kube-public"))
 _SERVICE_NETWORK = ipaddress.ip_network("10.96.0.0/12")
 
 
@@ -22,49 +22,49 @@ class Namespaces(Builtin):
 
     marks_grace = False
 
-    def begin(self, object_: Json) -> None:
-        super().begin(object_)
+    def prepare_for_create(self, object_: Json) -> None:
+        super().prepare_for_create(object_)
         object_["spec"] = {"finalizers": ["kubernetes"]}
         object_["status"] = {"phase": "Active"}
 
-    def fill(self, object_: Json) -> None:
+    def set_defaults(self, object_: Json) -> None:
         """Set the name label and ensure spec and status."""
-        super().fill(object_)
+        super().set_defaults(object_)
         name = object_["metadata"].get("name")
         if name:
             object_["metadata"].setdefault("labels", {})["kubernetes.io/metadata.name"] = name
         object_.setdefault("spec", {})
         object_.setdefault("status", {})
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
         """Let only /finalize write the finalizers in spec."""
         if subresource == "finalize":
             object_["status"] = old.get("status", {})
             return
-        super().carry(object_, old, subresource)
+        super().prepare_for_update(object_, old, subresource)
         object_["spec"] = old["spec"]
 
-    def die(self, object_: Json, now: str) -> bool:
+    def prepare_for_delete(self, object_: Json, now: str) -> bool:
         """Terminate: the namespace stays until its controller has emptied it. Raises ApiError."""
         name = object_["metadata"]["name"]
-        if name in _IMMORTAL:
+        if name in _UNDELETABLE:
             raise forbidden(self.resource, name, "this namespace may not be deleted")
         object_["status"] = {**object_.get("status", {}), "phase": "Terminating"}
         return bool(object_["spec"].get("finalizers"))
 
-    def released(self, object_: Json) -> bool:
+    def can_be_removed(self, object_: Json) -> bool:
         """Return whether neither kind of finalizer is left."""
-        return super().released(object_) and not object_["spec"].get("finalizers")
+        return super().can_be_removed(object_) and not object_["spec"].get("finalizers")
 
 
 class Nodes(Builtin):
     """Nodes: status may come with the create, as kubelet does it."""
 
-    def begin(self, object_: Json) -> None:
+    def prepare_for_create(self, object_: Json) -> None:
         """Leave the status as given."""
 
-    def fill(self, object_: Json) -> None:
-        super().fill(object_)
+    def set_defaults(self, object_: Json) -> None:
+        super().set_defaults(object_)
         object_.setdefault("spec", {})
         status = object_.setdefault("status", {})
         for part, empty in EMPTY["Node"]["status"].items():
@@ -73,7 +73,7 @@ class Nodes(Builtin):
             for moment in ("lastHeartbeatTime", "lastTransitionTime"):
                 condition.setdefault(moment, None)
 
-    def admit(self, object_: Json, given: Admitting) -> None:
+    def admit(self, object_: Json, given: AdmissionContext) -> None:
         """Add the not-ready taint to a new node."""
         taints = object_["spec"].setdefault("taints", [])
         key = "node.kubernetes.io/not-ready"
@@ -82,19 +82,19 @@ class Nodes(Builtin):
 
 
 class ConfigMaps(Builtin):
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         return immutable_data(object_, old)
 
 
 class Secrets(Builtin):
     """A Secret's stringData is write-only."""
 
-    def fill(self, object_: Json) -> None:
-        super().fill(object_)
+    def set_defaults(self, object_: Json) -> None:
+        super().set_defaults(object_)
         for key, value in object_.pop("stringData", {}).items():
             object_.setdefault("data", {})[key] = base64.b64encode(value.encode()).decode()
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         yield from immutable_data(object_, old)
         if old is not None and old.get("type") != object_.get("type"):
             yield invalid_value("type", object_.get("type", ""), "field is immutable")
@@ -110,8 +110,8 @@ class Secrets(Builtin):
 class Services(Builtin):
     """Services: each gets a cluster address that follows from its name."""
 
-    def begin(self, object_: Json) -> None:
-        super().begin(object_)
+    def prepare_for_create(self, object_: Json) -> None:
+        super().prepare_for_create(object_)
         spec = object_.setdefault("spec", {})
         if spec.get("type") == "ExternalName":
             return
@@ -126,9 +126,9 @@ class Services(Builtin):
         spec.setdefault("ipFamilies", ["IPv4"])
         spec.setdefault("ipFamilyPolicy", "SingleStack")
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
         """Keep the address when the update does not name one."""
-        super().carry(object_, old, subresource)
+        super().prepare_for_update(object_, old, subresource)
         for part in ("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"):
             if part in old["spec"]:
                 object_["spec"].setdefault(part, old["spec"][part])

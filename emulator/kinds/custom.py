@@ -21,7 +21,7 @@ from emulator.errors import (
 from emulator.kinds import metadata, structural, typed, validation
 from emulator.kinds.columns import AGE, NAME, age
 from emulator.kinds.jsonpath import Path
-from emulator.kinds.kind import Admitting, Kind, PrinterColumn
+from emulator.kinds.kind import AdmissionContext, Kind, PrinterColumn
 from emulator.kinds.rules import Rules
 
 _BLOCKING = frozenset(
@@ -86,7 +86,9 @@ class Custom(Kind):
         self._check_type(body)
         head: Json = {"apiVersion": body["apiVersion"], "kind": body["kind"]}
         try:
-            head["metadata"], complaints = typed.decode("V1ObjectMeta", body.get("metadata") or {})
+            head["metadata"], field_errors = typed.decode(
+                "V1ObjectMeta", body.get("metadata") or {}
+            )
         except typed.UndecodableError as error:
             raise bad_request(
                 f'{resource.kind} in version "{resource.version}" cannot be handled as a '
@@ -95,7 +97,7 @@ class Custom(Kind):
         object_ = {**head, **{name: part for name, part in body.items() if name not in head}}
         dropped = structural.prune(self._schema, object_)
         return object_, [
-            *(complaint.replace('field "', 'field "metadata.') for complaint in complaints),
+            *(type_error.replace('field "', 'field "metadata.') for type_error in field_errors),
             *(f'unknown field "{path}"' for path in dropped),
         ]
 
@@ -116,16 +118,16 @@ class Custom(Kind):
             name = (body.get("metadata") or {}).get("name", "")
             raise invalid(resource.group, body["kind"], name, [cause])
 
-    def fill(self, object_: Json) -> None:
+    def set_defaults(self, object_: Json) -> None:
         structural.default(self._schema, object_)
 
-    def admit(self, object_: Json, given: Admitting) -> None:
+    def admit(self, object_: Json, given: AdmissionContext) -> None:
         """Refuse new objects of a kind that is being deleted. Raises ApiError 403."""
         if self._terminating:
             text = "create not allowed while custom resource definition is terminating"
             raise forbidden(self.resource, object_["metadata"].get("name", ""), text)
 
-    def carry_to_status(self, object_: Json, old: Json) -> None:
+    def prepare_for_status_update(self, object_: Json, old: Json) -> None:
         """Keep all of the stored object but status; metadata only serves the version check."""
         status = object_.get("status")
         given = object_["metadata"]
@@ -145,9 +147,9 @@ class Custom(Kind):
             name: part for name, part in old.items() if name not in apart
         }
 
-    def faults(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
+    def validate(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
         """Validate; like the real server, report errors of a metadata update twice."""
-        found = super().faults(object_, old, subresource)
+        found = super().validate(object_, old, subresource)
         if old is not None:
             found += metadata.update(object_["metadata"], old["metadata"])
         if not self._rules:
@@ -159,7 +161,7 @@ class Custom(Kind):
             ]
         return [*found, *self._rules.broken(object_, old)]
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         if subresource == "status":
             declared = self._schema.get("properties", {}).get("status")
             if declared is not None and "status" in object_:
@@ -168,7 +170,7 @@ class Custom(Kind):
         yield from validation.validate(self._schema, object_)
         path = self.scale_paths.get("specReplicasPath")
         if path:
-            yield from _scale_faults(object_, path)
+            yield from _scale_errors(object_, path)
 
     def reread(self, object_: Json) -> Json:
         """Return a stored object as this schema shows it: pruned, and with its defaults."""
@@ -215,7 +217,7 @@ def _selected(value: Any) -> str:
     return "" if value is None else str(value)
 
 
-def _scale_faults(object_: Json, path: tuple[str, ...]) -> Iterator[Cause]:
+def _scale_errors(object_: Json, path: tuple[str, ...]) -> Iterator[Cause]:
     field = "." + ".".join(path)
     held: Any = object_
     for part in path:

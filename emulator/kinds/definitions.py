@@ -14,7 +14,7 @@ from emulator.errors import Cause, invalid_value, required
 from emulator.kinds import structural, validation
 from emulator.kinds.builtin import Builtin
 from emulator.kinds.jsonpath import Path, UnsupportedPathError
-from emulator.kinds.rules import compile_faults
+from emulator.kinds.rules import compile_errors
 
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 _APPROVAL = "api-approved.kubernetes.io"
@@ -25,16 +25,16 @@ _PROTECTED = re.compile(r"(^|\.)(k8s\.io|kubernetes\.io)$")
 class Definitions(Builtin):
     marks_grace = False
 
-    def fill(self, object_: Json) -> None:
-        super().fill(object_)
+    def set_defaults(self, object_: Json) -> None:
+        super().set_defaults(object_)
         names = object_.setdefault("spec", {}).setdefault("names", {})
         kind = str(names.get("kind", ""))
         names.setdefault("singular", kind.lower())
         names.setdefault("listKind", f"{kind}List")
 
-    def begin(self, object_: Json) -> None:
+    def prepare_for_create(self, object_: Json) -> None:
         """Start with nothing accepted and the storage version stored."""
-        super().begin(object_)
+        super().prepare_for_create(object_)
         versions = object_.get("spec", {}).get("versions", [])
         stored = [one["name"] for one in versions if one.get("storage")]
         object_["status"] = {
@@ -43,7 +43,7 @@ class Definitions(Builtin):
             "storedVersions": stored or None,
         }
 
-    def die(self, object_: Json, now: str) -> bool:
+    def prepare_for_delete(self, object_: Json, now: str) -> bool:
         """Add the cleanup finalizer and the Terminating condition."""
         finalizers = object_["metadata"].setdefault("finalizers", [])
         if CLEANUP not in finalizers:
@@ -51,11 +51,11 @@ class Definitions(Builtin):
             terminate(object_, now, "InstanceDeletionPending", _BEGINS)
         return True
 
-    def own_faults(
+    def validate_fields(
         self, object_: Json, old: Json | None, subresource: str
     ) -> Iterator[Cause] | Sequence[Cause]:
         """Validate a CRD, except on status updates."""
-        return () if subresource == "status" else _faults(object_)
+        return () if subresource == "status" else _errors(object_)
 
 
 def terminate(object_: Json, now: str, reason: str, message: str) -> None:
@@ -71,7 +71,7 @@ def terminate(object_: Json, now: str, reason: str, message: str) -> None:
     status["conditions"] = conditions
 
 
-def _faults(object_: Json) -> Iterator[Cause]:
+def _errors(object_: Json) -> Iterator[Cause]:
     spec, name = object_.get("spec", {}), object_["metadata"].get("name", "")
     names, versions = spec.get("names", {}), spec.get("versions", [])
     if name != f"{names.get('plural')}.{spec.get('group')}":
@@ -95,7 +95,7 @@ def _faults(object_: Json) -> Iterator[Cause]:
         )
         yield invalid_value("status.storedVersions", None, "must have at least one stored version")
     for index, version in enumerate(versions):
-        yield from _version_faults(version, f"spec.versions[{index}]", single=len(versions) == 1)
+        yield from _version_errors(version, f"spec.versions[{index}]", single=len(versions) == 1)
 
 
 def _version_in_go(version: Json) -> Json:
@@ -113,18 +113,18 @@ def _version_in_go(version: Json) -> Json:
     }
 
 
-def _version_faults(version: Json, field: str, *, single: bool) -> Iterator[Cause]:
+def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Cause]:
     schema = (version.get("schema") or {}).get("openAPIV3Schema")
     if schema is None:
         yield required(f"{field}.schema.openAPIV3Schema")
         return
     # One version's schema counts as the schema of the whole CRD, and is named so.
     root = f"{'spec.validation' if single else field + '.schema'}.openAPIV3Schema"
-    faults = [*_structural_faults(schema, root)]
-    yield from faults
-    if not faults:
-        yield from _default_faults(schema, root)
-        yield from compile_faults(schema, root)
+    errors = [*_structural_errors(schema, root)]
+    yield from errors
+    if not errors:
+        yield from _default_errors(schema, root)
+        yield from compile_errors(schema, root)
     paths = [
         *(("additionalPrinterColumns", one) for one in version.get("additionalPrinterColumns", ())),
         *(("selectableFields", one) for one in version.get("selectableFields", ())),
@@ -136,7 +136,7 @@ def _version_faults(version: Json, field: str, *, single: bool) -> Iterator[Caus
             yield invalid_value(f"{field}.{part}", declared.get("jsonPath", ""), str(error))
 
 
-def _structural_faults(schema: Json, field: str, *, inside: str = "") -> Iterator[Cause]:
+def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterator[Cause]:
     free = schema.get("x-kubernetes-preserve-unknown-fields") or schema.get(
         "x-kubernetes-int-or-string"
     )
@@ -159,10 +159,10 @@ def _structural_faults(schema: Json, field: str, *, inside: str = "") -> Iterato
     for name, below in schema.get("properties", {}).items():
         # The server itself checks apiVersion, kind and metadata; at the root they may stay untyped.
         if inside or name not in ("apiVersion", "kind", "metadata"):
-            yield from _structural_faults(below, f"{field}.properties[{name}]", inside="properties")
+            yield from _structural_errors(below, f"{field}.properties[{name}]", inside="properties")
     for part in ("items", "additionalProperties"):
         if isinstance(below := schema.get(part), dict):
-            yield from _structural_faults(below, f"{field}.{part}", inside=part)
+            yield from _structural_errors(below, f"{field}.{part}", inside=part)
     if schema.get("x-kubernetes-list-type") == "map" and not schema.get(
         "x-kubernetes-list-map-keys"
     ):
@@ -170,14 +170,14 @@ def _structural_faults(schema: Json, field: str, *, inside: str = "") -> Iterato
         yield required(f"{field}.x-kubernetes-list-map-keys", text)
 
 
-def _default_faults(schema: Json, field: str) -> Iterator[Cause]:
+def _default_errors(schema: Json, field: str) -> Iterator[Cause]:
     if "default" in schema:
         value: Any = copied(schema["default"])
         structural.default(schema, value)
         for cause in validation.validate(schema, value):
             yield Cause(f"{field}.default", cause.reason, cause.message)
     for name, below in schema.get("properties", {}).items():
-        yield from _default_faults(below, f"{field}.properties[{name}]")
+        yield from _default_errors(below, f"{field}.properties[{name}]")
     for part in ("items", "additionalProperties"):
         if isinstance(below := schema.get(part), dict):
-            yield from _default_faults(below, f"{field}.{part}")
+            yield from _default_errors(below, f"{field}.{part}")

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from emulator.contracts import Json
 from emulator.errors import Cause, invalid_value, required
 from emulator.kinds.builtin import Builtin
-from emulator.kinds.metadata import qualified_faults
+from emulator.kinds.metadata import qualified_errors
 
 _RENAMED = {
     "regarding": "involvedObject",
@@ -42,15 +42,15 @@ def _complete(event: Json, names: Mapping[str, str]) -> None:
 class CoreEvents(Builtin):
     """Events as core/v1 serves them."""
 
-    def begin(self, object_: Json) -> None:
-        super().begin(object_)
+    def prepare_for_create(self, object_: Json) -> None:
+        super().prepare_for_create(object_)
         _complete(object_, {})
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
-        super().carry(object_, old, subresource)
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
+        super().prepare_for_update(object_, old, subresource)
         _complete(object_, {})
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         namespace = object_["metadata"].get("namespace", "")
         about = object_["involvedObject"].get("namespace", "")
         if about != namespace and (about or namespace != "default"):
@@ -68,15 +68,15 @@ class Events(Builtin):
         renamed = {_CORE_NAMES.get(name, name): part for name, part in object_.items()}
         return {**renamed, "apiVersion": self.resource.api_version}
 
-    def begin(self, object_: Json) -> None:
-        super().begin(object_)
+    def prepare_for_create(self, object_: Json) -> None:
+        super().prepare_for_create(object_)
         _complete(object_, _CORE_NAMES)
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
-        super().carry(object_, old, subresource)
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
+        super().prepare_for_update(object_, old, subresource)
         _complete(object_, _CORE_NAMES)
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         if old is not None:
             return
         controller = object_.get("reportingController", "")
@@ -84,8 +84,8 @@ class Events(Builtin):
             yield required("eventTime")
         if not controller:
             yield required("reportingController")
-        for fault in qualified_faults(controller):
-            yield invalid_value("reportingController", controller, fault)
+        for error in qualified_errors(controller):
+            yield invalid_value("reportingController", controller, error)
         for part in ("reportingInstance", "action", "reason"):
             if not object_.get(part):
                 yield required(part)

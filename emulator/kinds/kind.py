@@ -16,7 +16,7 @@ Lookup = Callable[[tuple[str, str], str, str], Json | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Admitting:
+class AdmissionContext:
     """The context of built-in admission: the caller, other objects and random suffixes."""
 
     caller: Caller
@@ -62,9 +62,9 @@ class Kind(abc.ABC):
         return None
 
     @property
-    def namer(self) -> Callable[[str], list[str]]:
+    def name_validator(self) -> Callable[[str], list[str]]:
         """Return the name validator."""
-        return metadata.subdomain_faults
+        return metadata.subdomain_errors
 
     @property
     def has_status(self) -> bool:
@@ -76,27 +76,27 @@ class Kind(abc.ABC):
         """Return a cleaned copy and the strict decoding errors. Raises ApiError."""
 
     @abc.abstractmethod
-    def fill(self, object_: Json) -> None:
+    def set_defaults(self, object_: Json) -> None:
         """Apply defaults in place."""
 
-    def admit(self, object_: Json, given: Admitting) -> None:  # noqa: B027 - most kinds have none
+    def admit(self, object_: Json, given: AdmissionContext) -> None:  # noqa: B027 - most kinds have none
         """Run the built-in admission plugins on create. Raises ApiError."""
 
-    def begin(self, object_: Json) -> None:
+    def prepare_for_create(self, object_: Json) -> None:
         """Reset the fields that a create may not set, such as status."""
         if self.has_status:
             object_.pop("status", None)
         if self.counts_generation:
             object_["metadata"]["generation"] = 1
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
         """Reset the fields that an update of this subresource may not change, in place."""
         if subresource == "status":
-            self.carry_to_status(object_, old)
+            self.prepare_for_status_update(object_, old)
         elif self.has_status:
             _keep(object_, old, "status")
 
-    def carry_to_status(self, object_: Json, old: Json) -> None:
+    def prepare_for_status_update(self, object_: Json, old: Json) -> None:
         """Reset on a status update all but status, labels and annotations."""
         for part in dict.fromkeys((*object_, *old)):
             if part not in ("status", "metadata", "apiVersion", "kind"):
@@ -111,27 +111,29 @@ class Kind(abc.ABC):
         """Return the deletion grace period; only Pods on a node have one."""
         return 0
 
-    def die(self, object_: Json, now: str) -> bool:
+    def prepare_for_delete(self, object_: Json, now: str) -> bool:
         """Apply the kind's own changes on delete; return True if they delay the removal."""
         return False
 
-    def released(self, object_: Json) -> bool:
+    def can_be_removed(self, object_: Json) -> bool:
         """Return whether a terminating object can be removed."""
         metadata_ = object_["metadata"]
         return not metadata_.get("finalizers") and not metadata_.get("deletionGracePeriodSeconds")
 
-    def faults(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
+    def validate(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
         """Return all validation errors of an object that is about to be stored."""
         found = [*metadata.named(object_["metadata"])]
         if not found and old is None:
             name = object_["metadata"]["name"]
-            found += [invalid_value("metadata.name", name, fault) for fault in self.namer(name)]
+            found += [
+                invalid_value("metadata.name", name, error) for error in self.name_validator(name)
+            ]
         found += metadata.general(object_["metadata"])
         if old is not None:
             found += metadata.update(object_["metadata"], old["metadata"])
-        return [*found, *self.own_faults(object_, old, subresource)]
+        return [*found, *self.validate_fields(object_, old, subresource)]
 
-    def own_faults(
+    def validate_fields(
         self, object_: Json, old: Json | None, subresource: str
     ) -> Iterator[Cause] | Sequence[Cause]:
         """Yield the validation errors outside metadata."""

@@ -41,55 +41,55 @@ _VALUE_TEXT = (
 _ANNOTATION_BYTES = 256 * 1024
 
 
-def subdomain_faults(name: str) -> list[str]:
-    faults = ["must be no more than 253 characters"] if len(name) > 253 else []
-    return faults if re.fullmatch(_SUBDOMAIN, name) else [*faults, SUBDOMAIN_TEXT]
+def subdomain_errors(name: str) -> list[str]:
+    errors = ["must be no more than 253 characters"] if len(name) > 253 else []
+    return errors if re.fullmatch(_SUBDOMAIN, name) else [*errors, SUBDOMAIN_TEXT]
 
 
-def label_faults(name: str) -> list[str]:
-    faults = ["must be no more than 63 characters"] if len(name) > 63 else []
-    return faults if re.fullmatch(_LABEL, name) else [*faults, LABEL_TEXT]
+def label_errors(name: str) -> list[str]:
+    errors = ["must be no more than 63 characters"] if len(name) > 63 else []
+    return errors if re.fullmatch(_LABEL, name) else [*errors, LABEL_TEXT]
 
 
-def dns1035_faults(name: str) -> list[str]:
-    faults = ["must be no more than 63 characters"] if len(name) > 63 else []
-    return faults if re.fullmatch(r"[a-z]([-a-z0-9]*[a-z0-9])?", name) else [*faults, DNS1035_TEXT]
+def dns1035_errors(name: str) -> list[str]:
+    errors = ["must be no more than 63 characters"] if len(name) > 63 else []
+    return errors if re.fullmatch(r"[a-z]([-a-z0-9]*[a-z0-9])?", name) else [*errors, DNS1035_TEXT]
 
 
-def path_segment_faults(name: str) -> list[str]:
+def path_segment_errors(name: str) -> list[str]:
     """Validate a name that must be usable as a URL path segment."""
     if name in (".", ".."):
         return [f"may not be '{name}'"]
     return [f"may not contain '{piece}'" for piece in ("/", "%") if piece in name]
 
 
-def qualified_faults(name: str) -> list[str]:
+def qualified_errors(name: str) -> list[str]:
     """Validate a qualified name, such as a label key or a finalizer."""
     prefix, slash, local = name.rpartition("/")
-    faults = []
+    errors = []
     if slash:
         if not prefix:
-            faults.append("prefix part must be non-empty")
+            errors.append("prefix part must be non-empty")
         elif not re.fullmatch(_SUBDOMAIN, prefix):
-            faults.append(f"prefix part {SUBDOMAIN_TEXT}")
+            errors.append(f"prefix part {SUBDOMAIN_TEXT}")
     if not local:
-        faults.append("name part must be non-empty")
+        errors.append("name part must be non-empty")
     elif len(local) > 63:
-        faults.append("name part must be no more than 63 characters")
-    return faults if re.fullmatch(_QUALIFIED, local) else [*faults, _QUALIFIED_TEXT]
+        errors.append("name part must be no more than 63 characters")
+    return errors if re.fullmatch(_QUALIFIED, local) else [*errors, _QUALIFIED_TEXT]
 
 
-def label_value_faults(value: str) -> list[str]:
-    faults = ["must be no more than 63 characters"] if len(value) > 63 else []
-    return faults if re.fullmatch(_VALUE, value) else [*faults, _VALUE_TEXT]
+def label_value_errors(value: str) -> list[str]:
+    errors = ["must be no more than 63 characters"] if len(value) > 63 else []
+    return errors if re.fullmatch(_VALUE, value) else [*errors, _VALUE_TEXT]
 
 
 def labels(found: Json, field: str) -> Iterator[Cause]:
     for key, value in found.items():
-        for fault in qualified_faults(key):
-            yield invalid_value(field, key, fault)
-        for fault in label_value_faults(value):
-            yield invalid_value(field, value, fault)
+        for error in qualified_errors(key):
+            yield invalid_value(field, key, error)
+        for error in label_value_errors(value):
+            yield invalid_value(field, value, error)
 
 
 def general(metadata: Json) -> Iterator[Cause]:
@@ -97,14 +97,14 @@ def general(metadata: Json) -> Iterator[Cause]:
     yield from labels(metadata.get("labels", {}), "metadata.labels")
     annotations = metadata.get("annotations", {})
     for key in annotations:
-        for fault in qualified_faults(key.lower()):
-            yield invalid_value("metadata.annotations", key, fault)
+        for error in qualified_errors(key.lower()):
+            yield invalid_value("metadata.annotations", key, error)
     if sum(len(key) + len(value) for key, value in annotations.items()) > _ANNOTATION_BYTES:
         text = f"Too long: may not be more than {_ANNOTATION_BYTES} bytes"
         yield Cause("metadata.annotations", "FieldValueTooLong", text)
     for finalizer in metadata.get("finalizers", []):
-        for fault in qualified_faults(finalizer):
-            yield invalid_value("metadata.finalizers", finalizer, fault)
+        for error in qualified_errors(finalizer):
+            yield invalid_value("metadata.finalizers", finalizer, error)
     yield from _owners(metadata.get("ownerReferences", []))
 
 

@@ -17,7 +17,7 @@ from emulator.errors import (
     required,
 )
 from emulator.kinds.builtin import Builtin
-from emulator.kinds.kind import Admitting
+from emulator.kinds.kind import AdmissionContext
 
 _ACCOUNT_MOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 _TOLERATION_SECONDS = 300
@@ -30,9 +30,9 @@ _IMMUTABLE = (
 
 
 class Pods(Builtin):
-    def fill(self, object_: Json) -> None:
+    def set_defaults(self, object_: Json) -> None:
         """Apply the defaults that a Pod has and a template has not."""
-        super().fill(object_)
+        super().set_defaults(object_)
         spec = object_.setdefault("spec", {})
         spec.setdefault("enableServiceLinks", True)
         for condition in object_.get("status", {}).get("conditions", []):
@@ -43,7 +43,7 @@ class Pods(Builtin):
             for name, amount in resources.get("limits", {}).items():
                 resources.setdefault("requests", {}).setdefault(name, amount)
 
-    def admit(self, object_: Json, given: Admitting) -> None:
+    def admit(self, object_: Json, given: AdmissionContext) -> None:
         """Give the Pod account, token, priority and tolerations. Raises ApiError 403."""
         spec = object_["spec"]
         _account(self.resource, object_, given)
@@ -59,22 +59,22 @@ class Pods(Builtin):
         spec["priority"] = priority
         spec.setdefault("preemptionPolicy", "PreemptLowerPriority")
 
-    def begin(self, object_: Json) -> None:
-        super().begin(object_)
+    def prepare_for_create(self, object_: Json) -> None:
+        super().prepare_for_create(object_)
         object_["status"] = {"phase": "Pending", "qosClass": _quality(object_["spec"])}
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
         """Let a binding write node and condition; keep the node in every other update."""
         if subresource != "binding":
-            super().carry(object_, old, subresource)
+            super().prepare_for_update(object_, old, subresource)
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
         """Count changes of the spec; being bound to a node is none."""
         return {**object_["spec"], "nodeName": ""} != {**old["spec"], "nodeName": ""}
 
-    def carry_to_status(self, object_: Json, old: Json) -> None:
+    def prepare_for_status_update(self, object_: Json, old: Json) -> None:
         """Keep the spec, and the quality class that the server computed."""
-        super().carry_to_status(object_, old)
+        super().prepare_for_status_update(object_, old)
         quality = old.get("status", {}).get("qosClass")
         if quality:
             object_.setdefault("status", {}).setdefault("qosClass", quality)
@@ -87,11 +87,11 @@ class Pods(Builtin):
         own = int(object_["spec"].get("terminationGracePeriodSeconds", 30))
         return own if asked is None else max(asked, 0)
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         spec = object_["spec"]
         if old is None:
-            yield from spec_faults(spec, "spec")
-        elif not subresource and _sealed(spec) != _sealed(old["spec"]):
+            yield from spec_errors(spec, "spec")
+        elif not subresource and _immutable_part(spec) != _immutable_part(old["spec"]):
             yield refused_field("spec", _IMMUTABLE)
         elif not subresource and not _only_added(
             old["spec"].get("tolerations", []), spec.get("tolerations", [])
@@ -102,7 +102,7 @@ class Pods(Builtin):
             )
 
 
-def _account(resource: Resource, object_: Json, given: Admitting) -> None:
+def _account(resource: Resource, object_: Json, given: AdmissionContext) -> None:
     spec, metadata = object_["spec"], object_["metadata"]
     name = spec.get("serviceAccountName") or "default"
     spec["serviceAccountName"] = spec["serviceAccount"] = name
@@ -177,7 +177,7 @@ def _quality(spec: Json) -> str:
     return "Guaranteed" if full else "Burstable"
 
 
-def _sealed(spec: Json) -> Json:
+def _immutable_part(spec: Json) -> Json:
     """Return the immutable part of a spec."""
     free = {
         "activeDeadlineSeconds",
@@ -209,7 +209,7 @@ def _only_added(before: list[Json], after: list[Json]) -> bool:
     return all(one in now for one in bare(before))
 
 
-def spec_faults(spec: Json, field: str) -> Iterator[Cause]:
+def spec_errors(spec: Json, field: str) -> Iterator[Cause]:
     names: set[str] = set()
     volumes: set[str] = set()
     for index, volume in enumerate(spec.get("volumes", [])):
@@ -217,7 +217,7 @@ def spec_faults(spec: Json, field: str) -> Iterator[Cause]:
         if volume.get("name") in volumes:
             yield duplicate(f"{where}.name", volume["name"])
         volumes.add(volume.get("name", ""))
-        yield from _volume_faults(volume, where)
+        yield from _volume_errors(volume, where)
     if not spec.get("containers"):
         yield required(f"{field}.containers")
     for part in ("initContainers", "containers"):
@@ -231,13 +231,13 @@ def spec_faults(spec: Json, field: str) -> Iterator[Cause]:
             names.add(name)
             if not container.get("image"):
                 yield required(f"{where}.image")
-            yield from _mount_faults(container, where, volumes)
+            yield from _mount_errors(container, where, volumes)
     policies = ("Always", "OnFailure", "Never")
     if spec.get("restartPolicy") not in policies:
         yield not_supported(f"{field}.restartPolicy", spec.get("restartPolicy"), policies)
 
 
-def _mount_faults(container: Json, where: str, volumes: set[str]) -> Iterator[Cause]:
+def _mount_errors(container: Json, where: str, volumes: set[str]) -> Iterator[Cause]:
     paths: set[str] = set()
     for index, mount in enumerate(container.get("volumeMounts", [])):
         name, path = mount.get("name", ""), mount.get("mountPath", "")
@@ -252,7 +252,7 @@ def _mount_faults(container: Json, where: str, volumes: set[str]) -> Iterator[Ca
         paths.add(path)
 
 
-def _volume_faults(volume: Json, where: str) -> Iterator[Cause]:
+def _volume_errors(volume: Json, where: str) -> Iterator[Cause]:
     csi: Any = volume.get("csi")
     sources = [name for name in volume if name != "name"]
     if len(sources) > 1:

@@ -11,7 +11,7 @@ from emulator.cel.parser import CompileError, Expression, compile_expression
 from emulator.contracts import Json
 from emulator.errors import Cause, invalid_value
 
-_SAYS = {
+_PREFIXES = {
     "FieldValueInvalid": "Invalid value",
     "FieldValueForbidden": "Forbidden",
     "FieldValueRequired": "Required value",
@@ -52,10 +52,10 @@ class Rules:
     def broken(self, object_: Json, old: Json | None) -> Iterator[Cause]:
         """Yield a cause for every rule that an object breaks."""
         if self._root is not None:
-            yield from _judge(self._root, object_, old, "")
+            yield from _evaluate(self._root, object_, old, "")
 
 
-def compile_faults(schema: Json, field: str) -> Iterator[Cause]:
+def compile_errors(schema: Json, field: str) -> Iterator[Cause]:
     """Yield a cause for every rule of a schema that does not compile."""
     for index, declared in enumerate(schema.get("x-kubernetes-validations", ())):
         try:
@@ -72,10 +72,10 @@ def compile_faults(schema: Json, field: str) -> Iterator[Cause]:
             where = f"{field}.x-kubernetes-validations[{index}].rule"
             yield invalid_value(where, shown, f"compilation failed: {error}")
     for name, below in schema.get("properties", {}).items():
-        yield from compile_faults(below, f"{field}.properties[{name}]")
+        yield from compile_errors(below, f"{field}.properties[{name}]")
     for part in ("items", "additionalProperties"):
         if isinstance(below := schema.get(part), dict):
-            yield from compile_faults(below, f"{field}.{part}")
+            yield from compile_errors(below, f"{field}.{part}")
 
 
 def _rule(declared: Json, schema: Json) -> _Rule:
@@ -111,7 +111,7 @@ def _level(schema: Json) -> _Level | None:
     return _Level(rules, properties, item_level, tuple(keys), additional_level)
 
 
-def _judge(level: _Level, value: Any, old: Any, field: str) -> Iterator[Cause]:
+def _evaluate(level: _Level, value: Any, old: Any, field: str) -> Iterator[Cause]:
     for rule in level.rules:
         if rule.transition and old is None:
             continue
@@ -123,12 +123,12 @@ def _judge(level: _Level, value: Any, old: Any, field: str) -> Iterator[Cause]:
         for name, held in value.items():
             below = level.properties.get(name) or level.additional
             if below is not None:
-                yield from _judge(
+                yield from _evaluate(
                     below, held, before.get(name), f"{field}.{name}" if field else name
                 )
     elif isinstance(value, list) and level.items is not None:
         for index, element in enumerate(value):
-            yield from _judge(
+            yield from _evaluate(
                 level.items, element, _correlated(level, element, old), f"{field}[{index}]"
             )
 
@@ -157,4 +157,4 @@ def _verdict(rule: _Rule, value: Any, old: Any, field: str) -> Cause | None:
             message = str(rule.message_expression.eval(scope))
         except EvaluationError:
             message = rule.message
-    return Cause(where, rule.reason, f"{_SAYS.get(rule.reason, 'Invalid value')}: {message}")
+    return Cause(where, rule.reason, f"{_PREFIXES.get(rule.reason, 'Invalid value')}: {message}")

@@ -8,7 +8,7 @@ from emulator.contracts import Json
 from emulator.errors import Cause, duplicate, invalid_value, not_supported, required
 from emulator.kinds.builtin import Builtin
 
-_SEAL = "field is immutable"
+_IMMUTABLE = "field is immutable"
 
 
 class CsiDrivers(Builtin):
@@ -18,7 +18,7 @@ class CsiDrivers(Builtin):
         """Count the changes that kubelets must notice; there is no generation before the first."""
         return bool(object_["spec"] != old["spec"])
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         spec = object_["spec"]
         for mode in spec.get("volumeLifecycleModes", []):
             if mode not in ("Persistent", "Ephemeral"):
@@ -35,10 +35,10 @@ class CsiDrivers(Builtin):
         if old is None:
             return
         if spec.get("attachRequired") != old["spec"].get("attachRequired"):
-            yield invalid_value("spec.attachedRequired", spec.get("attachRequired"), _SEAL)
+            yield invalid_value("spec.attachedRequired", spec.get("attachRequired"), _IMMUTABLE)
         if spec.get("volumeLifecycleModes") != old["spec"].get("volumeLifecycleModes"):
             yield invalid_value(
-                "spec.volumeLifecycleModes", spec.get("volumeLifecycleModes"), _SEAL
+                "spec.volumeLifecycleModes", spec.get("volumeLifecycleModes"), _IMMUTABLE
             )
 
     def warnings(self, object_: Json) -> list[str]:
@@ -55,22 +55,22 @@ class CsiDrivers(Builtin):
 class CsiNodes(Builtin):
     """CSINodes, whose driver entries can be added and removed but not changed."""
 
-    def fill(self, object_: Json) -> None:
-        super().fill(object_)
+    def set_defaults(self, object_: Json) -> None:
+        super().set_defaults(object_)
         spec = object_.setdefault("spec", {})
         spec["drivers"] = spec.get("drivers") or []
 
-    def begin(self, object_: Json) -> None:
+    def prepare_for_create(self, object_: Json) -> None:
         """Write no drivers as null, as the server does."""
-        super().begin(object_)
+        super().prepare_for_create(object_)
         object_["spec"]["drivers"] = object_["spec"]["drivers"] or None
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
         """Write no drivers as null, as the server does."""
-        super().carry(object_, old, subresource)
+        super().prepare_for_update(object_, old, subresource)
         object_["spec"]["drivers"] = object_["spec"]["drivers"] or None
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         names: set[str] = set()
         before = (
             {driver["name"]: driver for driver in old["spec"].get("drivers") or ()}
@@ -88,7 +88,7 @@ class CsiNodes(Builtin):
             names.add(driver.get("name", ""))
             stored = before.get(driver.get("name", ""))
             if stored is not None and _identity(stored) != _identity(driver):
-                yield invalid_value("spec.drivers", _go_form(driver), _SEAL)
+                yield invalid_value("spec.drivers", _go_form(driver), _IMMUTABLE)
 
 
 def _identity(driver: Json) -> tuple[object, ...]:
@@ -105,7 +105,7 @@ def _go_form(driver: Json) -> Json:
 
 
 class Leases(Builtin):
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         spec = object_.get("spec", {})
         if spec.get("leaseDurationSeconds", 1) <= 0:
             yield invalid_value(

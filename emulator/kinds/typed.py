@@ -69,34 +69,34 @@ def decode(class_name: str, value: Json) -> tuple[Json, list[str]]:
     Raises:
         UndecodableError: a value has a type that its field cannot take.
     """
-    complaints: list[str] = []
-    return _object(class_name, value, "", complaints), complaints
+    field_errors: list[str] = []
+    return _object(class_name, value, "", field_errors), field_errors
 
 
-def _object(class_name: str, value: Json, path: str, complaints: list[str]) -> Json:
+def _object(class_name: str, value: Json, path: str, field_errors: list[str]) -> Json:
     types, needed = fields(class_name), required(class_name)
     cleaned: Json = {}
     for name, given in value.items():
         where = f"{path}.{name}" if path else name
         type_ = types.get(name)
         if type_ is None:
-            complaints.append(f'unknown field "{where}"')
+            field_errors.append(f'unknown field "{where}"')
             continue
         if given is None:
             continue
-        result = _value(type_, given, (class_name, where), complaints)
-        if name in needed or not _vanishes(class_name, type_, result):
+        result = _value(type_, given, (class_name, where), field_errors)
+        if name in needed or not _is_omitted(class_name, type_, result):
             cleaned[name] = result
     return cleaned
 
 
-def _vanishes(class_name: str, type_: str, value: Any) -> bool:
+def _is_omitted(class_name: str, type_: str, value: Any) -> bool:
     if type_.startswith(("list:", "map:")):
         return not value
     return value == "" and (class_name == "V1ObjectMeta" or type_ in ("time", "micro"))
 
 
-def _value(type_: str, value: Any, at: tuple[str, str], complaints: list[str]) -> Any:
+def _value(type_: str, value: Any, at: tuple[str, str], field_errors: list[str]) -> Any:
     """Return a checked value; `at` is the class that holds the field, and its path."""
     family, _, element = type_.partition(":")
     match family:
@@ -104,7 +104,7 @@ def _value(type_: str, value: Any, at: tuple[str, str], complaints: list[str]) -
             if not isinstance(value, list):
                 raise _mismatch(value, at, f"[]{_go(element)}")
             return [
-                _value(element, one, (at[0], f"{at[1]}[{index}]"), complaints)
+                _value(element, one, (at[0], f"{at[1]}[{index}]"), field_errors)
                 for index, one in enumerate(value)
             ]
         case "map":
@@ -115,7 +115,7 @@ def _value(type_: str, value: Any, at: tuple[str, str], complaints: list[str]) -
                     element,
                     one,
                     (at[0], f"{at[1]}.{key}" if element[0].isupper() else at[1]),
-                    complaints,
+                    field_errors,
                 )
                 for key, one in value.items()
             }
@@ -128,7 +128,7 @@ def _value(type_: str, value: Any, at: tuple[str, str], complaints: list[str]) -
         case _:
             if not isinstance(value, dict):
                 raise _mismatch(value, at, _go(type_))
-            return _object(type_, value, at[1], complaints)
+            return _object(type_, value, at[1], field_errors)
 
 
 def _scalar(family: str, value: Any, at: tuple[str, str]) -> Any:

@@ -47,63 +47,65 @@ class Kubelet:
     """One run of a node's kubelet."""
 
     def __init__(
-        self, client: Client, clock: Clock, facts: NodeDescription, machine: Machine
+        self, client: Client, clock: Clock, description: NodeDescription, machine: Machine
     ) -> None:
         self._client = client
         self._clock = clock
-        self._facts = facts
+        self._description = description
         self._machine = machine
-        self._line = PluginCalls(clock, machine.deadlines)
-        self._objects = NodeObjects(client, facts, clock)
+        self._calls = PluginCalls(clock, machine.deadlines)
+        self._objects = NodeObjects(client, description, clock)
         registry = machine.kubelet_dir / "plugins_registry"
         registry.mkdir(parents=True, exist_ok=True)
         (machine.kubelet_dir / "plugins").mkdir(exist_ok=True)
         (machine.kubelet_dir / "pods").mkdir(exist_ok=True)
-        self._plugins = Plugins(registry, self._line, self._objects, clock)
+        self._plugins = Plugins(registry, self._calls, self._objects, clock)
         self._publisher = Publisher(
-            client, lambda: self._plugins.drivers, machine.mounts, facts.name
+            client, lambda: self._plugins.drivers, machine.mounts, description.name
         )
         self._condition = threading.Condition()
         self._stopped = False
         self._workers: dict[str, PodWorker] = {}
         self._orphans: dict[str, PodVolumes] = {}
-        self._around = PodContext(
+        self._context = PodContext(
             client=client,
             clock=clock,
-            recorder=Recorder(client, clock, "kubelet", facts.name),
+            recorder=Recorder(client, clock, "kubelet", description.name),
             runtime=machine.runtime,
-            address=facts.address,
+            address=description.address,
             minor=machine.minor,
         )
         self._follower = Follower(
             client,
             ("v1", "Pod"),
             self._seen,
-            fields=f"spec.nodeName={facts.name}",
-            name=f"pods:{facts.name}",
+            fields=f"spec.nodeName={description.name}",
+            name=f"pods:{description.name}",
         )
-        self._heart = threading.Thread(target=self._beat, name=f"lease:{facts.name}", daemon=True)
+        self._heartbeat = threading.Thread(
+            target=self._beat, name=f"lease:{description.name}", daemon=True
+        )
 
     def start(self) -> None:
         """Register the node and its plugins, recover existing volumes and watch Pods."""
         self._objects.register()
         self._plugins.start()
-        self._heart.start()
-        self._follower.start(self._take_over)
+        self._heartbeat.start()
+        self._follower.start(self._recover)
 
     def stop(self) -> None:
         """Stop at once, leaving containers and mounts in place."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()
-        self._line.close()
+        self._calls.close()
         self._plugins.stop()
         self._follower.stop()
         for worker in list(self._workers.values()):
             worker.stop()
         for volumes in self._orphans.values():
             volumes.stop()
-        self._heart.join()
+        self._heartbeat.join()
 
     @property
     def drivers(self) -> frozenset[str]:
@@ -112,14 +114,14 @@ class Kubelet:
     def flicker(self) -> None:
         self._plugins.flicker()
 
-    def _take_over(self, pods: Mapping[str, Json]) -> None:
+    def _recover(self, pods: Mapping[str, Json]) -> None:
         """Wait for the plugins and tear down orphaned volumes, before any Pod is handled."""
-        self._plugins.wait_for_first_look()
+        self._plugins.wait_for_first_scan()
         for place in volumes_on_disk(self._machine.kubelet_dir):
             uid = place.pod_uid
             if uid not in pods and uid not in self._orphans:
                 self._orphans[uid] = self._pod_volumes(uid)
-                self._orphans[uid].clear_away()
+                self._orphans[uid].clean_up_orphan()
 
     def _seen(self, kind: str, pod: Json) -> None:
         """Pass an event to the Pod's worker, starting one for a new Pod."""
@@ -130,7 +132,7 @@ class Kubelet:
                 return
             if worker is None:
                 self._give_address(uid)
-                worker = PodWorker(self._around, pod, self._pod_volumes(uid), self._forget)
+                worker = PodWorker(self._context, pod, self._pod_volumes(uid), self._forget)
                 self._workers[uid] = worker
                 worker.start()
         if kind == "DELETED":
@@ -158,7 +160,7 @@ class Kubelet:
         taken = set(self._machine.runtime.addresses.values())
         network = self._machine.pod_network
         free = (f"{network}.{number}" for number in range(2, 255))
-        address = next((a for a in free if a not in taken), self._facts.address)
+        address = next((a for a in free if a not in taken), self._description.address)
         self._machine.runtime.addresses.setdefault(uid, address)
 
     def _beat(self) -> None:
@@ -179,4 +181,4 @@ class Kubelet:
                     self._objects.heartbeat()
             except ApiError as error:
                 # A deleted node stays deleted until kubelet starts again, as in a real cluster.
-                _log.info("node not reported node=%s error=%s", self._facts.name, error)
+                _log.info("node not reported node=%s error=%s", self._description.name, error)

@@ -20,7 +20,7 @@ from emulator.clock import wait_until
 from emulator.contracts import Clock
 from emulator.k8s_wire import plugins_pb2
 from emulator.plugin_calls import CSI_NODE, REGISTRATION, method
-from emulator.stillness import step_aside
+from emulator.stillness import yield_cpu
 
 CALL_SECONDS = 120.0
 _UNCERTAIN_CODES = {"Canceled", "DeadlineExceeded", "Unavailable", "ResourceExhausted", "Aborted"}
@@ -42,7 +42,7 @@ class CallError(Exception):
         return self.code not in _UNCERTAIN_CODES
 
 
-class HungUp(Exception):
+class CallCancelled(Exception):
     """kubelet was stopped during a call."""
 
 
@@ -83,7 +83,7 @@ class PluginCalls:
             self._changed.notify_all()
 
     def call(self, plugin: Path, path: str, request: Any, seconds: float) -> Any:
-        """Call a method such as /csi.v1.Node/NodeGetInfo. Raises CallError or HungUp."""
+        """Call a method such as /csi.v1.Node/NodeGetInfo. Raises CallError or CallCancelled."""
         seconds = self._deadlines.of(path.rpartition("/")[2], seconds)
         with grpc.insecure_channel(f"unix:{plugin}", options=_OPTIONS) as channel:
             future = method(channel, path).future(request, timeout=seconds)
@@ -92,7 +92,7 @@ class PluginCalls:
             try:
                 return future.result()
             except grpc.RpcError as error:
-                raise _in_kubelets_words(error, plugin) from None
+                raise _to_call_error(error, plugin) from None
 
     def _wake(self, _: grpc.Future) -> None:
         with self._changed:
@@ -101,10 +101,10 @@ class PluginCalls:
     def _await(self, future: grpc.Future, seconds: float) -> None:
         with self._changed:
             wait_until(self._clock, self._changed, lambda: self._closed or future.done(), seconds)
-            hung_up = self._closed
-        if hung_up:
+            cancelled = self._closed
+        if cancelled:
             future.cancel()
-            raise HungUp
+            raise CallCancelled
         if not future.done():
             future.cancel()
             raise CallError("DeadlineExceeded", "context deadline exceeded")
@@ -113,10 +113,10 @@ class PluginCalls:
 class Driver:
     """The CSI driver behind one socket."""
 
-    def __init__(self, line: PluginCalls, name: str, path: Path) -> None:
+    def __init__(self, calls: PluginCalls, name: str, path: Path) -> None:
         self.name = name
         self.socket = path
-        self._line = line
+        self._calls = calls
 
     def node_info(self) -> Any:
         return self._call("NodeGetInfo", plugins_pb2.Empty())
@@ -136,15 +136,15 @@ class Driver:
         )
 
     def _call(self, name: str, request: Any) -> Any:
-        return self._line.call(self.socket, CSI_NODE + name, request, CALL_SECONDS)
+        return self._calls.call(self.socket, CSI_NODE + name, request, CALL_SECONDS)
 
 
 class RegistrationClient:
     """The registration service behind one socket in plugins_registry."""
 
-    def __init__(self, line: PluginCalls, path: Path) -> None:
+    def __init__(self, calls: PluginCalls, path: Path) -> None:
         self.socket = path
-        self._line = line
+        self._calls = calls
 
     def info(self) -> Any:
         _await_listener(self.socket)
@@ -156,7 +156,7 @@ class RegistrationClient:
         self._call("NotifyRegistrationStatus", status, 5.0)
 
     def _call(self, name: str, request: Any, seconds: float) -> Any:
-        return self._line.call(self.socket, REGISTRATION + name, request, seconds)
+        return self._calls.call(self.socket, REGISTRATION + name, request, seconds)
 
 
 def _await_listener(path: Path) -> None:
@@ -166,14 +166,14 @@ def _await_listener(path: Path) -> None:
             try:
                 probe.connect(os.fspath(path))
             except ConnectionRefusedError:
-                step_aside()
+                yield_cpu()
             except OSError:
                 return
             else:
                 return
 
 
-def _in_kubelets_words(error: grpc.RpcError, path: Path) -> CallError:
+def _to_call_error(error: grpc.RpcError, path: Path) -> CallError:
     """Reword a gRPC error as Go's library would."""
     code = "".join(word.capitalize() for word in error.code().name.split("_"))
     description = error.details() or ""

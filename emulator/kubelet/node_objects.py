@@ -52,14 +52,14 @@ class NodeDescription:
 class NodeObjects:
     """The API objects of one node, written as its kubelet."""
 
-    def __init__(self, client: Client, facts: NodeDescription, clock: Clock) -> None:
+    def __init__(self, client: Client, description: NodeDescription, clock: Clock) -> None:
         self._client = client
-        self._facts = facts
+        self._description = description
         self._clock = clock
 
     @property
     def name(self) -> str:
-        return self._facts.name
+        return self._description.name
 
     def register(self) -> str:
         """Make the Node and CSINode if they are not there, report ready; return the Node's uid."""
@@ -193,7 +193,7 @@ class NodeObjects:
             for c in before
             if (c["type"], c["status"]) in _STATES
         }
-        resources = dict(self._facts.allocatable)
+        resources = dict(self._description.allocatable)
         return {
             "capacity": resources,
             "allocatable": resources,
@@ -209,14 +209,14 @@ class NodeObjects:
                 for kind, status, reason, message in _HEALTHY
             ],
             "addresses": [
-                {"type": "InternalIP", "address": self._facts.address},
+                {"type": "InternalIP", "address": self._description.address},
                 {"type": "Hostname", "address": self.name},
             ],
-            "daemonEndpoints": {"kubeletEndpoint": {"Port": self._facts.kubelet_port}},
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": self._description.kubelet_port}},
             "nodeInfo": {
                  "operatingSystem": "linux", "architecture": "amd64",
                 "osImage": "gpustack-delivery emulator", "containerRuntimeVersion": "emulated://1.0.0",
-                "kubeletVersion": self._facts.version,
+                "kubeletVersion": self._description.version,
             },
         }  # fmt: skip
 

@@ -11,7 +11,7 @@ from emulator.timestamps import time
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class ContainerTimes:
     """When a Pod's containers started and finished."""
 
     started: float | None = None
@@ -23,7 +23,7 @@ class Ran:
 
 
 @dataclass(frozen=True, slots=True)
-class Circumstances:
+class StatusContext:
     """The inputs of a status besides the Pod and its containers."""
 
     address: str  # of the node
@@ -32,46 +32,48 @@ class Circumstances:
     volumes_ready: bool = False
 
 
-def status(pod: Json, ran: Ran, context: Circumstances, now: float) -> Json:
+def status(pod: Json, times: ContainerTimes, context: StatusContext, now: float) -> Json:
     """Return a Pod's status."""
     before = pod.get("status", {})
-    phase = _phase(ran)
+    phase = _phase(times)
     observed = _observed(pod, context)
     address = context.address if pod["spec"].get("hostNetwork") else context.pod_address
     result: Json = {
         **observed,
         "phase": phase,
-        "conditions": _conditions(pod, ran, context, now),
+        "conditions": _conditions(pod, times, context, now),
         "hostIP": context.address,
         "hostIPs": [{"ip": context.address}],
         "startTime": before.get("startTime") or time(now),
-        "containerStatuses": [_container(pod, c, ran, context) for c in pod["spec"]["containers"]],
+        "containerStatuses": [
+            _container(pod, c, times, context) for c in pod["spec"]["containers"]
+        ],
         "qosClass": before.get("qosClass", "BestEffort"),
     }
-    if ran.started is not None or pod["spec"].get("hostNetwork"):
+    if times.started is not None or pod["spec"].get("hostNetwork"):
         result |= {"podIP": address, "podIPs": [{"ip": address}]}
     return result
 
 
-def _phase(ran: Ran) -> str:
-    if ran.finished is not None:
+def _phase(times: ContainerTimes) -> str:
+    if times.finished is not None:
         return "Succeeded"
-    return "Pending" if ran.started is None else "Running"
+    return "Pending" if times.started is None else "Running"
 
 
-def _observed(pod: Json, context: Circumstances) -> Json:
+def _observed(pod: Json, context: StatusContext) -> Json:
     """Return the generation that a status is about, from Kubernetes 1.34 on."""
     generation = pod["metadata"].get("generation")
     return {"observedGeneration": generation} if context.minor >= 34 and generation else {}
 
 
-def _conditions(pod: Json, ran: Ran, context: Circumstances, now: float) -> list[Json]:
-    ended = ran.finished is not None
-    sandbox = not ended and (ran.running or context.volumes_ready)
-    ready: Json = {"status": "True" if ran.running else "False"}
+def _conditions(pod: Json, times: ContainerTimes, context: StatusContext, now: float) -> list[Json]:
+    ended = times.finished is not None
+    sandbox = not ended and (times.running or context.volumes_ready)
+    ready: Json = {"status": "True" if times.running else "False"}
     if ended:
         ready["reason"] = "PodCompleted"
-    elif not ran.running:
+    elif not times.running:
         names = " ".join(container["name"] for container in pod["spec"]["containers"])
         ready["reason"] = "ContainersNotReady"
         ready["message"] = f"containers with unready status: [{names}]"
@@ -89,7 +91,7 @@ def _conditions(pod: Json, ran: Ran, context: Circumstances, now: float) -> list
     return [_condition(pod, kind, content, context, now) for kind, content in wanted.items()] + kept
 
 
-def _condition(pod: Json, kind: str, content: Json, context: Circumstances, now: float) -> Json:
+def _condition(pod: Json, kind: str, content: Json, context: StatusContext, now: float) -> Json:
     before: Sequence[Json] = pod.get("status", {}).get("conditions") or ()
     same = next((c for c in before if c["type"] == kind and c["status"] == content["status"]), None)
     since = same["lastTransitionTime"] if same and same.get("lastTransitionTime") else time(now)
@@ -102,18 +104,18 @@ def _condition(pod: Json, kind: str, content: Json, context: Circumstances, now:
     }
 
 
-def _container(pod: Json, container: Json, ran: Ran, context: Circumstances) -> Json:
+def _container(pod: Json, container: Json, times: ContainerTimes, context: StatusContext) -> Json:
     result: Json = {
         "name": container["name"],
-        "state": _state(pod, container, ran),
+        "state": _state(pod, container, times),
         "lastState": {},
-        "ready": ran.running,
+        "ready": times.running,
         "restartCount": 0,
         "image": container["image"],
         "imageID": "",
-        "started": ran.running,
+        "started": times.running,
     }
-    if ran.started is not None:
+    if times.started is not None:
         result["imageID"] = "sha256:" + hashlib.sha256(container["image"].encode()).hexdigest()
         result["containerID"] = _container_id(pod, container)
     if context.minor >= 31 and container.get("volumeMounts"):
@@ -121,17 +123,17 @@ def _container(pod: Json, container: Json, ran: Ran, context: Circumstances) -> 
     return result
 
 
-def _state(pod: Json, container: Json, ran: Ran) -> Json:
-    if ran.started is None:
+def _state(pod: Json, container: Json, times: ContainerTimes) -> Json:
+    if times.started is None:
         return {"waiting": {"reason": "ContainerCreating"}}
-    if ran.finished is None:
-        return {"running": {"startedAt": time(ran.started)}}
+    if times.finished is None:
+        return {"running": {"startedAt": time(times.started)}}
     return {
         "terminated": {
             "exitCode": 0,
             "reason": "Completed",
-            "startedAt": time(ran.started),
-            "finishedAt": time(ran.finished),
+            "startedAt": time(times.started),
+            "finishedAt": time(times.finished),
             "containerID": _container_id(pod, container),
         }
     }

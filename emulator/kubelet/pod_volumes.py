@@ -1,6 +1,6 @@
 """The volumes of one Pod.
 
-CSI volumes are published by their drivers. The types in `_ALWAYS_THERE` are ready at once, since no
+CSI volumes are published by their drivers. The types in `_ALWAYS_READY` are ready at once, since no
 container reads them; any other type fails with an event. Unmounted volumes are skipped.
 """
 
@@ -15,7 +15,7 @@ from emulator.contracts import Clock, Json
 from emulator.kubelet.publishing import Publisher, VolumePath
 from emulator.kubelet.volumes import Volume, VolumeState
 
-_ALWAYS_THERE = {"configMap", "downwardAPI", "emptyDir", "hostPath", "projected", "secret"}
+_ALWAYS_READY = {"configMap", "downwardAPI", "emptyDir", "hostPath", "projected", "secret"}
 
 
 class PodVolumes:
@@ -55,7 +55,7 @@ class PodVolumes:
         used = {m["name"] for c in containers for m in c.get("volumeMounts") or ()}
         for volume in spec.get("volumes") or ():
             name = volume["name"]
-            if name in used and not _ALWAYS_THERE & volume.keys():
+            if name in used and not _ALWAYS_READY & volume.keys():
                 found = self._volumes.get(name) or self._volume(name, VolumeState.ABSENT)
                 found.want(pod, volume, partial(failed, name))
 
@@ -63,7 +63,7 @@ class PodVolumes:
         for volume in self._volumes.values():
             volume.release()
 
-    def clear_away(self) -> None:
+    def clean_up_orphan(self) -> None:
         """Tear down an orphaned Pod's volumes, then remove its folder."""
         self.changed = lambda: self.remove_folder() if self.absent else None
         self.release()
@@ -77,11 +77,11 @@ class PodVolumes:
         """Remove the Pod's folder; there is no volume in it any more."""
         shutil.rmtree(self._kubelet_dir / "pods" / self._uid, ignore_errors=True)
 
-    def _tell_change(self) -> None:
+    def _notify(self) -> None:
         self.changed()
 
     def _volume(self, name: str, state: VolumeState) -> Volume:
         place = VolumePath(self._kubelet_dir, self._uid, name)
-        volume = Volume(self._publisher, place, self._clock, self._tell_change, state=state)
+        volume = Volume(self._publisher, place, self._clock, self._notify, state=state)
         self._volumes[name] = volume
         return volume

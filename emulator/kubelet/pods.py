@@ -18,7 +18,7 @@ from emulator.contracts import Clock, DeleteOptions, Json
 from emulator.errors import ApiError, failure
 from emulator.events import Recorder
 from emulator.kubelet import pod_status
-from emulator.kubelet.pod_status import Circumstances, Ran
+from emulator.kubelet.pod_status import ContainerTimes, StatusContext
 from emulator.kubelet.pod_volumes import PodVolumes
 
 _log = logging.getLogger(__name__)
@@ -34,7 +34,7 @@ class _Stopped(Exception):
 class Runtime:
     """The container runtime's state, by Pod uid. It survives a kubelet restart."""
 
-    ran: dict[str, Ran] = field(default_factory=dict)
+    times: dict[str, ContainerTimes] = field(default_factory=dict)
     addresses: dict[str, str] = field(default_factory=dict)
 
 
@@ -104,7 +104,7 @@ class PodWorker:
 
     def _run(self) -> None:
         try:
-            while not self._lived():
+            while not self._try_sync():
                 self._until(lambda: False, _RETRY_SECONDS)
         except _Stopped:
             return
@@ -112,37 +112,37 @@ class PodWorker:
             self._done = True
         self._ended(self.uid)
 
-    def _lived(self) -> bool:
+    def _try_sync(self) -> bool:
         """Sync the Pod from its current state; return False after an API error."""
         try:
-            self._live()
+            self._sync()
         except ApiError as error:
             _log.warning("pod held up uid=%s error=%s", self.uid, error)
             return False
         return True
 
-    def _live(self) -> None:
-        if not predicates.finished(self._first) and self._ran.finished is None:
+    def _sync(self) -> None:
+        if not predicates.finished(self._first) and self._times.finished is None:
             self._volumes.publish(self._first, self._report_failed_mount)
             self._write_status()
-            if not self._ran.started:
-                self._until(lambda: self._leaving or self._volumes.published)
-            if not self._leaving:
+            if not self._times.started:
+                self._until(lambda: self._terminating or self._volumes.published)
+            if not self._terminating:
                 self._run_containers()
             self._stop_containers()
         self._volumes.release()
         self._until(lambda: self._volumes.absent)
-        self._until(lambda: self._leaving)
+        self._until(lambda: self._terminating)
         self._volumes.remove_folder()
         self._delete_object()
-        self._context.runtime.ran.pop(self.uid, None)
+        self._context.runtime.times.pop(self.uid, None)
 
     @property
-    def _ran(self) -> Ran:
-        return self._context.runtime.ran.get(self.uid, Ran())
+    def _times(self) -> ContainerTimes:
+        return self._context.runtime.times.get(self.uid, ContainerTimes())
 
     @property
-    def _leaving(self) -> bool:
+    def _terminating(self) -> bool:
         return self._gone or "deletionTimestamp" in self._pod["metadata"]
 
     def _until(self, predicate: Callable[[], bool], seconds: float | None = None) -> None:
@@ -154,20 +154,20 @@ class PodWorker:
 
     def _run_containers(self) -> None:
         """Start the containers and wait until they finish or the Pod is deleted."""
-        if not self._ran.started:
+        if not self._times.started:
             self._write_status()  # the sandbox is ready
             for container in self._pod["spec"]["containers"]:
-                self._tell_start(container)
-            self._context.runtime.ran[self.uid] = Ran(started=self._clock.now())
+                self._record_start(container)
+            self._context.runtime.times[self.uid] = ContainerTimes(started=self._clock.now())
             self._write_status()
         if self._pod["spec"].get("restartPolicy", "Always") == "Always":
-            self._until(lambda: self._leaving)
-        elif not self._leaving:
+            self._until(lambda: self._terminating)
+        elif not self._terminating:
             self._finish()
 
     def _stop_containers(self) -> None:
         """Stop the running containers of a deleted Pod."""
-        if self._ran.running:
+        if self._times.running:
             self._write_status()  # the deletion has been seen
             for container in self._pod["spec"]["containers"]:
                 text = f"Stopping container {container['name']}"
@@ -176,20 +176,20 @@ class PodWorker:
 
     def _finish(self) -> None:
         now = self._clock.now()
-        self._context.runtime.ran[self.uid] = replace(self._ran, finished=now)
+        self._context.runtime.times[self.uid] = replace(self._times, finished=now)
         self._write_status()
 
-    def _tell_start(self, container: Json) -> None:
+    def _record_start(self, container: Json) -> None:
         """Record the Pulled, Created and Started events."""
-        new_words = self._context.minor >= 35
+        new_wording = self._context.minor >= 35
         image, name = container["image"], container["name"]
         pulled = f'Container image "{image}" already present on machine'
-        told = {
-            "Pulled": pulled + (" and can be accessed by the pod" if new_words else ""),
-            "Created": "Container created" if new_words else f"Created container {name}",
-            "Started": "Container started" if new_words else f"Started container {name}",
+        messages = {
+            "Pulled": pulled + (" and can be accessed by the pod" if new_wording else ""),
+            "Created": "Container created" if new_wording else f"Created container {name}",
+            "Started": "Container started" if new_wording else f"Started container {name}",
         }
-        for reason, message in told.items():
+        for reason, message in messages.items():
             self._context.recorder.normal(self._first, reason, message, _path(container))
 
     def _report_failed_mount(self, volume: str, message: str) -> None:
@@ -198,7 +198,7 @@ class PodWorker:
 
     def _write_status(self) -> None:
         address = self._context.runtime.addresses.get(self.uid, self._context.address)
-        context = Circumstances(
+        context = StatusContext(
             self._context.address, address, self._context.minor, self._volumes.published
         )
         metadata = self._first["metadata"]
@@ -206,7 +206,7 @@ class PodWorker:
         def change(pod: Json) -> None:
             if self._gone or pod["metadata"]["uid"] != self.uid:
                 raise failure(404, "NotFound", "another Pod has the name")
-            pod["status"] = pod_status.status(pod, self._ran, context, self._clock.now())
+            pod["status"] = pod_status.status(pod, self._times, context, self._clock.now())
 
         try:
             self._context.client.modify(

@@ -37,7 +37,7 @@ class StateAfterFailure(Enum):
     UNCERTAIN = "uncertain"
 
 
-class VolumeFailure(Exception):
+class VolumeError(Exception):
     """A volume was not set up or taken down; the text goes into the Pod's event."""
 
     def __init__(
@@ -105,10 +105,10 @@ class Publisher:
         self._node_name = node_name
 
     def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
-        """Call NodePublishVolume; `mounted` marks a republish. Raises VolumeFailure."""
+        """Call NodePublishVolume; `mounted` marks a republish. Raises VolumeError."""
         if "csi" not in volume:
             kind = next(key for key in volume if key != "name")
-            raise VolumeFailure(f"the emulator has no {kind} volumes: use csi, secret or configMap")
+            raise VolumeError(f"the emulator has no {kind} volumes: use csi, secret or configMap")
         source = volume["csi"]
         driver = self._driver(source["driver"], "mounter.SetUpAt")
         spec = self._ephemeral_spec(source["driver"])
@@ -121,32 +121,32 @@ class Publisher:
             self._save(place, driver.name)
         except OSError as error:
             text = f"mounter.SetUpAt failed to create dir {place.folder}: {error.strerror}"
-            raise VolumeFailure(f"kubernetes.io/csi: {text}") from error
+            raise VolumeError(f"kubernetes.io/csi: {text}") from error
         try:
             driver.publish(request)
         except CallError as error:
             if not error.final:
-                raise VolumeFailure(str(error), StateAfterFailure.UNCERTAIN) from error
+                raise VolumeError(str(error), StateAfterFailure.UNCERTAIN) from error
             if not mounted and self._mounts.seen_at(place.target) is None:
                 with suppress(OSError):  # what the driver left there does not hide its error
                     place.remove()
-            raise VolumeFailure(str(error), StateAfterFailure.NOTHING) from error
+            raise VolumeError(str(error), StateAfterFailure.NOTHING) from error
 
     def tear_down(self, place: VolumePath) -> None:
         """Call NodeUnpublishVolume and remove the volume's folder.
 
         Raises:
-            VolumeFailure: the volume is still there, perhaps mounted.
+            VolumeError: the volume is still there, perhaps mounted.
         """
         try:
             data = json.loads(place.data.read_bytes())
             driver = self._driver(data["driverName"], "Unmounter.TearDownAt")
             driver.unpublish(data["volumeHandle"], place.target)
             if self._mounts.seen_at(place.target) is not None:
-                raise VolumeFailure(f"{place.target} is still mounted after NodeUnpublishVolume")
+                raise VolumeError(f"{place.target} is still mounted after NodeUnpublishVolume")
             place.remove()
         except (CallError, OSError, ValueError, KeyError) as error:
-            raise VolumeFailure(
+            raise VolumeError(
                 f"UnmountVolume.TearDown failed for volume {place.volume!r}: {error}"
             ) from error
 
@@ -161,7 +161,7 @@ class Publisher:
     def _driver(self, name: str, where: str) -> Driver:
         driver = self._drivers().get(name)
         if driver is None:
-            raise VolumeFailure(
+            raise VolumeError(
                 f"kubernetes.io/csi: {where} failed to get CSI client: driver name {name} "
                 "not found in the list of registered CSI drivers"
             )
@@ -173,7 +173,7 @@ class Publisher:
             spec: Json = self._client.get("storage.k8s.io/v1", "CSIDriver", name)["spec"]
         except ApiError as error:
             if error.code != 404:
-                raise VolumeFailure(str(error)) from error
+                raise VolumeError(str(error)) from error
             modes = None
         else:
             modes = spec.get("volumeLifecycleModes") or ["Persistent"]
@@ -181,7 +181,7 @@ class Publisher:
                 return spec
         listed = " ".join(f'"{mode}"' for mode in modes or ())
         why = "no CSIDriver object" if modes is None else f"only supports [{listed}]"
-        raise VolumeFailure(
+        raise VolumeError(
             "kubernetes.io/csi: mounter.SetupAt failed to check volume lifecycle mode: "
             f'volume mode "Ephemeral" not supported by driver {name} ({why})'
         )
@@ -195,7 +195,7 @@ class Publisher:
             data = self._client.get("v1", "Secret", name, namespace=namespace).get("data") or {}
             return {key: base64.b64decode(value).decode() for key, value in data.items()}
         except (ApiError, ValueError) as error:
-            raise VolumeFailure(
+            raise VolumeError(
                 f"fetching NodePublishSecretRef {namespace}/{name} failed: kubernetes.io/csi: "
                 f"failed to find the secret {name} in the namespace {namespace} with error: {error}"
             ) from error
@@ -222,7 +222,7 @@ class Publisher:
             takes_group = driver.takes_group()
             driver.takes_group()  # does it tell single-node writers apart? moot for these volumes
         except CallError as error:
-            raise VolumeFailure(
+            raise VolumeError(
                 "kubernetes.io/csi: mounter.SetUpAt failed to determine if the node service has "
                 f"VOLUME_MOUNT_GROUP capability: {error}"
             ) from error
@@ -230,7 +230,7 @@ class Publisher:
         if group is not None and takes_group:
             mount.volume_mount_group = str(group)
         elif group is not None and spec.get("fsGroupPolicy") == "File" and not request.readonly:
-            raise VolumeFailure(
+            raise VolumeError(
                 "the emulator does not change the owner of a volume: set fsGroupPolicy None on "
                 f"CSIDriver {driver.name}, or take fsGroup out of the Pod"
             )
@@ -267,7 +267,7 @@ class Publisher:
             target = Target(accounts, metadata["namespace"], account, "token")
             answer = self._client.post(target, body)
         except ApiError as error:
-            raise VolumeFailure(
+            raise VolumeError(
                 "kubernetes.io/csi: mounter.SetUpAt failed to get service account token "
                 f"attributes: {error}"
             ) from error

@@ -20,10 +20,10 @@ from typing import Any
 from emulator.clock import wait_until
 from emulator.contracts import Clock
 from emulator.errors import ApiError, shown
-from emulator.kubelet.calls import CallError, Driver, HungUp, PluginCalls, RegistrationClient
+from emulator.kubelet.backoff import Backoff
+from emulator.kubelet.calls import CallCancelled, CallError, Driver, PluginCalls, RegistrationClient
 from emulator.kubelet.folder import FolderWatch
 from emulator.kubelet.node_objects import NodeObjects
-from emulator.kubelet.retries import Retries
 
 _log = logging.getLogger(__name__)
 _TICK_SECONDS = 1.0
@@ -38,7 +38,7 @@ class _Socket:
     """One socket in the folder, and how far its registration is."""
 
     identity: tuple[int, int]  # inode and modification time: a socket made anew is another one
-    retries: Retries
+    backoff: Backoff
     driver: str = ""  # the CSI driver that was registered through it
     settled: bool = False
 
@@ -46,14 +46,14 @@ class _Socket:
 class Plugins:
     """The plugins of one node. `drivers` are those that volumes can use now."""
 
-    def __init__(self, registry: Path, line: PluginCalls, node: NodeObjects, clock: Clock) -> None:
+    def __init__(self, registry: Path, calls: PluginCalls, node: NodeObjects, clock: Clock) -> None:
         self._registry = registry
-        self._line = line
+        self._calls = calls
         self._node = node
         self._clock = clock
         self._changed = threading.Condition()
-        self._look = True
-        self._looked = False
+        self._rescan = True
+        self._scanned = False
         self._forget = False
         self._stopped = False
         self._sockets: dict[Path, _Socket] = {}
@@ -82,19 +82,19 @@ class Plugins:
         if self._thread.is_alive():
             self._thread.join()
 
-    def wait_for_first_look(self) -> None:
+    def wait_for_first_scan(self) -> None:
         """Wait until every socket found at the start has been tried once."""
         with self._changed:
-            wait_until(self._clock, self._changed, lambda: self._looked or self._stopped)
+            wait_until(self._clock, self._changed, lambda: self._scanned or self._stopped)
 
     def flicker(self) -> None:
         with self._changed:
-            self._forget = self._look = True
+            self._forget = self._rescan = True
             self._changed.notify_all()
 
     def _noticed(self) -> None:
         with self._changed:
-            self._look = True
+            self._rescan = True
             self._changed.notify_all()
 
     def _run(self) -> None:
@@ -105,24 +105,24 @@ class Plugins:
                     if not socket.settled and not self._seconds_left(socket):
                         self._register(path, socket)
                 with self._changed:
-                    self._looked = True
+                    self._scanned = True
                     self._changed.notify_all()
-        except HungUp:
+        except CallCancelled:
             return
 
     def _wait(self) -> bool:
         """Wait until there is something to do; return False when stopped."""
         with self._changed:
-            while not self._stopped and not self._look:
+            while not self._stopped and not self._rescan:
                 waiting = [self._seconds_left(s) for s in self._sockets.values() if not s.settled]
                 if waiting and not min(waiting):
                     break
                 self._clock.wait(self._changed, min(waiting, default=None))
-            self._look = False
+            self._rescan = False
             return not self._stopped
 
     def _seconds_left(self, socket: _Socket) -> float:
-        return socket.retries.seconds_left("register", self._clock.monotonic())
+        return socket.backoff.seconds_left("register", self._clock.monotonic())
 
     def _compare(self) -> None:
         """Sync the known sockets with the folder."""
@@ -135,8 +135,8 @@ class Plugins:
                 self._deregister(socket)
         for path, identity in found.items():
             if path not in self._sockets:
-                retries = Retries(_TICK_SECONDS, self._clock.monotonic())
-                self._sockets[path] = _Socket(identity, retries)
+                backoff = Backoff(_TICK_SECONDS, self._clock.monotonic())
+                self._sockets[path] = _Socket(identity, backoff)
 
     def _deregister(self, socket: _Socket) -> None:
         if not socket.driver:
@@ -146,10 +146,10 @@ class Plugins:
         self._node.remove_driver(socket.driver)
 
     def _register(self, path: Path, socket: _Socket) -> None:
-        registration = RegistrationClient(self._line, path)
+        registration = RegistrationClient(self._calls, path)
         try:
             try:
-                socket.driver = self._take_in(registration.info(), path)
+                socket.driver = self._add_driver(registration.info(), path)
             except _RefusedError as error:
                 registration.notify(f"RegisterPlugin error -- {error}")
                 raise
@@ -158,22 +158,22 @@ class Plugins:
         except (CallError, _RefusedError, ApiError) as error:
             _log.info("plugin not registered socket=%s error=%s", path, error)
             if not socket.settled:
-                socket.retries.failed("register", self._clock.monotonic())
+                socket.backoff.failed("register", self._clock.monotonic())
 
-    def _take_in(self, info: Any, path: Path) -> str:
+    def _add_driver(self, info: Any, path: Path) -> str:
         """Register what GetInfo described; return the driver's name."""
         if info.type != "CSIPlugin":
             text = f"no handler registered for plugin type: {info.type} at socket {path}"
             raise _RefusedError(text)
         endpoint = info.endpoint or str(path)
-        if (fault := _version_fault(info.supported_versions)) is not None:
+        if (reason := _version_error(info.supported_versions)) is not None:
             raise _RefusedError(
                 f"plugin validation failed with err: validation failed for CSI Driver {info.name} "
                 f"at endpoint {endpoint}: kubernetes.io/csi: ValidatePlugin for CSI driver "
                 f'"{info.name}" failed. None of the versions specified '
-                f"[{' '.join(map(shown, info.supported_versions))}] are supported. err={fault}"
+                f"[{' '.join(map(shown, info.supported_versions))}] are supported. err={reason}"
             )
-        driver = Driver(self._line, info.name, Path(endpoint))
+        driver = Driver(self._calls, info.name, Path(endpoint))
         with self._changed:
             self._drivers[info.name] = driver
         try:
@@ -208,7 +208,7 @@ def _sockets_in(folder: Path) -> list[tuple[Path, tuple[int, int]]]:
     return found
 
 
-def _version_fault(versions: list[str]) -> str | None:
+def _version_error(versions: list[str]) -> str | None:
     """Return an error unless the plugin's highest version is 1.x."""
     numbers = []
     for version in versions:

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from enum import Enum
 
 from emulator.contracts import Clock, Json
-from emulator.kubelet.calls import HungUp
-from emulator.kubelet.publishing import Publisher, StateAfterFailure, VolumeFailure, VolumePath
-from emulator.kubelet.retries import Retries
+from emulator.kubelet.backoff import Backoff
+from emulator.kubelet.calls import CallCancelled
+from emulator.kubelet.publishing import Publisher, StateAfterFailure, VolumeError, VolumePath
 
 _TICK_SECONDS = 0.1
 _REPUBLISH_SECONDS = (0.7, 0.9, 62.3, 70.1)
@@ -48,7 +48,7 @@ class Volume:
         self._condition = threading.Condition()
         self._state = state
         self._wanted: tuple[Json, Json, Callable[[str], None]] | None = None
-        self._retries = Retries(_TICK_SECONDS, clock.monotonic())
+        self._backoff = Backoff(_TICK_SECONDS, clock.monotonic())
         self._republish_at: float | None = None
         self._republished = 0
         self._calling = False
@@ -98,7 +98,7 @@ class Volume:
         try:
             while operation := self._next():
                 self._attempt(operation)
-        except HungUp:
+        except CallCancelled:
             return
 
     def _next(self) -> str:
@@ -119,7 +119,7 @@ class Volume:
         """Return the next operation ("" for none) and the seconds until it is due."""
         now = self._clock.monotonic()
         operation = "set up" if self._wanted is not None else "take down"
-        wait = self._retries.seconds_left(operation, now)
+        wait = self._backoff.seconds_left(operation, now)
         if self._wanted is None:
             return ("", 0.0) if self._state is VolumeState.ABSENT else (operation, wait)
         if self._state is not VolumeState.PUBLISHED:
@@ -131,27 +131,27 @@ class Volume:
     def _attempt(self, operation: str) -> None:
         with self._condition:
             wanted, before = self._wanted, self._state
-        failure: VolumeFailure | None = None
+        failure: VolumeError | None = None
         try:
             if operation == "take down":
                 self._publisher.tear_down(self.place)
             elif wanted is not None:
                 mounted = before is VolumeState.PUBLISHED
                 self._publisher.set_up(wanted[0], wanted[1], self.place, mounted=mounted)
-        except VolumeFailure as error:
+        except VolumeError as error:
             failure = error
         if failure is not None and operation == "set up" and wanted is not None:
             wanted[2](str(failure))
         with self._condition:
-            self._conclude(operation, failure)
+            self._record_result(operation, failure)
         self._notify()
 
-    def _conclude(self, operation: str, failure: VolumeFailure | None) -> None:
+    def _record_result(self, operation: str, failure: VolumeError | None) -> None:
         """Record an attempt's result. The condition is held."""
         self._calling = False
         now = self._clock.monotonic()
         if failure is not None:
-            self._retries.failed(operation, now)
+            self._backoff.failed(operation, now)
             if failure.after is StateAfterFailure.UNCERTAIN and self._state is VolumeState.ABSENT:
                 self._state = VolumeState.UNCERTAIN
             elif (
@@ -159,7 +159,7 @@ class Volume:
             ):
                 self._state = VolumeState.ABSENT
             return
-        self._retries.succeeded()
+        self._backoff.succeeded()
         self._state = VolumeState.PUBLISHED if operation == "set up" else VolumeState.ABSENT
         self._republish_at = None
         if self._wanted is not None and self._publisher.republishes(self._wanted[1]):

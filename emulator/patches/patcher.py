@@ -36,7 +36,7 @@ _SERVER_OWNED = FieldSet.from_wire({
         "f:namespace": {}, "f:resourceVersion": {}, "f:selfLink": {}, "f:uid": {},
     },
 })  # fmt: skip
-"""What nobody owns: the server sets it, or the request's address does."""
+"""Fields without a manager, which the server or the request's URL sets."""
 
 
 class FieldPatcher:
@@ -81,15 +81,15 @@ class FieldPatcher:
         held = self._held_before_apply(target, current, live, write)
         version = target.resource.api_version
         everything = typed.owned(config, shape)
-        said = _writable(target, everything)
+        applied_fields = _writable(target, everything)
         writer = managed.owner(write.manager, APPLY, version, write.subresource)
         last = held.get(writer)
-        held[writer] = ManagedEntry(said, version, last.time if last else write.time)
+        held[writer] = ManagedEntry(applied_fields, version, last.time if last else write.time)
         merged: Json = typed.merge(live, config, shape)
         if last is not None:
             merged = typed.prune(merged, shape, last.owned, everything.union(_all_owned(held)))
         held = self._resolve(target, live, merged, held, write)
-        changed = merged != live or last is None or last.owned != said
+        changed = merged != live or last is None or last.owned != applied_fields
         if changed and writer in held:
             held[writer] = replace(held[writer], time=write.time)
         _refresh_last_applied(merged, config, write.manager)
@@ -196,7 +196,7 @@ def _config(resource: Resource, body: Any, shape: MergeShape) -> Json:
         )
     if metadata.pop("managedFields", None):
         raise bad_request("metadata.managedFields must be nil")
-    found = typed.complaints(config, shape)
+    found = typed.field_errors(config, shape)
     if found:
         name = f"{metadata.get('namespace', '')}/{metadata.get('name', '')}"
         listed = (

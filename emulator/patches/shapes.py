@@ -14,7 +14,7 @@ from emulator.patches import builtin
 LEAF, MAP, KEYED, SET = "leaf", "map", "keyed", "set"
 
 
-class Named:
+class BuiltinShape:
     """The shape of a field of a built-in kind, or of metadata.
 
     `kind` is its type in the type table, "" if unknown. Its name and its parent's select list keys.
@@ -38,11 +38,11 @@ class Named:
     def member(self, name: str) -> MergeShape | None:
         """Return the shape of a map's member; None when the schema has no such member."""
         if self._kind.startswith("map:"):
-            return Named(name, self._name, self._kind.removeprefix("map:"))
+            return BuiltinShape(name, self._name, self._kind.removeprefix("map:"))
         if not self._is_class():
-            return Named(name, self._name)
+            return BuiltinShape(name, self._name)
         kind = typed.fields(self._kind).get(name)
-        return None if kind is None else Named(name, self._name, kind)
+        return None if kind is None else BuiltinShape(name, self._name, kind)
 
     def declares(self, name: str) -> bool:
         """Return whether a member is a declared field, rather than a key that the writer chose."""
@@ -50,7 +50,7 @@ class Named:
 
     def element(self) -> MergeShape:
         """Return the shape of a list's items."""
-        return Named(self._name, self._parent, self._kind.removeprefix("list:"))
+        return BuiltinShape(self._name, self._parent, self._kind.removeprefix("list:"))
 
     def keys(self) -> tuple[str, ...]:
         """Return the keys of a KEYED list."""
@@ -60,7 +60,7 @@ class Named:
         """Return what a key is when an item leaves it out."""
         return builtin.KEY_DEFAULTS.get(name)
 
-    def complaint(self, value: Any) -> str:
+    def type_error(self, value: Any) -> str:
         """Return the type error of a value, or ""."""
         form = self._kind.partition(":")[0]
         fallback = "object" if self._is_class() else ""
@@ -70,7 +70,7 @@ class Named:
         return self._kind[:1].isupper()
 
 
-class Deduced(Named):
+class SchemalessShape(BuiltinShape):
     """The shape of a schemaless field: maps merge by member, everything else is atomic."""
 
     __slots__ = ()
@@ -88,11 +88,11 @@ class Deduced(Named):
         return self
 
 
-MergeShape: TypeAlias = "Named | Declared"
-"""What is known about the values that stand at one place."""
+MergeShape: TypeAlias = "BuiltinShape | SchemaShape"
+"""How the values of one field merge."""
 
-_DEDUCED = Deduced()
-_METADATA = Named("metadata", "", "V1ObjectMeta")
+_DEDUCED = SchemalessShape()
+_METADATA = BuiltinShape("metadata", "", "V1ObjectMeta")
 _JSON_TYPES = {
     "bool": "boolean",
     "float": "number",
@@ -117,7 +117,7 @@ _GO_TYPES: dict[type, str] = {
 }
 
 
-class Declared:
+class SchemaShape:
     """The shape of a field with a structural schema."""
 
     __slots__ = ("_members", "_object", "_schema")
@@ -146,10 +146,10 @@ class Declared:
             return _METADATA if name == "metadata" else _DEDUCED
         properties = self._schema.get("properties") or {}
         if name in properties:
-            return Declared(properties[name])
+            return SchemaShape(properties[name])
         additional = self._schema.get("additionalProperties")
         if isinstance(additional, dict):
-            return Declared(additional)
+            return SchemaShape(additional)
         if additional or self._schema.get("x-kubernetes-preserve-unknown-fields"):
             return _DEDUCED
         return None
@@ -158,7 +158,9 @@ class Declared:
         return self._object or name in (self._schema.get("properties") or {})
 
     def element(self) -> MergeShape:
-        return Declared(self._schema.get("items") or {"x-kubernetes-preserve-unknown-fields": True})
+        return SchemaShape(
+            self._schema.get("items") or {"x-kubernetes-preserve-unknown-fields": True}
+        )
 
     def keys(self) -> tuple[str, ...]:
         return tuple(self._schema.get("x-kubernetes-list-map-keys") or ())
@@ -167,7 +169,7 @@ class Declared:
         item = self._schema.get("items") or {}
         return ((item.get("properties") or {}).get(name) or {}).get("default")
 
-    def complaint(self, value: Any) -> str:
+    def type_error(self, value: Any) -> str:
         if self._schema.get("x-kubernetes-int-or-string"):
             return ""
         return _mismatch(self._schema.get("type") or "", value)
@@ -193,5 +195,5 @@ def _mismatch(kind: str, value: Any) -> str:
 def root_shape(schema: Json | None, api_version: str, kind: str) -> MergeShape:
     """Return the shape of a whole object: from its schema, or from the table of built-in kinds."""
     if schema is not None:
-        return Declared(schema, is_object=True)
-    return Named(kind=typed.class_of(api_version, kind) or "")
+        return SchemaShape(schema, is_object=True)
+    return BuiltinShape(kind=typed.class_of(api_version, kind) or "")

@@ -14,9 +14,9 @@ Parts = dict[str, tuple[Any, MergeShape]]
 ABSENT: Any = object()
 
 
-def complaints(document: Any, shape: MergeShape, path: Path = ()) -> list[str]:
+def field_errors(document: Any, shape: MergeShape, path: Path = ()) -> list[str]:
     """Return a document's unknown fields and type errors, each with its path."""
-    wrong = shape.complaint(document)
+    wrong = shape.type_error(document)
     if wrong:
         return [f"{fields.text(path)}: {wrong}"]
     form = shape.form(document)
@@ -27,13 +27,13 @@ def complaints(document: Any, shape: MergeShape, path: Path = ()) -> list[str]:
             if below is None:
                 found.append(f"{fields.text(here)}: field not declared in schema")
             else:
-                found.extend(complaints(document[name], below, here))
+                found.extend(field_errors(document[name], below, here))
     elif form in {KEYED, SET}:
-        found.extend(_list_complaints(document, shape, path))
+        found.extend(_list_errors(document, shape, path))
     return found
 
 
-def _list_complaints(items: list[Any], shape: MergeShape, path: Path) -> list[str]:
+def _list_errors(items: list[Any], shape: MergeShape, path: Path) -> list[str]:
     found: list[str] = []
     seen: set[str] = set()
     for at, content in enumerate(items):
@@ -47,7 +47,7 @@ def _list_complaints(items: list[Any], shape: MergeShape, path: Path) -> list[st
             )
         seen.add(element)
         if shape.form(items) == KEYED:
-            found.extend(complaints(content, shape.element(), (*path, element)))
+            found.extend(field_errors(content, shape.element(), (*path, element)))
     return found
 
 

@@ -9,8 +9,8 @@ import pytest
 from emulator.client import Client
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
-from tests.emulator.kubelet_world import World, world
-from tests.emulator.rig import running
+from tests.emulator.kubelet_env import KubeletEnv, kubelet_env
+from tests.emulator.servers import running
 
 
 @pytest.fixture
@@ -33,9 +33,9 @@ def client() -> Iterator[Client]:
 
 
 @pytest.fixture
-def there() -> Iterator[World]:
+def env() -> Iterator[KubeletEnv]:
     """A node with a registered plugin, its CSIDriver, and an empty call log."""
-    with world() as built:
+    with kubelet_env() as built:
         built.add_driver()
         built.plugin.forget()
         yield built

@@ -1,8 +1,7 @@
 """Runs a scenario on the manual clock and logs its writes, so that runs can be compared.
 
-What different threads do at one and the same moment has no order on a manual clock either. So the
-log says what each moment left behind: every object that was written then, in its last state, or
-gone. Resource versions, which count writes, are left out.
+Writes of different threads at the same clock time are unordered. So for each time the log has
+only the final state of every written object, without its resourceVersion.
 
     python -m tests.emulator.determinism [RUNS]
 
@@ -45,7 +44,7 @@ def event_log(seed: int) -> list[str]:
             gone = change.type == "DELETED"
             log[f"{clock.monotonic():09.3f} {place}"] = "gone" if gone else digest
 
-        cluster.api.store.taps.append(note)
+        cluster.api.store.observers.append(note)
         with _played(cluster, clock):
             return sorted(f"{place} {state}" for place, state in log.items())
 
@@ -79,24 +78,24 @@ def _played(cluster: Cluster, clock: ManualClock) -> Iterator[None]:
     try:
         for plugin in plugins:
             plugin.start()
-            clock.rest()
+            clock.wait_idle()
         cluster.apply(_objects())
-        clock.rest()
+        clock.wait_idle()
         for number in range(4):
             cluster.client.create(_pod(f"p-{number}", "node-a" if number % 2 else "node-b"))
-            clock.rest()
+            clock.wait_idle()
         clock.advance(30)
         nodes[0].flicker_drivers()
         clock.advance(30)
         cluster.client.delete("v1", "Pod", "p-0", namespace="n1", options=_NOW)
-        clock.rest()
+        clock.wait_idle()
         nodes[1].restart_kubelet()
-        clock.rest()
+        clock.wait_idle()
         clock.advance(60)
         nodes[1].stop_kubelet()
         clock.advance(400)
         nodes[1].start_kubelet()
-        clock.rest()
+        clock.wait_idle()
         clock.advance(120)
         cluster.client.delete("v1", "Namespace", "n1")
         clock.advance(60)

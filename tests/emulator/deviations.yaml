@@ -2,13 +2,13 @@
 # Each is a strict expected failure of the tests, and a row of the table in docs/emulator.md.
 01-discovery:
   readyz verbose: >-
-    The checks of a real server's parts are not listed; the emulator has not got these parts.
+    Checks of components that the emulator lacks are not listed.
   root paths: >-
     Paths of groups and checks that are not served are not listed.
   "resource list straight after CRD create (may still be 404)": >-
-    A definition is established and served in the moment in which it is created.
+    A CRD is established and served as soon as it is created.
   timing: >-
-    For the same reason nothing passes until then.
+    For the same reason there is no delay to measure.
   "openapi v3 index (trimmed)": >-
     The hash of a document is that of the emulator's own.
 08-table-and-partial:
@@ -19,7 +19,7 @@
     The sentence is the same, without the difference between two Go structs that follows it.
 22-admission-review-requests:
   Pod binding: >-
-    A webhook is shown the Binding without managedFields; nobody owns what is never stored.
+    A webhook is shown the Binding without managedFields, because it is never stored.
 31-csi-publish-unpublish:
   "fsType ext4, fsGroup 1234, fsGroupPolicy File, driver without VOLUME_MOUNT_GROUP: calls": >-
     The emulator changes no owner of files; it refuses such a volume by name before it is published.

@@ -12,8 +12,8 @@ from emulator.clock import ManualClock
 from emulator.contracts import Caller, Json
 from emulator.errors import ApiError
 from tests.emulator.http_client import HttpClient
-from tests.emulator.rig import config_map
-from tests.emulator.webhook_rig import recorded_hook
+from tests.emulator.servers import config_map
+from tests.emulator.webhook_server import webhook_server
 
 RBAC = "rbac.authorization.k8s.io/v1"
 MAPS = {"apiGroups": [""], "resources": ["configmaps"]}
@@ -35,7 +35,7 @@ def bind(
     )
 
 
-def judged(cluster: Cluster, user: str, **attributes: str) -> Json:
+def access_review(cluster: Cluster, user: str, **attributes: str) -> Json:
     """Return the status of a SubjectAccessReview."""
     review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview"}
     spec = {"user": user, "resourceAttributes": attributes}
@@ -50,14 +50,14 @@ def test_a_role_is_for_its_namespace_and_its_names(cluster: Cluster) -> None:
     cluster.client.create({"apiVersion": RBAC, "kind": "Role", **role})
     bind(cluster, "reader", "alice", "Role", "default")
     wanted = {"verb": "get", "resource": "configmaps", "name": "a", "namespace": "default"}
-    assert judged(cluster, "alice", **wanted)["allowed"]
+    assert access_review(cluster, "alice", **wanted)["allowed"]
     for other in ({"name": "b"}, {"namespace": "kube-system"}, {"verb": "list"}):
-        assert not judged(cluster, "alice", **{**wanted, **other})["allowed"]
+        assert not access_review(cluster, "alice", **{**wanted, **other})["allowed"]
     cluster.client.delete(RBAC, "Role", "reader", namespace="default")
-    assert judged(cluster, "alice", **wanted)["reason"].endswith('"reader" not found')
+    assert access_review(cluster, "alice", **wanted)["reason"].endswith('"reader" not found')
 
 
-def test_aggregated_roles_gather_what_is_offered(cluster: Cluster) -> None:
+def test_aggregated_cluster_roles(cluster: Cluster) -> None:
     """`view` grants what a labelled ClusterRole adds to it, and `edit` has all of `view`."""
     label = {"rbac.authorization.k8s.io/aggregate-to-view": "true"}
     rule = {"apiGroups": ["rig.example.io"], "resources": ["widgets"], "verbs": ["get"]}
@@ -67,8 +67,11 @@ def test_aggregated_roles_gather_what_is_offered(cluster: Cluster) -> None:
     widgets = {"verb": "get", "resource": "widgets", "group": "rig.example.io"}
     for role, secrets in (("view", False), ("edit", True)):
         bind(cluster, role, f"{role}or")
-        assert judged(cluster, f"{role}or", **widgets)["allowed"]
-        assert judged(cluster, f"{role}or", verb="get", resource="secrets")["allowed"] is secrets
+        assert access_review(cluster, f"{role}or", **widgets)["allowed"]
+        assert (
+            access_review(cluster, f"{role}or", verb="get", resource="secrets")["allowed"]
+            is secrets
+        )
 
 
 def test_an_apply_that_creates_needs_both_rights(cluster: Cluster) -> None:
@@ -87,7 +90,7 @@ def test_an_apply_that_creates_needs_both_rights(cluster: Cluster) -> None:
     ("kubernetes", "told"),
     [("1.29", {"pod-name", "pod-uid"}), ("1.30", {"pod-name", "pod-uid", "credential-id"})],
 )
-def test_what_a_pods_token_tells_by_version(kubernetes: str, told: set[str]) -> None:
+def test_pod_token_claims_by_version(kubernetes: str, told: set[str]) -> None:
     """A token has an id of its own from 1.30 on; it is good up to its expiry and no longer."""
     with Cluster(kubernetes=kubernetes, clock=ManualClock()) as cluster:
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default"}}
@@ -111,7 +114,7 @@ def test_what_a_pods_token_tells_by_version(kubernetes: str, told: set[str]) -> 
 
 def test_a_webhook_is_asked_again_after_others_changed_the_object(cluster: Cluster) -> None:
     """reinvocationPolicy IfNeeded asks once more when a later webhook changed something."""
-    with recorded_hook() as hook:
+    with webhook_server() as hook:
         cluster.apply(hook.configuration("/allow", "Mutating", reinvocationPolicy="IfNeeded"))
         cluster.apply(hook.configuration("/mutate", "Mutating"))
         made = cluster.client.create(config_map("c"))
@@ -124,7 +127,7 @@ def test_a_condition_that_fails(cluster: Cluster, policy: str, *, refused: bool)
     """An expression that cannot be evaluated refuses the write when failures count."""
     condition = {"name": "c", "expression": "object.spec.missing == 1"}
     options: dict[str, Any] = {"matchConditions": [condition], "failurePolicy": policy}
-    with recorded_hook() as hook:
+    with webhook_server() as hook:
         cluster.apply(hook.configuration(**options))
         if refused:
             with pytest.raises(ApiError, match='match condition "c" failed'):
@@ -134,7 +137,7 @@ def test_a_condition_that_fails(cluster: Cluster, policy: str, *, refused: bool)
         assert hook.requests == []
 
 
-def test_nobody_becomes_somebody_else_without_the_right(cluster: Cluster) -> None:
+def test_impersonation_needs_permission(cluster: Cluster) -> None:
     """Before 1.36 the 403 names the impersonated user."""
     client = HttpClient(cluster.kubeconfig("alice"), {"Impersonate-User": "bob"})
     status, body = client.send("GET", "/api/v1/namespaces")

@@ -12,8 +12,7 @@ import pytest
 from emulator.clock import ManualClock
 from emulator.contracts import Json
 from emulator.http_server import Request, Response
-from tests.emulator.access_rig import ADMIN
-from tests.emulator.aggregation_rig import (
+from tests.emulator.aggregated_session import (
     RESOURCES,
     ROOT,
     SERVICES,
@@ -21,7 +20,8 @@ from tests.emulator.aggregation_rig import (
     aggregated,
     answered,
 )
-from tests.emulator.rig import DEFINITIONS, definition
+from tests.emulator.secured_session import ADMIN
+from tests.emulator.servers import DEFINITIONS, definition
 
 NAME = "v1.agg.example.io"
 AGGREGATED = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
@@ -40,7 +40,7 @@ def _core(opened: AggregatedSession, plural: str, document: Json) -> None:
 
 
 def _condition(opened: AggregatedSession) -> tuple[str, str, str]:
-    opened.rest()
+    opened.wait_idle()
     found = _get(opened, f"{SERVICES}/{NAME}")
     (condition,) = found["status"]["conditions"]
     return condition["status"], condition["reason"], condition["message"]
@@ -63,7 +63,7 @@ def _advance(opened: AggregatedSession, seconds: float) -> None:
     opened.clock.advance(seconds)
 
 
-def test_each_thing_that_is_missing_has_its_reason(opened: AggregatedSession) -> None:
+def test_unavailable_reasons(opened: AggregatedSession) -> None:
     """From no Service to a server that answers, the condition names what is wrong."""
     opened.make("POST", SERVICES, opened.service())
     assert _condition(opened)[1] == "ServiceNotFound"
@@ -94,7 +94,7 @@ def test_a_route_is_noticed_at_once(opened: AggregatedSession) -> None:
     assert _status_of(opened, "GET", GIZMOS) == 503
 
 
-def test_a_server_that_fails_is_found_out_and_taken_back(opened: AggregatedSession) -> None:
+def test_failing_server_is_unavailable_until_it_recovers(opened: AggregatedSession) -> None:
     """Half a minute after it began to fail it is unavailable; it is tried again by itself."""
     opened.serve()
     opened.backend.answer = lambda _: answered(500, {})
@@ -109,7 +109,7 @@ def test_a_server_that_fails_is_found_out_and_taken_back(opened: AggregatedSessi
     assert _condition(opened)[0] == "True"
 
 
-def test_discovery_is_one(opened: AggregatedSession) -> None:
+def test_discovery_is_merged(opened: AggregatedSession) -> None:
     """Group list, group and aggregated discovery tell of both servers, in their order."""
     custom = definition("gadgets", "Gadget")
     custom["metadata"]["name"] = "gadgets.agg.example.io"
@@ -151,7 +151,7 @@ def test_discovery_is_one(opened: AggregatedSession) -> None:
         ],
     }  # fmt: skip
     del opened.webhooks.routes["default", "agg"]
-    opened.rest()
+    opened.wait_idle()
     (v1,) = [one for one in _discovered(opened)["versions"] if one["version"] == "v1"]
     assert v1 == {"version": "v1", "freshness": "Stale", "resources": []}
 
@@ -201,15 +201,15 @@ def test_a_watch_streams_and_ends_with_its_client(opened: AggregatedSession) -> 
     assert stream.closed.wait(30)
 
 
-def test_definitions_bring_and_take_their_apiservices(opened: AggregatedSession) -> None:
+def test_crds_have_local_apiservices(opened: AggregatedSession) -> None:
     """A CRD's version is listed as Local while it is served."""
     opened.make("POST", DEFINITIONS, definition("gadgets", "Gadget"))
-    opened.rest()
+    opened.wait_idle()
     found = _get(opened, f"{SERVICES}/v1.rig.example.io")
     assert found["status"]["conditions"][0]["reason"] == "Local"
     for name in ("gadgets", "widgets"):
         opened.make("DELETE", f"{DEFINITIONS}/{name}.rig.example.io")
-    opened.rest()
+    opened.wait_idle()
     assert _status_of(opened, "GET", f"{SERVICES}/v1.rig.example.io") == 404
     assert _get(opened, f"{SERVICES}/v1.")["metadata"]["labels"] == {
         "kube-aggregator.kubernetes.io/automanaged": "onstart"

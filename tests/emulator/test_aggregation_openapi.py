@@ -10,8 +10,14 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.http_server import Request, Response
-from tests.emulator.access_rig import certificate
-from tests.emulator.aggregation_rig import ROOT, SERVICES, AggregatedSession, aggregated, answered
+from tests.emulator.aggregated_session import (
+    ROOT,
+    SERVICES,
+    AggregatedSession,
+    aggregated,
+    answered,
+)
+from tests.emulator.secured_session import certificate
 
 KEY = "apis/agg.example.io/v1"
 ENTRY = {"serverRelativeURL": f"/openapi/v3/{KEY}?hash=AB"}
@@ -31,7 +37,7 @@ SWAGGER: Json = {
 }
 
 
-class Speaker:
+class OpenApiBackend:
     """Answers for OpenAPI as an aggregated server would; `down` fails it."""
 
     def __init__(self) -> None:
@@ -74,13 +80,13 @@ def test_the_index_has_the_other_servers_entry_and_the_document_is_passed_on(
     opened: AggregatedSession,
 ) -> None:
     """Only the server's own group version is listed; its document is fetched as the caller."""
-    opened.backend.answer = speaker = Speaker()
+    opened.backend.answer = openapi = OpenApiBackend()
     paths = get(opened, "/openapi/v3")["paths"]
     assert paths[KEY] == ENTRY
     assert "apis/other.example.io/v1" not in paths
     assert "api/v1" in paths
     assert get(opened, f"/openapi/v3/{KEY}?hash=AB") == {"openapi": "3.0.0"}
-    assert speaker.asked == [
+    assert openapi.asked == [
         ("/openapi/v3", "system:aggregator"),
         (f"/openapi/v3/{KEY}", "admin"),
     ]
@@ -90,7 +96,7 @@ def test_version_2_is_merged_and_a_definition_that_differs_is_renamed(
     opened: AggregatedSession,
 ) -> None:
     """Paths bring the definitions that they refer to, and none is overwritten."""
-    opened.backend.answer = Speaker()
+    opened.backend.answer = OpenApiBackend()
     before = get(opened, "/openapi/v2")["definitions"][META]
     merged = get(opened, "/openapi/v2")
     assert list(merged["paths"]) == [f"{ROOT}/gizmos"]
@@ -102,13 +108,13 @@ def test_version_2_is_merged_and_a_definition_that_differs_is_renamed(
     assert definitions[META] == before != definitions[f"{META}_v2"]
 
 
-def test_a_server_that_fails_stays_as_it_was_heard_last(opened: AggregatedSession) -> None:
+def test_failing_server_keeps_its_last_documents(opened: AggregatedSession) -> None:
     """The last good documents are served until the APIService is deleted."""
-    opened.backend.answer = speaker = Speaker()
+    opened.backend.answer = openapi = OpenApiBackend()
     known = get(opened, "/openapi/v3"), get(opened, "/openapi/v2")
-    speaker.down = True
+    openapi.down = True
     assert (get(opened, "/openapi/v3"), get(opened, "/openapi/v2")) == known
     headers = certificate("admin", "system:masters")
     opened.send("DELETE", f"{SERVICES}/v1.agg.example.io", headers=headers)
-    opened.rest()
+    opened.wait_idle()
     assert KEY not in get(opened, "/openapi/v3")["paths"]

@@ -16,7 +16,7 @@ from emulator.contracts import (
 )  # fmt: skip
 from emulator.errors import ApiError
 from emulator.objects import HISTORY
-from tests.emulator.rig import config_map
+from tests.emulator.servers import config_map
 
 
 def at_once(count: int, act: Callable[[int], None]) -> list[BaseException]:
@@ -27,7 +27,7 @@ def at_once(count: int, act: Callable[[int], None]) -> list[BaseException]:
     return [error for future in futures if (error := future.exception())]
 
 
-def test_one_of_many_creates_a_name(client: Client) -> None:
+def test_concurrent_creates_of_one_name(client: Client) -> None:
     """One of several concurrent creates succeeds; the others get AlreadyExists."""
 
     def create(_: int) -> None:

@@ -103,7 +103,7 @@ def test_stopping_the_server_ends_its_watches(api: Api, server: Server) -> None:
     assert collection.listener_count == 0
 
 
-def test_a_fault_of_ours_is_an_answer(
+def test_internal_error_is_a_500_status(
     api: Api, server: Server, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """When the emulator itself fails, the client gets a Status 500, and the log the reason."""

@@ -175,7 +175,7 @@ def owned_by_all(applier: Applier) -> FieldSet:
     return result
 
 
-def said(document: Json) -> FieldSet:
+def ownable_fields(document: Json) -> FieldSet:
     """Return the paths of a document that can be owned."""
     content = {"spec": document.get("spec")} if "spec" in document else {}
     labels = document["metadata"].get("labels")
@@ -205,7 +205,7 @@ def test_applying_twice_is_applying_once(writes: list[Any], document: Json) -> N
 
 @given(WRITES, DOCUMENTS)
 @settings(max_examples=20, deadline=None)
-def test_an_apply_gets_what_it_says(writes: list[Any], document: Json) -> None:
+def test_forced_apply_sets_and_owns_its_fields(writes: list[Any], document: Json) -> None:
     """After a forced apply the object contains the document, and its manager owns it."""
     applier = written(writes)
     result = applier.apply("m1", document, force=True)
@@ -213,27 +213,27 @@ def test_an_apply_gets_what_it_says(writes: list[Any], document: Json) -> None:
     plain = {key: value for key, value in result.items() if key in kept}
     assert typed.merge(plain, document, SHAPE) == plain
     mine = FieldSet.from_wire(applier.owned().get(("m1", "Apply", ""), {}))
-    assert not said(document).difference(mine)
-    assert not mine.difference(said(document))
+    assert not ownable_fields(document).difference(mine)
+    assert not mine.difference(ownable_fields(document))
 
 
 @given(WRITES)
 @settings(max_examples=20, deadline=None)
-def test_everything_that_is_there_has_an_owner(writes: list[Any]) -> None:
+def test_every_field_has_a_manager(writes: list[Any]) -> None:
     """Every leaf is owned by someone; a container that a write emptied need not be."""
     applier = written(writes)
     assert applier.object is not None
-    assume(applier.owned())  # who lost the last owner stays without any, until an apply comes
+    assume(applier.owned())  # an object without managers stays untracked until an apply
     spec = {key: value for key, value in applier.object.get("spec", {}).items() if value != []}
     content = {**applier.object, "spec": spec}
     if not spec:
         del content["spec"]
-    assert not said(content).difference(owned_by_all(applier))
+    assert not ownable_fields(content).difference(owned_by_all(applier))
 
 
 @given(WRITES)
 @settings(max_examples=20, deadline=None)
-def test_nobody_owns_what_is_not_there(writes: list[Any]) -> None:
+def test_every_managed_field_exists(writes: list[Any]) -> None:
     """Every path that someone owns exists in the object."""
     applier = written(writes)
     assert applier.object is not None
@@ -250,4 +250,4 @@ def test_a_sole_applier_leaves_nothing_behind(first: Json, second: Json) -> None
     applier = Applier()
     applier.apply("m1", first)
     result = applier.apply("m1", second)
-    assert said(result) == said(second)
+    assert ownable_fields(result) == ownable_fields(second)

@@ -61,23 +61,23 @@ ROWS: Final[dict[tuple[str, str], tuple[str, ...]]] = {
 }
 
 
-def leaves(parser: argparse.ArgumentParser, name: str = "") -> Iterator[tuple[str, str]]:
+def flags(parser: argparse.ArgumentParser, name: str = "") -> Iterator[tuple[str, str]]:
     """Yield each flag below a parser, with the words of its command."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for word, inner in action.choices.items():
-                yield from leaves(inner, f"{name} {word}".strip())
+                yield from flags(inner, f"{name} {word}".strip())
         elif action.dest not in ("help", "command"):
             yield name, action.option_strings[-1] if action.option_strings else str(action.metavar)
 
 
 def test_every_flag_has_its_row() -> None:
     """The table and the parsers name the same flags."""
-    assert sorted(leaves(command._parser())) == sorted(ROWS)
+    assert sorted(flags(command._parser())) == sorted(ROWS)
 
 
 @pytest.fixture
-def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Create the files that `ROWS` names, and fail a command that keeps running."""
     (tmp_path / "empty").mkdir()
     (tmp_path / "model").mkdir()
@@ -101,7 +101,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def ends(main: Callable[[list[str]], int], given: list[str]) -> int:
+def exit_status(main: Callable[[list[str]], int], given: list[str]) -> int:
     """Run a command; return its status, whichever way it ends."""
     try:
         return main(given)
@@ -111,15 +111,15 @@ def ends(main: Callable[[list[str]], int], given: list[str]) -> int:
 
 @pytest.mark.parametrize(("words", "flag"), ROWS, ids=[" ".join(row) for row in ROWS])
 def test_a_wrong_value_is_one_line(
-    world: Path, capsys: pytest.CaptureFixture[str], words: str, flag: str
+    folder: Path, capsys: pytest.CaptureFixture[str], words: str, flag: str
 ) -> None:
     """The command exits with 2, prints one line without secrets, and leaves no files."""
-    before = sorted(world.rglob("*"))
+    before = sorted(folder.rglob("*"))
     for value in ROWS[words, flag]:
-        text = value.replace("{tmp}", str(world))
+        text = value.replace("{tmp}", str(folder))
         given = [*words.split(), f"{flag}={text}"] if flag[0] == "-" else [*words.split(), text]
-        given += [str(world / "model")] if flag == "--name" else []
-        assert ends(command.main, given) == 2, value
+        given += [str(folder / "model")] if flag == "--name" else []
+        assert exit_status(command.main, given) == 2, value
         out, err = capsys.readouterr()
         assert out == "", value
         line = err.removesuffix("\n")
@@ -128,4 +128,4 @@ def test_a_wrong_value_is_one_line(
         assert "canary" not in err
         assert "Errno" not in err, value
         assert len(line) < 1200, value
-        assert sorted(world.rglob("*")) == before, value
+        assert sorted(folder.rglob("*")) == before, value

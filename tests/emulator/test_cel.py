@@ -69,7 +69,7 @@ def test_evaluates(text: str, value: object) -> None:
 @pytest.mark.parametrize(
     "text", ["self.size == 7 || self.labels['none'] == 'x'", "self.labels['none'] == 'x' || true"]
 )
-def test_one_side_may_decide_alone(text: str) -> None:
+def test_logical_operators_absorb_errors(text: str) -> None:
     """A side that fails does not matter when the other one decides, whichever comes first."""
     assert evaluate(text) is True
 
@@ -92,7 +92,7 @@ def test_fails_by_evaluation_error(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("self.nope == 1", "undefined field 'nope'"),
         ("other == 1", "undeclared reference to 'other'"),
@@ -104,8 +104,8 @@ def test_fails_by_evaluation_error(text: str) -> None:
         ("has(self)", "invalid argument to has() macro"),
     ],
 )
-def test_refuses_to_compile(text: str, said: str) -> None:
+def test_refuses_to_compile(text: str, message: str) -> None:
     """A compile error names the problem and its column."""
     with pytest.raises(CompileError, match=r"<input>:1:\d+") as refused:
         compile_expression(text, {"self": SCHEMA})
-    assert said in str(refused.value)
+    assert message in str(refused.value)

@@ -65,7 +65,7 @@ def text(source: str, **dot: Any) -> str:
         ('{{ merge (dict "a" 1) .map | toJson }}', '{"a":1,"inner":1,"other":2}'),
     ],
 )
-def test_what_a_template_prints(source: str, expected: str) -> None:
+def test_template_output(source: str, expected: str) -> None:
     """Each construct of the subset prints what Helm prints."""
     dot = {
         "name": "x",
@@ -112,7 +112,7 @@ def test_what_a_template_prints(source: str, expected: str) -> None:
         ("{{ upper 1 }}", "templates/t.yaml:1: "),
     ],
 )
-def test_what_is_refused(source: str, message: str) -> None:
+def test_template_errors(source: str, message: str) -> None:
     """An invalid or unsupported template gives an error with its name and line."""
     with pytest.raises(ChartError) as caught:
         text(source, name="x", items=["a"])
@@ -185,7 +185,7 @@ def test_a_null_setting_removes_a_default(chart: Path) -> None:
     assert [obj["kind"] for obj in objects] == ["CustomResourceDefinition", "Pod"]
 
 
-def test_values_are_held_against_the_charts_schema(chart: Path) -> None:
+def test_values_are_validated_against_the_schema(chart: Path) -> None:
     """A value that the chart's schema refuses is named by its path, as Helm does."""
     schema = {"properties": {"image": {"properties": {"pull": {"enum": ["Always", "Never"]}}}}}
     (chart / "values.schema.json").write_text(json.dumps(schema), "utf-8")

@@ -42,7 +42,7 @@ def test_advance_stops_at_every_deadline_in_order() -> None:
     """Threads with different periods wake at their own times, merged in order of time."""
     clock, log = ManualClock(), list[tuple[str, float]]()
     sleepers = [Sleeper(clock, log, "three", 3.0), Sleeper(clock, log, "two", 2.0)]
-    clock.rest()
+    clock.wait_idle()
     clock.advance(6.5)
     for sleeper in sleepers:
         sleeper.stop()
@@ -71,10 +71,10 @@ def test_a_woken_thread_that_notifies_another_is_waited_for() -> None:
     threads = [threading.Thread(target=link, args=(index,)) for index in range(5)]
     for thread in threads:
         thread.start()
-    clock.rest()
+    clock.wait_idle()
     other: list[tuple[str, float]] = []
     late = Sleeper(clock, other, "late", 1.5)
-    clock.rest()
+    clock.wait_idle()
     clock.advance(10.0)
     late.stop()
     for thread in threads:
@@ -106,9 +106,9 @@ def test_a_thread_the_clock_has_never_seen_is_waited_for() -> None:
     waker = threading.Thread(target=inside)
     waker.start()
     later: list[tuple[str, float]] = []
-    clock.rest()
+    clock.wait_idle()
     sleeper = Sleeper(clock, later, "later", 1.25)
-    clock.rest()
+    clock.wait_idle()
     clock.advance(100.0)
     sleeper.stop()
     waker.join()
@@ -145,7 +145,7 @@ def test_a_notification_ends_a_wait_without_moving_time() -> None:
 
     thread = threading.Thread(target=wait)
     thread.start()
-    clock.rest()
+    clock.wait_idle()
     clock.advance(60.0)
     assert seen == []
     with condition:
@@ -154,7 +154,7 @@ def test_a_notification_ends_a_wait_without_moving_time() -> None:
     assert seen == [1060.0]
 
 
-def test_a_wait_of_nothing_returns_at_once() -> None:
+def test_zero_timeout_returns_at_once() -> None:
     """Zero and negative seconds do not wait, on either clock."""
     condition = threading.Condition()
     with condition:

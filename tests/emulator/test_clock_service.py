@@ -87,7 +87,7 @@ def test_a_follower_meets_its_deadlines_exactly(served: tuple[ManualClock, Path]
     assert clock.monotonic() == 12.2
 
 
-HEARER = """
+RECEIVER = """
 import sys, threading
 from pathlib import Path
 from emulator.clock_service import RemoteClock
@@ -105,23 +105,23 @@ clock.close()
 """
 
 
-def test_time_waits_for_what_one_process_hands_to_another(served: tuple[ManualClock, Path]) -> None:
+def test_clock_waits_for_a_busy_follower(served: tuple[ManualClock, Path]) -> None:
     """Time stands still while a follower works on a message from another process."""
     clock, path = served
     condition = threading.Condition()
-    command = [sys.executable, "-c", HEARER, str(path)]
+    command = [sys.executable, "-c", RECEIVER, str(path)]
     with subprocess.Popen(  # noqa: S603 - ours
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1
     ) as process:
         assert process.stdin is not None
         assert process.stdout is not None
-        hearer = process.stdin
+        receiver = process.stdin
 
         def speak() -> None:
             with condition:
                 while (left := 1.5 - clock.monotonic()) > 0:
                     clock.wait(condition, left)
-            hearer.write("now\n")
+            receiver.write("now\n")
 
         assert process.stdout.readline() == "ready\n"
         thread = threading.Thread(target=speak)
@@ -146,7 +146,7 @@ def test_a_follower_may_move_the_time_of_all(served: tuple[ManualClock, Path]) -
         remote.close()
 
 
-def test_a_follower_that_goes_holds_nobody_up(served: tuple[ManualClock, Path]) -> None:
+def test_closed_follower_does_not_block(served: tuple[ManualClock, Path]) -> None:
     """A closed follower does not block the clock."""
     clock, path = served
     RemoteClock(path).close()
@@ -154,7 +154,7 @@ def test_a_follower_that_goes_holds_nobody_up(served: tuple[ManualClock, Path]) 
     assert clock.monotonic() == 3.0
 
 
-def test_there_is_nothing_to_follow(tmp_path: Path) -> None:
+def test_missing_socket(tmp_path: Path) -> None:
     """A path without a clock is an error."""
     with pytest.raises(FileNotFoundError):
         RemoteClock(tmp_path / "none")

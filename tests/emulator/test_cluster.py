@@ -18,7 +18,7 @@ from emulator.errors import ApiError
 from emulator.faults import Refuse
 
 
-def test_everything_goes_with_stop() -> None:
+def test_stop_removes_threads_and_folder() -> None:
     """Threads and the private folder are gone after stop; stopping twice is no error."""
     before = set(threading.enumerate())
     cluster = Cluster()
@@ -35,7 +35,7 @@ def test_everything_goes_with_stop() -> None:
     assert set(threading.enumerate()) == before
 
 
-def test_two_clusters_know_nothing_of_each_other() -> None:
+def test_two_clusters_are_isolated() -> None:
     """Objects, nodes and tokens of one do not exist for the other."""
     with Cluster() as one, Cluster(kubernetes="1.29") as other:
         one.add_node("node-a")
@@ -52,19 +52,17 @@ def test_two_clusters_know_nothing_of_each_other() -> None:
         assert one.ca_pem != other.ca_pem
 
 
-@pytest.mark.parametrize(("kubernetes", "at_rest"), [("1.32", []), ("1.33", ["BOOKMARK"])])
-def test_an_old_server_sends_no_bookmarks_of_a_kind_at_rest(
-    kubernetes: str, at_rest: list[str]
-) -> None:
+@pytest.mark.parametrize(("kubernetes", "before_write"), [("1.32", []), ("1.33", ["BOOKMARK"])])
+def test_bookmarks_before_the_first_write(kubernetes: str, before_write: list[str]) -> None:
     """Up to 1.32 bookmarks begin with the first change after a start of the server."""
     clock = ManualClock()
     driver = {"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": "a.b"}}
     with Cluster(kubernetes=kubernetes, clock=clock) as cluster:
-        assert _watched_for_a_while(cluster, clock) == at_rest
+        assert _watched_for_a_while(cluster, clock) == before_write
         cluster.client.create({**driver, "spec": {}})
         assert _watched_for_a_while(cluster, clock) == ["BOOKMARK"]
         cluster.faults.restart_api_server()
-        assert _watched_for_a_while(cluster, clock) == at_rest
+        assert _watched_for_a_while(cluster, clock) == before_write
 
 
 def _watched_for_a_while(cluster: Cluster, clock: ManualClock) -> list[str]:
@@ -138,7 +136,7 @@ def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
         assert "c" in listed
 
 
-def test_a_removed_node_gives_its_name_free() -> None:
+def test_removed_nodes_name_can_be_reused() -> None:
     """Another machine may have the name: a new Node with a new uid, and nothing on its disk."""
     with Cluster(clock=ManualClock()) as cluster:
         first = cluster.add_node("node-a")
@@ -154,7 +152,7 @@ def test_a_removed_node_gives_its_name_free() -> None:
         assert second.address != first.address
 
 
-def test_a_picture_of_a_cluster() -> None:
+def test_dump() -> None:
     """The dump shows nodes, Pods, events, faults and hubs, and no tokens."""
     with Cluster(clock=ManualClock()) as cluster:
         cluster.add_node("node-a")
@@ -170,8 +168,8 @@ def test_a_picture_of_a_cluster() -> None:
         }
         cluster.apply({"apiVersion": "v1", "kind": "Pod", "metadata": pod, "spec": spec})
         cluster.settle()
-        picture = cluster.dump()
-    lines = picture.splitlines()
+        dump = cluster.dump()
+    lines = dump.splitlines()
     assert lines[0].startswith("2026-01-01T00:00:00Z, version ")
     assert "1 nodes" in lines[0]
     assert any(line.startswith("node node-a Ready 127.20.1.1, drivers none") for line in lines)
@@ -181,7 +179,7 @@ def test_a_picture_of_a_cluster() -> None:
     )
     assert "fault refuse times=3 verb=write, 0 hits" in lines
     assert any(line.startswith("hub http://127.0.0.1:") for line in lines)
-    assert kubeconfig["users"][0]["user"]["token"] not in picture
+    assert kubeconfig["users"][0]["user"]["token"] not in dump
 
 
 def test_watches_that_break_are_opened_again() -> None:

@@ -17,7 +17,7 @@ import pytest
 from emulator.__main__ import main
 from emulator.gpu import GPU_LABELS
 from tests.emulator.http_client import HttpClient
-from tests.emulator.webhook_rig import RecordedHook, recorded_hook
+from tests.emulator.webhook_server import WebhookServer, webhook_server
 
 HOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
 MAPS = "/api/v1/namespaces/default/configmaps"
@@ -49,7 +49,7 @@ def model(tmp_path: Path) -> Path:
     return folder
 
 
-def test_up_says_how_to_reach_it_and_goes_on_a_signal(model: Path) -> None:
+def test_up_prints_a_kubeconfig_and_stops_on_sigterm(model: Path) -> None:
     """The first line is a kubeconfig; the folder of the cluster is gone afterwards."""
     with started("up", "--nodes", "2", "--gpu-labels", "--hub", f"{model}=org/name") as lines:
         kubeconfig = Path(lines[0])
@@ -99,12 +99,12 @@ def test_a_chart_is_applied_with_values(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def hook() -> Iterator[RecordedHook]:
-    with recorded_hook("hook.default.svc") as opened:
+def hook() -> Iterator[WebhookServer]:
+    with webhook_server("hook.default.svc") as opened:
         yield opened
 
 
-def test_a_program_elsewhere_is_reached_by_a_route(hook: RecordedHook) -> None:
+def test_a_program_elsewhere_is_reached_by_a_route(hook: WebhookServer) -> None:
     """A webhook whose Service has a route is called where the route leads."""
     service = {"namespace": "default", "name": "hook", "path": "/deny-plain"}
     configuration = hook.configuration(clientConfig=hook.config({"service": service}))
@@ -138,7 +138,7 @@ def test_hub_serve(model: Path) -> None:
         (["hub", "serve", "{tmp}/none"], "none"),
     ],
 )
-def test_wrong_input_hears_what_is_right(
+def test_invalid_input_gets_a_hint(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], arguments: list[str], message: str
 ) -> None:
     """The error says how to write a valid value."""

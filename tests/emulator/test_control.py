@@ -56,7 +56,7 @@ def _download(hub: str) -> bytes:
         return content
 
 
-WALK = """
+ALL_COMMANDS = """
 api.refuse code=503 reason=ServiceUnavailable message='not now' retry_after=1 verb=write times=1
 api.conflict verb=update resource=leases user=system:node:* skip=1
 api.delay seconds=2 namespace=default name=x
@@ -73,7 +73,7 @@ token.expire kubeconfig={kubeconfig}
 token.rotate kubeconfig={kubeconfig}
 service.route namespace=default name=hook target=127.0.0.1:1
 service.cut namespace=default name=hook
-service.mend namespace=default name=hook
+service.restore namespace=default name=hook
 node.add name=node-b
 node.stop-kubelet node=node-b
 node.start-kubelet node=node-b
@@ -110,7 +110,7 @@ hub.start
 relay.open name=peer target=127.0.0.1:1
 relay.hold name=peer
 relay.cut name=peer after_bytes=10
-relay.mend name=peer
+relay.restore name=peer
 clock.advance seconds=1
 show
 release
@@ -121,7 +121,7 @@ clear
 def test_every_command_can_be_given(cluster: Cluster) -> None:
     """Each fault there is has a name and parameters that it takes; clear takes them all away."""
     file = cluster.kubeconfig()
-    lines = WALK.replace("{kubeconfig}", str(file)).split("\n")[1:-1]
+    lines = ALL_COMMANDS.replace("{kubeconfig}", str(file)).split("\n")[1:-1]
     known = {line.split()[0].rstrip(":") for line in usage()}
     assert known == {line.split()[0] for line in lines}
     for line in lines:
@@ -150,7 +150,7 @@ def test_every_command_can_be_given(cluster: Cluster) -> None:
         ("api.refuse message='open", "No closing quotation"),
     ],
 )
-def test_what_cannot_be_done_says_what_can(cluster: Cluster, text: str, message: str) -> None:
+def test_invalid_commands(cluster: Cluster, text: str, message: str) -> None:
     """A wrong command changes nothing and names what is wrong with it."""
     with pytest.raises(CommandError) as refused:
         run(cluster, text)
@@ -168,7 +168,7 @@ def _ask(url: str, token: str, body: bytes | None = None) -> tuple[int, str]:
             return error.code, error.read().decode()
 
 
-def test_the_endpoint_wants_its_token(cluster: Cluster) -> None:
+def test_the_endpoint_requires_its_token(cluster: Cluster) -> None:
     """Without the token nothing happens; with it, commands are done line by line."""
     endpoint = Endpoint(cluster).start()
     try:

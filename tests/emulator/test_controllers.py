@@ -9,12 +9,12 @@ import pytest
 from emulator.client import Client
 from emulator.controllers.definitions import DefinitionController
 from emulator.errors import ApiError
-from tests.emulator.rig import Gatekeeper, config_map, definition, running
+from tests.emulator.servers import DenyDeletion, config_map, definition, running
 
 
 def test_refused_garbage_is_collected_later() -> None:
     """A dependent whose deletion a webhook refuses goes as soon as the webhook lets it go."""
-    gate = Gatekeeper()
+    gate = DenyDeletion()
     with running(gate) as client:
         owner = client.create(config_map("owner"))
         reference = {
@@ -26,7 +26,7 @@ def test_refused_garbage_is_collected_later() -> None:
         client.create(body)
         gate.refusals = 1
         gone = threading.Event()
-        client.api.store.taps.append(
+        client.api.store.observers.append(
             lambda change: gone.set() if change.key == "default/dependent" else None
         )
         client.delete("v1", "ConfigMap", "owner", namespace="default")
@@ -36,9 +36,9 @@ def test_refused_garbage_is_collected_later() -> None:
 
 
 @pytest.mark.parametrize("code", [404, 409])
-def test_a_lost_race_is_looked_at_again(code: int) -> None:
+def test_a_lost_race_is_retried(code: int) -> None:
     """A namespace goes although something in it changed while it was emptied."""
-    gate = Gatekeeper(code)
+    gate = DenyDeletion(code)
     with running(gate) as client:
         client.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "team"}})
         body = config_map("dependent")
@@ -52,7 +52,7 @@ def test_a_lost_race_is_looked_at_again(code: int) -> None:
             client.get("v1", "Namespace", "team")
 
 
-def test_some_namespaces_are_for_life(client: Client) -> None:
+def test_default_namespace_cannot_be_deleted(client: Client) -> None:
     """The namespaces that a cluster cannot be without are not deleted."""
     with pytest.raises(ApiError, match="this namespace may not be deleted"):
         client.delete("v1", "Namespace", "default")

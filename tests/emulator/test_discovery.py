@@ -11,8 +11,8 @@ import pytest
 from emulator.contracts import Json
 from emulator.discovery.lists import version_rank
 from emulator.http_server import Response
-from tests.emulator.access_rig import ADMIN, SecuredSession, secured
 from tests.emulator.replay import exchanges
+from tests.emulator.secured_session import ADMIN, SecuredSession, secured
 
 RECORDED = {exchange["name"]: exchange for exchange in exchanges("01-discovery")}
 AGGREGATED = "application/json;g=apidiscovery.k8s.io;v={};as=APIGroupDiscoveryList"
@@ -143,7 +143,7 @@ def test_versions_are_ordered_by_how_stable_they_are() -> None:
 
 
 @pytest.mark.parametrize("name", NOT_THERE)
-def test_what_is_not_there(server: SecuredSession, name: str) -> None:
+def test_unknown_paths(server: SecuredSession, name: str) -> None:
     """Paths, groups and versions that are not served are 404 in plain text."""
     path = RECORDED[name]["request"]["path"].replace("rig.example.io", "gone.example.io")
     response = get(server, path)

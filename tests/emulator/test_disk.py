@@ -65,7 +65,7 @@ def test_errors_can_be_translated(tmp_path: Path) -> None:
     assert isinstance(caught.value.__cause__, FileNotFoundError)
 
 
-def test_a_second_filesystem_has_its_own_facts(disk: EmulatedDisk, tmp_path: Path) -> None:
+def test_a_second_filesystem_has_its_own_usage(disk: EmulatedDisk, tmp_path: Path) -> None:
     """A filesystem placed at the cache answers for it, and the first one for all else."""
     (tmp_path / "cache" / "file").write_bytes(b"x" * 100)
     disk.place(tmp_path / "cache", "8:16", total_bytes=5000)

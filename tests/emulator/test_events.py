@@ -21,7 +21,7 @@ def recorder(cluster: Cluster) -> Recorder:
     return Recorder(cluster.client, cluster.clock, "kubelet", "node-a")
 
 
-def told(cluster: Cluster) -> list[tuple[str, int]]:
+def written(cluster: Cluster) -> list[tuple[str, int]]:
     """Return messages and counts in the order in which the events were first written."""
     events = cluster.client.list("v1", "Event", namespace="default")
     events.sort(key=lambda event: event["metadata"]["name"])
@@ -35,26 +35,26 @@ def test_similar_events_are_combined(
     for number in range(12):
         recorder.warning(POD, "FailedMount", f"{number:02} GiB")
     combined = ("(combined from similar events): 11 GiB", 3)
-    assert told(cluster) == [(f"{number:02} GiB", 1) for number in range(9)] + [combined]
+    assert written(cluster) == [(f"{number:02} GiB", 1) for number in range(9)] + [combined]
     clock.advance(601)
     recorder.warning(POD, "FailedMount", "12 GiB")
-    assert ("12 GiB", 1) in told(cluster)
+    assert ("12 GiB", 1) in written(cluster)
 
 
-def test_one_object_may_not_fill_the_cluster(
+def test_events_are_rate_limited_per_object(
     cluster: Cluster, clock: ManualClock, recorder: Recorder
 ) -> None:
     """25 events at once, then one every five minutes; another object has its own allowance."""
     for _ in range(40):
         recorder.warning(POD, "FailedMount", "no")
-    assert told(cluster) == [("no", 25)]
+    assert written(cluster) == [("no", 25)]
     clock.advance(601)
     for _ in range(5):
         recorder.warning(POD, "FailedMount", "no")
-    assert told(cluster) == [("no", 27)]
+    assert written(cluster) == [("no", 27)]
     other = {**POD, "metadata": {**POD["metadata"], "name": "q", "uid": "v"}}
     recorder.warning(other, "FailedMount", "no")
-    assert told(cluster) == [("no", 27), ("no", 1)]
+    assert written(cluster) == [("no", 27), ("no", 1)]
 
 
 def test_an_event_that_was_deleted_is_written_anew(cluster: Cluster, recorder: Recorder) -> None:
@@ -63,14 +63,12 @@ def test_an_event_that_was_deleted_is_written_anew(cluster: Cluster, recorder: R
     (event,) = cluster.client.list("v1", "Event", namespace="default")
     cluster.client.delete("v1", "Event", event["metadata"]["name"], namespace="default")
     recorder.warning(POD, "FailedMount", "no")
-    assert told(cluster) == [("no", 1)]
+    assert written(cluster) == [("no", 1)]
 
 
-def test_a_namespace_that_is_not_there_costs_the_event_alone(
-    cluster: Cluster, recorder: Recorder
-) -> None:
+def test_event_in_a_missing_namespace_is_dropped(cluster: Cluster, recorder: Recorder) -> None:
     """An event that cannot be written is dropped, and the next one is written."""
     lost = {**POD, "metadata": {**POD["metadata"], "namespace": "nowhere"}}
     recorder.warning(lost, "FailedMount", "no")
     recorder.warning(POD, "FailedMount", "no")
-    assert told(cluster) == [("no", 1)]
+    assert written(cluster) == [("no", 1)]

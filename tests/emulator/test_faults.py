@@ -15,9 +15,9 @@ from emulator.faults import Conflict, Delay, Gone, Hangup, Refuse, Silence
 from spec_tests.waiting import eventually
 from tests.emulator.csi_plugin import NAME
 from tests.emulator.http_client import HttpClient, event
-from tests.emulator.kubelet_world import world
-from tests.emulator.rig import config_map
-from tests.emulator.webhook_rig import recorded_hook
+from tests.emulator.kubelet_env import kubelet_env
+from tests.emulator.servers import config_map
+from tests.emulator.webhook_server import webhook_server
 
 MAPS = "/api/v1/namespaces/default/configmaps"
 WATCH = f"{MAPS}?watch=true"
@@ -50,7 +50,7 @@ def test_a_refused_write_is_not_done(cluster: Cluster, client: HttpClient) -> No
     assert rule.hits == 2
 
 
-def test_faults_strike_by_user_name_and_kind_of_verb(cluster: Cluster) -> None:
+def test_rules_select_by_user_name_and_verb(cluster: Cluster) -> None:
     """A rule for one user's writes of one object leaves everything else alone."""
     admin, alice = HttpClient(cluster.kubeconfig()), HttpClient(cluster.kubeconfig("alice"))
     cluster.faults.add(Refuse(500), user="alice", verb="write", name="a")
@@ -170,7 +170,7 @@ def test_a_watch_that_is_silent_from_its_start(cluster: Cluster, client: HttpCli
         assert event(watch) is not None
 
 
-def test_410_at_will(cluster: Cluster, client: HttpClient) -> None:
+def test_injected_410(cluster: Cluster, client: HttpClient) -> None:
     """A list gets a 410 Status and a watch an ERROR event, injected or after compaction."""
     cluster.faults.add(Gone(), resource="configmaps", times=2)
     status, body = client.send("GET", f"{MAPS}?resourceVersion=7&resourceVersionMatch=Exact")
@@ -216,7 +216,7 @@ def test_tokens_expire_and_rotate(cluster: Cluster) -> None:
 
 def test_a_webhook_is_down_and_up(cluster: Cluster) -> None:
     """Writes fail while the webhook's Service is cut and succeed once it is restored."""
-    with recorded_hook("hook.default.svc") as hook:
+    with webhook_server("hook.default.svc") as hook:
         cluster.webhooks.routes["default", "hook"] = ("127.0.0.1", hook.server.port)
         service = {"namespace": "default", "name": "hook", "path": "/allow"}
         cluster.apply(hook.configuration(clientConfig=hook.config({"service": service})))
@@ -226,7 +226,7 @@ def test_a_webhook_is_down_and_up(cluster: Cluster) -> None:
         cluster.faults.cut_service("default", "hook")
         with pytest.raises(ApiError, match="connection refused"):
             cluster.client.create(config_map("b"), namespace="default")
-        cluster.faults.mend_service("default", "hook")
+        cluster.faults.restore_service("default", "hook")
         cluster.client.create(config_map("b"), namespace="default")
         assert len(hook.requests) == 2
         cluster.faults.cut_service("default", "hook")  # stop() must close its socket
@@ -234,7 +234,7 @@ def test_a_webhook_is_down_and_up(cluster: Cluster) -> None:
 
 def test_csinode_flickers() -> None:
     """The driver leaves CSINode and comes back by a registration of its own."""
-    with world() as built:
+    with kubelet_env() as built:
         watch = built.cluster.client.watch("storage.k8s.io/v1", "CSINode")
         seen: list[list[str]] = []
 
@@ -257,7 +257,7 @@ def test_csinode_flickers() -> None:
 
 def test_a_mount_is_uncertain_after_a_deadline() -> None:
     """kubelet gives up, the plugin mounts all the same; when the Pod goes, unpublish follows."""
-    with world() as built:
+    with kubelet_env() as built:
         built.add_driver()
         held = threading.Event()
 

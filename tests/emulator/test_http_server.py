@@ -50,12 +50,12 @@ def test_bodies_of_either_framing(server: Server) -> None:
 @pytest.mark.parametrize(
     "cut", [HEAD, HEAD + b"Content-Le", HEAD + b"Content-Length: 9\r\n\r\nhalf"]
 )
-def test_half_a_request_is_none(server: Server, cut: bytes) -> None:
+def test_incomplete_request_is_ignored(server: Server, cut: bytes) -> None:
     """An incomplete request is not handled."""
     assert say(server, cut) == b""
 
 
-def test_what_is_no_http_ends_its_connection(
+def test_malformed_request_ends_its_connection(
     server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The error is logged, and the next client is served."""

@@ -10,7 +10,7 @@ from emulator.client import Client
 from emulator.contracts import Json
 from emulator.errors import ApiError
 from emulator.kinds.jsonpath import Path
-from tests.emulator.rig import definition
+from tests.emulator.servers import definition
 from tests.emulator.type_table import TABLE, rendered
 
 TOKEN_MOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -30,7 +30,7 @@ def refusal(client: Client, body: Json) -> ApiError:
     return refused.value
 
 
-def faults(error: ApiError) -> dict[str, str]:
+def causes(error: ApiError) -> dict[str, str]:
     """Return what a 422 says of each field."""
     assert error.code == 422, error.status
     return {one["field"]: one["message"] for one in error.status["details"]["causes"]}
@@ -70,14 +70,14 @@ def test_priority_comes_from_its_class(client: Client) -> None:
     assert error.message == 'pods "unknown" is forbidden: no PriorityClass with name none was found'
 
 
-def test_a_wrong_pod_hears_everything_at_once(client: Client) -> None:
+def test_all_pod_errors_are_reported(client: Client) -> None:
     """All validation errors of a Pod are reported with their fields."""
     containers = [
         {"name": "c", "volumeMounts": [{"name": "none", "mountPath": "/m"}]},
         {"name": "c", "image": "i:1"},
     ]
     volumes = [{"name": "v", "csi": {"driver": ""}}, {"name": "v", "emptyDir": {}}]
-    wrong = faults(refusal(client, pod("wrong", containers=containers, volumes=volumes)))
+    wrong = causes(refusal(client, pod("wrong", containers=containers, volumes=volumes)))
     assert wrong == {
         "spec.volumes[0].csi.driver": "Required value",
         "spec.volumes[1].name": 'Duplicate value: "v"',
@@ -87,7 +87,7 @@ def test_a_wrong_pod_hears_everything_at_once(client: Client) -> None:
     }
 
 
-def test_what_of_a_pod_may_change(client: Client) -> None:
+def test_mutable_pod_fields(client: Client) -> None:
     """A running Pod's image and tolerations may change, the rest of its spec may not."""
     made = client.create(pod("changing"))
     made["spec"]["containers"][0]["image"] = "i:2"
@@ -132,7 +132,7 @@ def broken_crd(**schema: Any) -> Json:
 
 
 @pytest.mark.parametrize(
-    ("schema", "said"),
+    ("schema", "message"),
     [
         ({"properties": {"a": {"type": "string", "format": "mac"}}}, "this format is not emulated"),
         (
@@ -146,9 +146,9 @@ def broken_crd(**schema: Any) -> Json:
         ),
     ],
 )
-def test_what_a_crd_may_not_ask_for(client: Client, schema: Json, said: str) -> None:
+def test_invalid_crd_schemas(client: Client, schema: Json, message: str) -> None:
     """An invalid or unsupported schema is rejected with the reason."""
-    assert said in refusal(client, broken_crd(**schema)).message
+    assert message in refusal(client, broken_crd(**schema)).message
 
 
 def test_a_crd_with_an_unknown_path_or_conversion_is_refused(client: Client) -> None:
@@ -157,7 +157,7 @@ def test_a_crd_with_an_unknown_path_or_conversion_is_refused(client: Client) -> 
     column = {"name": "X", "type": "string", "jsonPath": ".spec.a[?(@.x>1)]"}
     body["spec"]["versions"][0]["additionalPrinterColumns"] = [column]
     body["spec"]["conversion"] = {"strategy": "Webhook"}
-    wrong = faults(refusal(client, body))
+    wrong = causes(refusal(client, body))
     assert wrong["spec.conversion.strategy"].endswith("conversion is not emulated")
     assert "is not emulated from position" in wrong["spec.versions[0].additionalPrinterColumns"]
 
@@ -180,7 +180,7 @@ def test_versions_of_a_crd_are_views_of_one_object(client: Client) -> None:
         assert [object_["apiVersion"] for _, object_ in watch] == ["rig.example.io/v1beta1"]
 
 
-def test_table_says_what_the_client_says() -> None:
+def test_type_table_is_up_to_date() -> None:
     """`types.json` is what the official client's models give; `type_table` writes it again."""
     assert TABLE.read_text("utf-8") == rendered()
 

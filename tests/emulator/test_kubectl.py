@@ -185,7 +185,7 @@ def test_access(kubectl: Kubectl, cluster: Cluster, home: Path) -> None:
     assert f'User "{agent}" cannot list resource "secrets"' in bearer.refused("get secrets -n t1")
 
 
-def test_what_kubectl_creates_as_protobuf(kubectl: Kubectl) -> None:
+def test_create_sends_protobuf(kubectl: Kubectl) -> None:
     """`create` sends built-in kinds as protobuf; the server reads them."""
     for what in (
         "namespace t9",
@@ -214,7 +214,7 @@ def test_what_kubectl_creates_as_protobuf(kubectl: Kubectl) -> None:
         "priorityclass high --value=1000",
     ],
 )
-def test_what_is_created_is_what_was_meant(kubectl: Kubectl, what: str) -> None:
+def test_protobuf_workloads_match_their_json(kubectl: Kubectl, what: str) -> None:
     """The object decoded from protobuf matches kubectl's own JSON."""
     kind = what.partition(" ")[0]
     place = "" if kind == "priorityclass" else " -n t1"

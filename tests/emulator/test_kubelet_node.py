@@ -9,15 +9,15 @@ import pytest
 from emulator import Cluster
 from emulator.contracts import Json
 from tests.emulator.http_client import HttpClient
-from tests.emulator.kubelet_world import World, anonymous, recorded, world
+from tests.emulator.kubelet_env import KubeletEnv, kubelet_env, recorded, without_ids
 
 FILE = "35-kubelet-node-objects"
 
 
 def test_node_and_csinode() -> None:
     """Labels, annotations, conditions and addresses have the recorded form."""
-    with world() as there:
-        node, wanted = there.node_object(), recorded(FILE, "Node")["object"]
+    with kubelet_env() as env:
+        node, wanted = env.node_object(), recorded(FILE, "Node")["object"]
         assert node["metadata"]["labels"] == wanted["metadata"]["labels"]
         facts = [
             (c["type"], c["status"], c["reason"], c["message"])
@@ -35,13 +35,13 @@ def test_node_and_csinode() -> None:
             "architecture",
         }
         assert node["spec"].get("taints") is None
-        assert there.csinode()["spec"] == recorded(FILE, "CSINode")["object"]["spec"]
+        assert env.csinode()["spec"] == recorded(FILE, "CSINode")["object"]["spec"]
 
 
 def test_the_lease_is_renewed() -> None:
     """The Lease has the recorded form, and its time moves every ten seconds."""
-    with world() as there:
-        client = there.cluster.client
+    with kubelet_env() as env:
+        client = env.cluster.client
 
         def lease() -> Json:
             return client.get(
@@ -50,21 +50,21 @@ def test_the_lease_is_renewed() -> None:
 
         wanted = recorded(FILE, "Lease")["object"]
         first = lease()
-        assert anonymous(first["metadata"]["ownerReferences"]) == anonymous(
+        assert without_ids(first["metadata"]["ownerReferences"]) == without_ids(
             wanted["metadata"]["ownerReferences"]
         )
         assert {**first["spec"], "renewTime": ""} == {**wanted["spec"], "renewTime": ""}
         assert first["spec"]["renewTime"] == "2026-01-01T00:00:00.000000Z"
-        there.advance(25)
+        env.advance(25)
         assert lease()["spec"]["renewTime"] == "2026-01-01T00:00:20.000000Z"
 
 
 def test_a_quiet_node_writes_nothing_but_its_heartbeat() -> None:
     """The only writes are a Lease renewal every ten seconds and a status every five minutes."""
-    with world() as there:
-        before = there.cluster.api.store.version
-        there.advance(600)
-        written = there.cluster.api.store.version - before
+    with kubelet_env() as env:
+        before = env.cluster.api.store.version
+        env.advance(600)
+        written = env.cluster.api.store.version - before
         assert written == 60 + 2
 
 
@@ -106,44 +106,42 @@ def test_configz_through_the_proxy() -> None:
         assert (status, body["reason"]) == (503, "ServiceUnavailable")
 
 
-def simple(there: World, name: str, **spec: Any) -> Json:
+def simple(env: KubeletEnv, name: str, **spec: Any) -> Json:
     """Create a Pod without volumes and return it as it is when all has settled."""
-    there.add_pod(
-        name, containers=[{"name": "c", "image": "rig.local/pause:1"}], volumes=[], **spec
-    )
-    return there.pod(name)
+    env.add_pod(name, containers=[{"name": "c", "image": "rig.local/pause:1"}], volumes=[], **spec)
+    return env.pod(name)
 
 
-def test_a_pod_that_is_not_restarted_succeeds(there: World) -> None:
+def test_a_pod_that_is_not_restarted_succeeds(env: KubeletEnv) -> None:
     """Its volume is unpublished once, and the object stays until it is deleted."""
-    there.add_pod("job", restartPolicy="Never")
-    assert there.pod("job")["status"]["phase"] == "Succeeded"
-    assert len(there.plugin.named("NodeUnpublishVolume")) == 1
-    there.node.restart_kubelet()
-    there.delete_pod("job")
-    assert not there.has_pod("job")
-    assert len(there.plugin.named("NodeUnpublishVolume")) == 1
+    env.add_pod("job", restartPolicy="Never")
+    assert env.pod("job")["status"]["phase"] == "Succeeded"
+    assert len(env.plugin.named("NodeUnpublishVolume")) == 1
+    env.node.restart_kubelet()
+    env.delete_pod("job")
+    assert not env.has_pod("job")
+    assert len(env.plugin.named("NodeUnpublishVolume")) == 1
 
 
 def test_pods_have_addresses_of_their_own() -> None:
     """Each Pod gets an address in its node's network; a freed one is given again."""
-    with world() as there:
-        first = simple(there, "one", hostNetwork=False)["status"]["podIP"]
-        second = simple(there, "two", hostNetwork=False)["status"]["podIP"]
+    with kubelet_env() as env:
+        first = simple(env, "one", hostNetwork=False)["status"]["podIP"]
+        second = simple(env, "two", hostNetwork=False)["status"]["podIP"]
         assert first != second
-        assert first.rpartition(".")[0] == there.node.address.rpartition(".")[0]
-        there.delete_pod("one")
-        assert simple(there, "three", hostNetwork=False)["status"]["podIP"] == first
-        assert simple(there, "host")["status"]["podIP"] == there.node.address
+        assert first.rpartition(".")[0] == env.node.address.rpartition(".")[0]
+        env.delete_pod("one")
+        assert simple(env, "three", hostNetwork=False)["status"]["podIP"] == first
+        assert simple(env, "host")["status"]["podIP"] == env.node.address
 
 
-def test_older_versions_speak_as_they_did() -> None:
+def test_status_and_events_of_older_versions() -> None:
     """What newer versions added to a status is not there, and events have the older words."""
-    with world(kubernetes="1.29") as there:
-        pod = simple(there, "old")
+    with kubelet_env(kubernetes="1.29") as env:
+        pod = simple(env, "old")
         assert "observedGeneration" not in pod["status"]
         assert "volumeMounts" not in pod["status"]["containerStatuses"][0]
-        assert [event["message"] for event in there.events("old")][1:] == [
+        assert [event["message"] for event in env.events("old")][1:] == [
             "Created container c",
             "Started container c",
         ]

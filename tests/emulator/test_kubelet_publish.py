@@ -11,13 +11,13 @@ import pytest
 from emulator.contracts import Json
 from emulator.kubelet.publishing import VolumePath, attachment_id
 from tests.emulator.csi_plugin import Script
-from tests.emulator.kubelet_world import (
-    World,
-    anonymous,
+from tests.emulator.kubelet_env import (
+    KubeletEnv,
     calls_made,
     calls_recorded,
+    kubelet_env,
     recorded,
-    world,
+    without_ids,
 )
 
 FILE = "31-csi-publish-unpublish"
@@ -30,67 +30,67 @@ FULL = {
 }
 
 
-def test_publish_with_everything(there: World) -> None:
+def test_publish_with_everything(env: KubeletEnv) -> None:
     """Capabilities are asked twice, then one publish has context, secrets and readonly."""
-    there.add_pod("pv1", csi=FULL)
+    env.add_pod("pv1", csi=FULL)
     name = "pod with readOnly, volumeAttributes and nodePublishSecretRef: calls"
-    assert calls_made(there.plugin.calls) == calls_recorded(recorded(FILE, name))
+    assert calls_made(env.plugin.calls) == calls_recorded(recorded(FILE, name))
 
 
-def test_unpublish(there: World) -> None:
+def test_unpublish(env: KubeletEnv) -> None:
     """Deleting the Pod unpublishes the same id and target, and nothing stays on disk."""
-    pod = there.add_pod("pv1", csi=FULL)
-    there.plugin.forget()
-    there.delete_pod("pv1")
-    assert calls_made(there.plugin.calls) == calls_recorded(recorded(FILE, "pod deleted: calls"))
-    assert not there.has_pod("pv1")
-    assert not (there.node.kubelet_dir / "pods" / pod["metadata"]["uid"]).exists()
+    pod = env.add_pod("pv1", csi=FULL)
+    env.plugin.forget()
+    env.delete_pod("pv1")
+    assert calls_made(env.plugin.calls) == calls_recorded(recorded(FILE, "pod deleted: calls"))
+    assert not env.has_pod("pv1")
+    assert not (env.node.kubelet_dir / "pods" / pod["metadata"]["uid"]).exists()
 
 
-def test_publish_with_nothing(there: World) -> None:
+def test_publish_with_nothing(env: KubeletEnv) -> None:
     """Without attributes, secret and readOnly, only kubelet's own context is left."""
-    there.add_pod("pv2")
+    env.add_pod("pv2")
     recording = recorded(FILE, "minimal volume (no attributes, no secret, readOnly unset): calls")
     assert (
-        calls_made(there.plugin.calls) == calls_recorded(recording)[:3]
+        calls_made(env.plugin.calls) == calls_recorded(recording)[:3]
     )  # a fourth asks for statistics
-    there.plugin.forget()
-    there.delete_pod("pv2")
-    assert calls_made(there.plugin.calls) == calls_recorded(
+    env.plugin.forget()
+    env.delete_pod("pv2")
+    assert calls_made(env.plugin.calls) == calls_recorded(
         recorded(FILE, "minimal volume: unpublish")
     )
 
 
 def test_a_group_that_the_emulator_would_have_to_apply() -> None:
     """Nothing is published to a Pod whose group kubelet would make the owner of the files."""
-    with world() as there:
-        there.add_driver(fsGroupPolicy="File")
+    with kubelet_env() as env:
+        env.add_driver(fsGroupPolicy="File")
         csi = {"fsType": "ext4", "volumeAttributes": {"a": "b"}}
-        there.add_pod("pv4", csi=csi, securityContext={"fsGroup": 1234})
-        assert there.plugin.named("NodePublishVolume") == []
-        (event,) = there.events("pv4")
+        env.add_pod("pv4", csi=csi, securityContext={"fsGroup": 1234})
+        assert env.plugin.named("NodePublishVolume") == []
+        (event,) = env.events("pv4")
         assert "the emulator does not change the owner of a volume" in event["message"]
 
 
 def test_without_pod_info_the_context_is_the_pods_own() -> None:
     """A driver that does not want the Pod's facts gets the attributes alone."""
-    with world() as there:
-        there.add_driver(podInfoOnMount=False)
-        there.plugin.forget()
-        there.add_pod("pv3", csi={"volumeAttributes": {"a": "b"}})
-        assert calls_made(there.plugin.calls) == calls_recorded(
+    with kubelet_env() as env:
+        env.add_driver(podInfoOnMount=False)
+        env.plugin.forget()
+        env.add_pod("pv3", csi={"volumeAttributes": {"a": "b"}})
+        assert calls_made(env.plugin.calls) == calls_recorded(
             recorded(FILE, "podInfoOnMount=false: calls")
         )
 
 
-def test_a_pod_cannot_pretend_kubelets_keys(there: World) -> None:
+def test_a_pod_cannot_override_kubelets_keys(env: KubeletEnv) -> None:
     """kubelet overwrites volume attributes that use its own keys."""
     pretended = {
         "csi.storage.k8s.io/pod.namespace": "other",
         "csi.storage.k8s.io/ephemeral": "false",
     }
-    there.add_pod("pv", csi={"volumeAttributes": pretended})
-    context = there.plugin.named("NodePublishVolume")[0].request["volume_context"]
+    env.add_pod("pv", csi={"volumeAttributes": pretended})
+    context = env.plugin.named("NodePublishVolume")[0].request["volume_context"]
     assert context["csi.storage.k8s.io/pod.namespace"] == "n1"
     assert context["csi.storage.k8s.io/ephemeral"] == "true"
 
@@ -98,12 +98,10 @@ def test_a_pod_cannot_pretend_kubelets_keys(there: World) -> None:
 def test_a_driver_that_sets_the_group_gets_it() -> None:
     """fsGroup goes to a driver with VOLUME_MOUNT_GROUP, and nothing is staged."""
     names = ("VOLUME_MOUNT_GROUP", "GET_VOLUME_STATS", "STAGE_UNSTAGE_VOLUME")
-    with world(Script(capabilities=names)) as there:
-        there.add_driver(fsGroupPolicy="File")
-        there.plugin.forget()
-        there.add_pod(
-            "pv5", csi={"volumeAttributes": {"a": "b"}}, securityContext={"fsGroup": 1234}
-        )
+    with kubelet_env(Script(capabilities=names)) as env:
+        env.add_driver(fsGroupPolicy="File")
+        env.plugin.forget()
+        env.add_pod("pv5", csi={"volumeAttributes": {"a": "b"}}, securityContext={"fsGroup": 1234})
         recording = recorded(
             FILE,
             "driver with VOLUME_MOUNT_GROUP, GET_VOLUME_STATS and STAGE_UNSTAGE_VOLUME, "
@@ -111,20 +109,20 @@ def test_a_driver_that_sets_the_group_gets_it() -> None:
             "calls in 75 s (no NodeStageVolume for an ephemeral volume)",
         )
         assert (
-            calls_made(there.plugin.calls) == calls_recorded(recording)[:3]
+            calls_made(env.plugin.calls) == calls_recorded(recording)[:3]
         )  # the others ask for statistics
 
 
-def test_files_kept_for_a_volume(there: World) -> None:
+def test_files_kept_for_a_volume(env: KubeletEnv) -> None:
     """The volume's folder is 0750 and holds vol_data.json, as long as the recorded one."""
-    pod = there.add_pod("pv1", csi=FULL)
-    place = VolumePath(there.node.kubelet_dir, pod["metadata"]["uid"], "vol")
+    pod = env.add_pod("pv1", csi=FULL)
+    place = VolumePath(env.node.kubelet_dir, pod["metadata"]["uid"], "vol")
     recording = recorded(FILE, "files kubelet keeps for the volume")
     assert stat.S_IMODE(place.folder.stat().st_mode) == 0o750
     assert stat.S_IMODE(place.folder.parent.stat().st_mode) == 0o750
     assert sorted(path.name for path in place.folder.iterdir()) == ["mount", "vol_data.json"]
     text = place.data.read_text("utf-8")
-    assert anonymous(json.loads(text)) == anonymous(recording["vol_data_json"])
+    assert without_ids(json.loads(text)) == without_ids(recording["vol_data_json"])
     assert len(text) == 280
 
 
@@ -135,23 +133,23 @@ def test_ids_are_those_of_a_real_kubelet() -> None:
     assert found == data["attachmentID"]
 
 
-def test_what_the_container_sees(there: World) -> None:
+def test_pod_mount(env: KubeletEnv) -> None:
     """Through the mount a container reads what the driver serves, and cannot write."""
-    pod = there.add_pod("pv1", csi=FULL)
-    mount = there.node.pod_mount(pod)
+    pod = env.add_pod("pv1", csi=FULL)
+    mount = env.node.pod_mount(pod)
     assert mount.files() == ["hello"]
     assert mount.read("hello") == b"hi"
-    assert there.node.read_file(there.node.target(pod), "hello") == b"hi"
+    assert env.node.read_file(env.node.target(pod), "hello") == b"hi"
     with pytest.raises(OSError, match="Read-only") as caught:
         mount.write("hello", b"no")
     assert caught.value.errno == errno.EROFS
     with pytest.raises(OSError, match="leads out"):
         mount.read("../../etc/passwd")
     with pytest.raises(LookupError, match="name one CSI volume"):
-        there.node.target(pod, "other")
-    there.delete_pod("pv1")
+        env.node.target(pod, "other")
+    env.delete_pod("pv1")
     with pytest.raises(LookupError, match="nothing is mounted"):
-        there.node.pod_mount(pod)
+        env.node.pod_mount(pod)
 
 
 def plain(status: Json) -> Json:
@@ -182,11 +180,11 @@ def plain(status: Json) -> Json:
     return kept
 
 
-def test_a_pods_life_as_a_watch_sees_it(there: World) -> None:
+def test_a_pods_life_as_a_watch_sees_it(env: KubeletEnv) -> None:
     """Every state of the Pod comes in the recorded order with the recorded status."""
-    watch = there.cluster.client.watch("v1", "Pod", namespace="n1")
-    there.add_pod("pv1", csi=FULL)
-    there.delete_pod("pv1")
+    watch = env.cluster.client.watch("v1", "Pod", namespace="n1")
+    env.add_pod("pv1", csi=FULL)
+    env.delete_pod("pv1")
     watch.close()
 
     def state(kind: str, pod: Json) -> tuple[object, ...]:
@@ -198,10 +196,10 @@ def test_a_pods_life_as_a_watch_sees_it(there: World) -> None:
     assert [state(*event) for event in watch] == [state(e["type"], e["object"]) for e in events]
 
 
-def test_events_about_a_pod(there: World) -> None:
+def test_events_about_a_pod(env: KubeletEnv) -> None:
     """The events of a Pod's life have the recorded reasons, messages, counts and sources."""
-    there.add_pod("pv1", csi=FULL)
-    there.delete_pod("pv1")
+    env.add_pod("pv1", csi=FULL)
+    env.delete_pod("pv1")
     recording = recorded(FILE, "events written about the pod")["events"]
 
     def facts(event: Json) -> Json:
@@ -219,6 +217,6 @@ def test_events_about_a_pod(there: World) -> None:
         found = {part: event[part] for part in parts}
         return found | {part: event["involvedObject"][part] for part in about}
 
-    assert [facts(event) for event in there.events("pv1")] == [facts(event) for event in recording]
-    versions = {event["involvedObject"]["resourceVersion"] for event in there.events("pv1")}
+    assert [facts(event) for event in env.events("pv1")] == [facts(event) for event in recording]
+    versions = {event["involvedObject"]["resourceVersion"] for event in env.events("pv1")}
     assert len(versions) == 1

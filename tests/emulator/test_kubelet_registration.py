@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 
 from emulator.contracts import Json
-from emulator.kubelet.registration import _version_fault
+from emulator.kubelet.registration import _version_error
 from tests.emulator.csi_plugin import NAME, Script, refuse_in_turn
-from tests.emulator.kubelet_world import (
-    World,
-    anonymous,
+from tests.emulator.kubelet_env import (
+    KubeletEnv,
     calls_made,
     calls_recorded,
+    kubelet_env,
     recorded,
-    world,
+    without_ids,
 )
 
 FILE = "30-csi-plugin-registration"
@@ -28,13 +28,15 @@ def info_times(exchange: Json) -> list[float]:
 
 def test_before_anything_registers() -> None:
     """A new CSINode has no drivers, but its owner and annotation; the Node has kubelet's."""
-    with world(started=False) as there:
+    with kubelet_env(started=False) as env:
         recording = recorded(FILE, "CSINode before")["object"]
-        csinode = there.csinode()
+        csinode = env.csinode()
         assert csinode["spec"] == recording["spec"]
         for part in ("annotations", "ownerReferences"):
-            assert anonymous(csinode["metadata"][part]) == anonymous(recording["metadata"][part])
-        annotations = there.node_object()["metadata"]["annotations"]
+            assert without_ids(csinode["metadata"][part]) == without_ids(
+                recording["metadata"][part]
+            )
+        annotations = env.node_object()["metadata"]["annotations"]
         wanted = recorded(FILE, "Node annotations before")["annotations"]
         assert annotations == {
             k: v for k, v in wanted.items() if k != "node.alpha.kubernetes.io/ttl"
@@ -43,30 +45,28 @@ def test_before_anything_registers() -> None:
 
 def test_registration_in_order() -> None:
     """The calls, the CSINode and the Node match the recording."""
-    with world() as there:
-        assert calls_made(there.plugin.calls) == calls_recorded(
+    with kubelet_env() as env:
+        assert calls_made(env.plugin.calls) == calls_recorded(
             recorded(FILE, "calls on registration")
         )
-        assert there.csinode()["spec"] == recorded(FILE, "CSINode after")["object"]["spec"]
+        assert env.csinode()["spec"] == recorded(FILE, "CSINode after")["object"]["spec"]
         wanted = recorded(FILE, "Node after (annotations and topology labels)")
-        metadata = there.node_object()["metadata"]
+        metadata = env.node_object()["metadata"]
         key = "csi.volume.kubernetes.io/nodeid"
         assert metadata["annotations"][key] == wanted["annotations"][key]
         assert metadata["labels"] == wanted["labels"]
-        assert there.node.drivers == {NAME}
+        assert env.node.drivers == {NAME}
 
 
 def test_a_driver_leaves_with_its_socket() -> None:
     """When the sockets go, so do the CSINode's entry and the annotation, at once."""
-    with world() as there:
-        there.plugin.stop()
-        assert there.cluster.settle()
+    with kubelet_env() as env:
+        env.plugin.stop()
+        assert env.cluster.settle()
         wanted = recorded(FILE, "plugin stops and removes its sockets: CSINode 4 s later")
-        assert there.csinode()["spec"] == wanted["object"]["spec"]
-        assert (
-            "csi.volume.kubernetes.io/nodeid" not in there.node_object()["metadata"]["annotations"]
-        )
-        assert there.node.drivers == set()
+        assert env.csinode()["spec"] == wanted["object"]["spec"]
+        assert "csi.volume.kubernetes.io/nodeid" not in env.node_object()["metadata"]["annotations"]
+        assert env.node.drivers == set()
 
 
 @pytest.mark.parametrize(
@@ -85,13 +85,13 @@ def test_a_driver_leaves_with_its_socket() -> None:
 def test_a_failing_registration_starts_over(name: str, script: Script) -> None:
     """A failure is told to the plugin; then everything begins again after the recorded wait."""
     recording = recorded(FILE, name)
-    with world(script) as there:
-        assert there.node.drivers == set()
-        there.advance(5)
-        assert calls_made(there.plugin.calls) == calls_recorded(recording)
-        at = [call.at for call in there.plugin.named("GetInfo")]
+    with kubelet_env(script) as env:
+        assert env.node.drivers == set()
+        env.advance(5)
+        assert calls_made(env.plugin.calls) == calls_recorded(recording)
+        at = [call.at for call in env.plugin.named("GetInfo")]
         assert at == pytest.approx(info_times(recording), abs=0.2)
-        assert there.node.drivers == {NAME}
+        assert env.node.drivers == {NAME}
 
 
 @pytest.mark.parametrize(
@@ -102,14 +102,14 @@ def test_a_failing_registration_starts_over(name: str, script: Script) -> None:
         ("empty node_id", Script(node_id="")),
     ],
 )
-def test_what_cannot_be_registered_is_told_why(name: str, script: Script) -> None:
+def test_registration_errors(name: str, script: Script) -> None:
     """Each refusal has kubelet's own words, and nothing enters the CSINode."""
     recording = calls_recorded(recorded(FILE, name))
-    with world(script) as there:
-        there.advance(3.5)
-        assert calls_made(there.plugin.calls)[: len(recording)] == recording
-        assert there.csinode()["spec"] == {"drivers": None}
-        assert there.node.drivers == set()
+    with kubelet_env(script) as env:
+        env.advance(3.5)
+        assert calls_made(env.plugin.calls)[: len(recording)] == recording
+        assert env.csinode()["spec"] == {"drivers": None}
+        assert env.node.drivers == set()
 
 
 def test_a_killed_plugin_stays_until_it_comes_back() -> None:
@@ -117,25 +117,25 @@ def test_a_killed_plugin_stays_until_it_comes_back() -> None:
     recording = recorded(
         FILE, "plugin killed (stale sockets stay), then started again (sockets re-created)"
     )
-    with world() as there:
-        there.plugin.kill()
-        there.advance(10)
-        assert there.csinode()["spec"] == recording["csinodeSpecWhileDead"]
-        there.plugin.forget()
-        there.plugin.start()
-        assert there.cluster.settle()
-        assert calls_made(there.plugin.calls) == calls_recorded(recording, "callsAfterRestart")
-        assert there.csinode()["spec"] == recording["csinodeSpecWhileDead"]
+    with kubelet_env() as env:
+        env.plugin.kill()
+        env.advance(10)
+        assert env.csinode()["spec"] == recording["csinodeSpecWhileDead"]
+        env.plugin.forget()
+        env.plugin.start()
+        assert env.cluster.settle()
+        assert calls_made(env.plugin.calls) == calls_recorded(recording, "callsAfterRestart")
+        assert env.csinode()["spec"] == recording["csinodeSpecWhileDead"]
 
 
-def test_stale_sockets_at_a_kubelets_start_are_tried_and_left(there: World) -> None:
+def test_stale_sockets_at_a_kubelets_start_are_tried_and_left(env: KubeletEnv) -> None:
     """A socket that nobody listens on does not keep a new kubelet from its work."""
-    there.plugin.kill()
-    there.node.restart_kubelet()
-    assert there.cluster.settle()
-    assert there.node.drivers == set()
-    there.add_pod("p")
-    (event,) = there.events("p", "FailedMount")
+    env.plugin.kill()
+    env.node.restart_kubelet()
+    assert env.cluster.settle()
+    assert env.node.drivers == set()
+    env.add_pod("p")
+    (event,) = env.events("p", "FailedMount")
     assert "not found in the list of registered CSI drivers" in event["message"]
 
 
@@ -152,4 +152,4 @@ def test_stale_sockets_at_a_kubelets_start_are_tried_and_left(there: World) -> N
 )
 def test_versions(versions: list[str], fault: str | None) -> None:
     """The highest version that a plugin speaks must be 1.x."""
-    assert _version_fault(versions) == fault
+    assert _version_error(versions) == fault

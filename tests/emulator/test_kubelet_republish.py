@@ -9,11 +9,11 @@ import pytest
 from emulator.access.tokens import unverified_claims
 from emulator.contracts import Json
 from tests.emulator.csi_plugin import Script, refuse_in_turn
-from tests.emulator.kubelet_world import (
-    anonymous,
+from tests.emulator.kubelet_env import (
     event_summaries,
+    kubelet_env,
     recorded,
-    world,
+    without_ids,
 )
 
 FILE = "34-csi-requires-republish-and-tokens"
@@ -29,21 +29,21 @@ def without_tokens(request: Json) -> Json:
             tokens = json.loads(reduced[part][TOKENS])
             assert all(set(one) == {"token", "expirationTimestamp"} for one in tokens.values())
             reduced[part][TOKENS] = sorted(tokens)
-    found: Json = anonymous(reduced)
+    found: Json = without_ids(reduced)
     return found
 
 
 def test_republish_with_tokens() -> None:
     """The calls come at the recorded times and carry the Pod's tokens for each audience."""
     recording = recorded(FILE, "calls")
-    with world() as there:
-        there.add_driver(requiresRepublish=True, tokenRequests=REQUESTS)
-        there.add_pod("rp", csi={"volumeAttributes": {"a": "b"}})
-        there.advance(140)
-        assert there.call_times("NodePublishVolume") == pytest.approx(
+    with kubelet_env() as env:
+        env.add_driver(requiresRepublish=True, tokenRequests=REQUESTS)
+        env.add_pod("rp", csi={"volumeAttributes": {"a": "b"}})
+        env.advance(140)
+        assert env.call_times("NodePublishVolume") == pytest.approx(
             recording["publishAtSeconds"], abs=0.3
         )
-        made = [call.request for call in there.plugin.named("NodePublishVolume")]
+        made = [call.request for call in env.plugin.named("NodePublishVolume")]
         wanted = without_tokens(recording["firstCalls"][0]["request"])
         assert [without_tokens(request) for request in made] == [wanted] * len(made)
         tokens = json.loads(made[0]["volume_context"][TOKENS])
@@ -60,11 +60,11 @@ def test_republish_with_tokens() -> None:
 def test_tokens_in_the_secrets() -> None:
     """A driver that wants its tokens among the secrets finds them there, and only there."""
     (wanted,) = recorded(FILE, "serviceAccountTokenInSecrets=true")["calls"]
-    with world() as there:
-        there.add_driver(tokenRequests=REQUESTS[1:], serviceAccountTokenInSecrets=True)
+    with kubelet_env() as env:
+        env.add_driver(tokenRequests=REQUESTS[1:], serviceAccountTokenInSecrets=True)
         secret = {"nodePublishSecretRef": {"name": "pubsec"}, "volumeAttributes": {"a": "b"}}
-        there.add_pod("rp2", csi=secret)
-        (call,) = there.plugin.named("NodePublishVolume")
+        env.add_pod("rp2", csi=secret)
+        (call,) = env.plugin.named("NodePublishVolume")
         assert without_tokens(call.request) == without_tokens(wanted["request"])
 
 
@@ -72,16 +72,16 @@ def test_a_failing_republish_leaves_the_pod_running() -> None:
     """Refusals of a volume that is there are told and tried again; the Pod and the mount stay."""
     recording = recorded(FILE, "republish failing twice with INTERNAL: the pod keeps running")
     script = Script()
-    with world(script) as there:
-        there.add_driver(requiresRepublish=True)
-        pod = there.add_pod("rp")
-        there.advance(5)
+    with kubelet_env(script) as env:
+        env.add_driver(requiresRepublish=True)
+        pod = env.add_pod("rp")
+        env.advance(5)
         script.publish = refuse_in_turn("INTERNAL", "INTERNAL")
-        there.plugin.forget()
-        there.advance(140)
-        assert there.call_times("NodePublishVolume")[:3] == pytest.approx(
+        env.plugin.forget()
+        env.advance(140)
+        assert env.call_times("NodePublishVolume")[:3] == pytest.approx(
             recording["attemptsAtSeconds"][:3], abs=0.3
         )
-        assert there.pod("rp")["status"]["phase"] == recording["podPhase"]
-        assert there.node.pod_mount(pod).read("hello") == b"hi"
-        assert event_summaries(there.events("rp")) == event_summaries(recording["events"])
+        assert env.pod("rp")["status"]["phase"] == recording["podPhase"]
+        assert env.node.pod_mount(pod).read("hello") == b"hi"
+        assert event_summaries(env.events("rp")) == event_summaries(recording["events"])

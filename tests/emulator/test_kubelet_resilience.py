@@ -8,24 +8,24 @@ from pathlib import Path
 from emulator.contracts import Attributes, Json
 from emulator.errors import failure
 from tests.emulator.csi_plugin import Refuse, Script
-from tests.emulator.kubelet_world import World, world
+from tests.emulator.kubelet_env import KubeletEnv, kubelet_env
 
 
-def test_an_unpublish_that_leaves_the_mount_is_not_believed(there: World) -> None:
+def test_unpublish_that_leaves_the_mount_is_retried(env: KubeletEnv) -> None:
     """While something is mounted at the target the Pod stays, and unpublish is called again."""
-    pod = there.add_pod("p")
-    target = there.node.target(pod)
-    extra = there.node.kubelet_dir.parent / "extra"
+    pod = env.add_pod("p")
+    target = env.node.target(pod)
+    extra = env.node.kubelet_dir.parent / "extra"
     extra.mkdir()
-    there.node.mounts.bind_read_only(extra, target)
-    there.delete_pod("p")
-    assert there.has_pod("p")
-    there.advance(1)
-    assert not there.has_pod("p")
-    assert len(there.plugin.named("NodeUnpublishVolume")) == 2
+    env.node.mounts.bind_read_only(extra, target)
+    env.delete_pod("p")
+    assert env.has_pod("p")
+    env.advance(1)
+    assert not env.has_pod("p")
+    assert len(env.plugin.named("NodeUnpublishVolume")) == 2
 
 
-def test_what_a_failed_publish_left_behind_does_not_hide_its_error() -> None:
+def test_leftover_files_do_not_hide_a_publish_error() -> None:
     """The event has the driver's error although it left files at the target."""
 
     def litter(request: Json) -> None:
@@ -34,33 +34,33 @@ def test_what_a_failed_publish_left_behind_does_not_hide_its_error() -> None:
         (target / "litter").write_bytes(b"")
         raise Refuse("INTERNAL")
 
-    with world(Script(publish=litter)) as there:
-        there.add_driver()
-        there.add_pod("p")
-        (event,) = there.events("p", "FailedMount")
+    with kubelet_env(Script(publish=litter)) as env:
+        env.add_driver()
+        env.add_pod("p")
+        (event,) = env.events("p", "FailedMount")
         assert event["message"].endswith("rpc error: code = Internal desc = rig says INTERNAL")
-        there.advance(1)
-        assert len(there.plugin.named("NodePublishVolume")) == 2
+        env.advance(1)
+        assert len(env.plugin.named("NodePublishVolume")) == 2
 
 
-def test_a_folder_that_cannot_be_made_is_said(there: World) -> None:
+def test_mkdir_failure_is_reported(env: KubeletEnv) -> None:
     """A file in the place of a volume's folder is named in the event, and nothing is published."""
-    (there.node.kubelet_dir / "pods").rmdir()
-    (there.node.kubelet_dir / "pods").write_bytes(b"")
-    there.add_pod("p")
-    (event,) = there.events("p", "FailedMount")
+    (env.node.kubelet_dir / "pods").rmdir()
+    (env.node.kubelet_dir / "pods").write_bytes(b"")
+    env.add_pod("p")
+    (event,) = env.events("p", "FailedMount")
     assert "mounter.SetUpAt failed to create dir" in event["message"]
-    assert there.plugin.named("NodePublishVolume") == []
-    (there.node.kubelet_dir / "pods").unlink()
-    (there.node.kubelet_dir / "pods").mkdir()
-    there.advance(1)
-    assert len(there.plugin.named("NodePublishVolume")) == 1
+    assert env.plugin.named("NodePublishVolume") == []
+    (env.node.kubelet_dir / "pods").unlink()
+    (env.node.kubelet_dir / "pods").mkdir()
+    env.advance(1)
+    assert len(env.plugin.named("NodePublishVolume")) == 1
 
 
-def test_an_api_that_fails_holds_a_pod_up_and_no_longer(there: World) -> None:
+def test_failed_status_update_is_retried(env: KubeletEnv) -> None:
     """A status that cannot be written is written a second later; the Pod runs all the same."""
     errors = [failure(500, "InternalError", "not now")] * 2
-    validate = there.cluster.webhooks.validate
+    validate = env.cluster.webhooks.validate
 
     def refusing(attributes: Attributes, warn: Callable[[str], None]) -> None:
         target = attributes.target
@@ -68,17 +68,17 @@ def test_an_api_that_fails_holds_a_pod_up_and_no_longer(there: World) -> None:
             raise errors.pop()
         validate(attributes, warn)
 
-    there.cluster.webhooks.validate = refusing  # type: ignore[method-assign]
-    there.add_pod("p")
-    there.advance(5)
-    assert there.pod("p")["status"]["phase"] == "Running"
+    env.cluster.webhooks.validate = refusing  # type: ignore[method-assign]
+    env.add_pod("p")
+    env.advance(5)
+    assert env.pod("p")["status"]["phase"] == "Running"
     assert errors == []
 
 
-def test_an_unsupported_volume_type_is_reported(there: World) -> None:
+def test_an_unsupported_volume_type_is_reported(env: KubeletEnv) -> None:
     """The event names the type, and the Pod can still be deleted."""
-    there.add_pod("p", volumes=[{"name": "vol", "persistentVolumeClaim": {"claimName": "c"}}])
-    (event,) = there.events("p", "FailedMount")
+    env.add_pod("p", volumes=[{"name": "vol", "persistentVolumeClaim": {"claimName": "c"}}])
+    (event,) = env.events("p", "FailedMount")
     assert "the emulator has no persistentVolumeClaim volumes" in event["message"]
-    there.delete_pod("p")
-    assert not there.has_pod("p")
+    env.delete_pod("p")
+    assert not env.has_pod("p")

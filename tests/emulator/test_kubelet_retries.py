@@ -8,11 +8,11 @@ import pytest
 
 from emulator.contracts import Json
 from tests.emulator.csi_plugin import Refuse, Script, refuse_in_turn
-from tests.emulator.kubelet_world import (
-    anonymous,
+from tests.emulator.kubelet_env import (
     event_summaries,
+    kubelet_env,
     recorded,
-    world,
+    without_ids,
 )
 
 FILE = "32-csi-publish-retry-cadence"
@@ -33,24 +33,24 @@ def always(code: str) -> Script:
 
 
 @pytest.mark.parametrize("code", CODES)
-def test_every_code_is_retried_alike_and_leaves_its_own(code: str) -> None:
+def test_retries_and_cleanup_by_code(code: str) -> None:
     """Attempts, the counted event and whether a deleted Pod is unpublished are as recorded."""
     recording = recorded(FILE, code)
-    with world(always(code)) as there:
-        there.add_driver()
+    with kubelet_env(always(code)) as env:
+        env.add_driver()
         name = recording["events"][0]["involvedObject"]["name"]
-        there.add_pod(name, csi={"volumeAttributes": {"fail": code}})
-        there.advance(recording["observedForSeconds"])
+        env.add_pod(name, csi={"volumeAttributes": {"fail": code}})
+        env.advance(recording["observedForSeconds"])
 
         attempts = recording["publishAttemptsAtSeconds"]
-        assert there.call_times("NodePublishVolume") == pytest.approx(attempts, abs=0.35)
-        requests = [anonymous(call.request) for call in there.plugin.named("NodePublishVolume")]
-        assert requests == [anonymous(recording["firstRequest"])] * len(attempts)
+        assert env.call_times("NodePublishVolume") == pytest.approx(attempts, abs=0.35)
+        requests = [without_ids(call.request) for call in env.plugin.named("NodePublishVolume")]
+        assert requests == [without_ids(recording["firstRequest"])] * len(attempts)
 
-        pod = there.pod(name)
+        pod = env.pod(name)
         assert pod["status"]["phase"] == recording["podPhase"]
         assert pod["status"]["containerStatuses"][0]["state"] == recording["containerWaiting"]
-        (event,) = there.events(name)
+        (event,) = env.events(name)
         wanted = recording["events"][0]
         parts = (
             "reason",
@@ -63,40 +63,38 @@ def test_every_code_is_retried_alike_and_leaves_its_own(code: str) -> None:
         )
         assert {part: event[part] for part in parts} == {part: wanted[part] for part in parts}
 
-        there.delete_pod(name)
-        after = [anonymous(call.request) for call in there.plugin.named("NodeUnpublishVolume")]
+        env.delete_pod(name)
+        after = [without_ids(call.request) for call in env.plugin.named("NodeUnpublishVolume")]
         wanted_after = [
-            anonymous(call["request"]) for call in recording["afterPodDelete"]["unpublishCalls"]
+            without_ids(call["request"]) for call in recording["afterPodDelete"]["unpublishCalls"]
         ]
         assert after == wanted_after
-        assert not there.has_pod(name)
+        assert not env.has_pod(name)
 
 
 def test_the_wait_stops_growing_after_two_minutes() -> None:
     """The back-off doubles up to two minutes and two seconds and stays there."""
-    with world(always("UNAVAILABLE")) as there:
-        there.add_driver()
-        there.add_pod("p")
-        there.advance(700)
-        gaps = [
-            later - earlier for earlier, later in pairwise(there.call_times("NodePublishVolume"))
-        ]
+    with kubelet_env(always("UNAVAILABLE")) as env:
+        env.add_driver()
+        env.add_pod("p")
+        env.advance(700)
+        gaps = [later - earlier for earlier, later in pairwise(env.call_times("NodePublishVolume"))]
         assert gaps[7:] == pytest.approx([64.1, 122.1, 122.1, 122.1, 122.1], abs=0.1)
 
 
 def test_a_publish_that_works_after_two_refusals() -> None:
     """Two refusals count in one event; then the Pod runs and its starting is told."""
     recording = recorded(FILE, "ABORTED twice, then OK")
-    with world(Script(publish=refuse_in_turn("ABORTED", "ABORTED"))) as there:
-        there.add_driver()
-        there.add_pod("f-then-ok", csi={"volumeAttributes": {"fail": "ABORTED:2"}})
-        there.advance(5)
+    with kubelet_env(Script(publish=refuse_in_turn("ABORTED", "ABORTED"))) as env:
+        env.add_driver()
+        env.add_pod("f-then-ok", csi={"volumeAttributes": {"fail": "ABORTED:2"}})
+        env.advance(5)
         wanted = [call["secondsSinceStart"] for call in recording["calls"]]
-        assert there.call_times("NodePublishVolume") == pytest.approx(wanted, abs=0.35)
-        disks = [call.disk for call in there.plugin.named("NodePublishVolume")]
+        assert env.call_times("NodePublishVolume") == pytest.approx(wanted, abs=0.35)
+        disks = [call.disk for call in env.plugin.named("NodePublishVolume")]
         assert disks == [call["onDiskAtCall"] for call in recording["calls"]]
-        assert there.pod("f-then-ok")["status"]["phase"] == "Running"
-        assert event_summaries(there.events("f-then-ok")) == event_summaries(recording["events"])
+        assert env.pod("f-then-ok")["status"]["phase"] == "Running"
+        assert event_summaries(env.events("f-then-ok")) == event_summaries(recording["events"])
 
 
 def test_a_failing_unpublish_keeps_the_pod() -> None:
@@ -107,17 +105,17 @@ def test_a_failing_unpublish_keeps_the_pod() -> None:
         "ABORTED, INTERNAL, UNAVAILABLE, PERMISSION_DENIED, then OK"
     )
     recording = recorded(FILE, name)
-    with world(Script(unpublish=refuse_in_turn(*codes))) as there:
-        there.add_driver()
-        there.add_pod("p")
-        there.delete_pod("p")
-        there.advance(7)
-        assert there.has_pod("p")
-        there.advance(3)
-        assert not there.has_pod("p")
-        assert there.call_times("NodeUnpublishVolume") == pytest.approx(
+    with kubelet_env(Script(unpublish=refuse_in_turn(*codes))) as env:
+        env.add_driver()
+        env.add_pod("p")
+        env.delete_pod("p")
+        env.advance(7)
+        assert env.has_pod("p")
+        env.advance(3)
+        assert not env.has_pod("p")
+        assert env.call_times("NodeUnpublishVolume") == pytest.approx(
             recording["attemptsAtSeconds"], abs=0.35
         )
-        disks = [call.disk for call in there.plugin.named("NodeUnpublishVolume")]
+        disks = [call.disk for call in env.plugin.named("NodeUnpublishVolume")]
         assert disks == [call["onDiskAtCall"] for call in recording["calls"]]
-        assert [event["reason"] for event in there.events("p")].count("FailedMount") == 0
+        assert [event["reason"] for event in env.events("p")].count("FailedMount") == 0

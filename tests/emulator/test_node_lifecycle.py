@@ -7,7 +7,7 @@ from typing import Any
 from emulator.contracts import Json
 from emulator.node import Node
 from tests.emulator.csi_plugin import Plugin, Script
-from tests.emulator.kubelet_world import World, anonymous, recorded, world
+from tests.emulator.kubelet_env import KubeletEnv, kubelet_env, recorded, without_ids
 
 FILE = "41-node-lost"
 TOLERATES_20 = {
@@ -18,22 +18,22 @@ TOLERATES_20 = {
 }
 
 
-def lose_node_b(there: World) -> tuple[Node, Plugin]:
+def lose_node_b(env: KubeletEnv) -> tuple[Node, Plugin]:
     """Add node-b with a plugin and the recording's two Pods, and stop its kubelet."""
-    there.add_driver()
-    node = there.cluster.add_node("node-b")
-    plugin = there.add_plugin(node, Script(node_id="node-b"))
-    there.add_pod("lost", nodeName="node-b")
-    there.add_pod("lost20", nodeName="node-b", tolerations=[TOLERATES_20])
+    env.add_driver()
+    node = env.cluster.add_node("node-b")
+    plugin = env.add_plugin(node, Script(node_id="node-b"))
+    env.add_pod("lost", nodeName="node-b")
+    env.add_pod("lost20", nodeName="node-b", tolerations=[TOLERATES_20])
     node.stop_kubelet()
     return node, plugin
 
 
-def pod_facts(there: World, name: str) -> Any:
+def pod_facts(env: KubeletEnv, name: str) -> Any:
     """Return what the recording's timeline tells of a Pod."""
-    if not there.has_pod(name):
+    if not env.has_pod(name):
         return "gone"
-    pod = there.pod(name)
+    pod = env.pod(name)
     conditions = pod["status"]["conditions"]
     return {
         "phase": pod["status"]["phase"],
@@ -43,23 +43,23 @@ def pod_facts(there: World, name: str) -> Any:
     }
 
 
-def facts(there: World) -> Json:
+def facts(env: KubeletEnv) -> Json:
     """Return what the recording's timeline tells of the node and its Pods."""
-    node = there.cluster.client.get("v1", "Node", "node-b")
+    node = env.cluster.client.get("v1", "Node", "node-b")
     taints = node["spec"].get("taints") or []
     ready = next(c["status"] for c in node["status"]["conditions"] if c["type"] == "Ready")
     return {
         "nodeReady": ready,
         "taints": [f"{taint['key']}:{taint['effect']}" for taint in taints],
-        **pods_facts(there),
+        **pods_facts(env),
     }
 
 
-def pods_facts(there: World) -> Json:
+def pods_facts(env: KubeletEnv) -> Json:
     """Return what the recording's timeline tells of the Pods."""
     return {
-        "podWithDefaultTolerations300s": pod_facts(there, "lost"),
-        "podTolerating20s": pod_facts(there, "lost20"),
+        "podWithDefaultTolerations300s": pod_facts(env, "lost"),
+        "podTolerating20s": pod_facts(env, "lost20"),
     }
 
 
@@ -81,59 +81,57 @@ def expected(entry: Json) -> Json:
     }
 
 
-def test_what_changes_when_a_kubelet_falls_silent() -> None:
+def test_unreachable_node() -> None:
     """After forty seconds the node is Unknown; a Pod goes when its toleration runs out."""
     timeline = recorded(FILE, "what changes, when (kubelet stopped at 0)")["timeline"]
-    with world() as there:
-        lose_node_b(there)
-        node = there.cluster.client.get("v1", "Node", "node-b")
+    with kubelet_env() as env:
+        lose_node_b(env)
+        node = env.cluster.client.get("v1", "Node", "node-b")
         healthy = recorded(FILE, "Node while healthy")
         assert conditions(node["status"]) == conditions(healthy)
         del healthy["annotations"]["node.alpha.kubernetes.io/ttl"]  # there is no TTL controller
         assert node["metadata"]["annotations"] == healthy["annotations"]
-        there.advance(1.6)
-        assert facts(there) == expected(timeline[0])
-        there.advance(46.8)
-        assert facts(there) == expected(timeline[1])
-        there.advance(19.9)
-        assert facts(there) == expected(timeline[2])
-        node = there.cluster.client.get("v1", "Node", "node-b")
+        env.advance(1.6)
+        assert facts(env) == expected(timeline[0])
+        env.advance(46.8)
+        assert facts(env) == expected(timeline[1])
+        env.advance(19.9)
+        assert facts(env) == expected(timeline[2])
+        node = env.cluster.client.get("v1", "Node", "node-b")
         wanted = recorded(FILE, "Node object when unreachable")
         assert conditions(node["status"]) == conditions(wanted)
-        pod = there.pod("lost20")
+        pod = env.pod("lost20")
         wanted = recorded(FILE, "evicted Pod: it stays Terminating since no kubelet confirms")
         assert conditions(pod["status"]) == conditions(wanted["object"]["status"])
         events = recorded(FILE, "events about the evicted Pod")["events"]
-        found = [
-            (e["reason"], e["message"], e["type"], e["source"]) for e in there.events("lost20")
-        ]
+        found = [(e["reason"], e["message"], e["type"], e["source"]) for e in env.events("lost20")]
         assert found == [(e["reason"], e["message"], e["type"], e["source"]) for e in events]
 
 
-def test_what_changes_when_the_node_is_deleted_and_when_it_comes_back() -> None:
+def test_node_is_deleted_and_registers_again() -> None:
     """CSINode and Lease go at once, Pods after forty seconds, volumes with a new kubelet."""
-    with world() as there:
-        node, plugin = lose_node_b(there)
-        there.advance(70)
-        old = there.cluster.client.get("v1", "Node", "node-b")
-        there.cluster.client.delete("v1", "Node", "node-b")
-        assert there.cluster.settle()
-        client = there.cluster.client
+    with kubelet_env() as env:
+        node, plugin = lose_node_b(env)
+        env.advance(70)
+        old = env.cluster.client.get("v1", "Node", "node-b")
+        env.cluster.client.delete("v1", "Node", "node-b")
+        assert env.cluster.settle()
+        client = env.cluster.client
         assert [n["metadata"]["name"] for n in client.list("storage.k8s.io/v1", "CSINode")] == [
             "node-a"
         ]
         leases = client.list("coordination.k8s.io/v1", "Lease", namespace="kube-node-lease")
         assert [lease["metadata"]["name"] for lease in leases] == ["node-a"]
         timeline = recorded(FILE, "what changes after the Node object is deleted")["timeline"]
-        assert pods_facts(there) == kept(timeline[0])
-        there.advance(39)
-        assert there.has_pod("lost")
-        there.advance(2)
-        assert pods_facts(there) == kept(timeline[1])
+        assert pods_facts(env) == kept(timeline[0])
+        env.advance(39)
+        assert env.has_pod("lost")
+        env.advance(2)
+        assert pods_facts(env) == kept(timeline[1])
 
         plugin.forget()
         node.start_kubelet()
-        there.advance(2)
+        env.advance(2)
         made = [call.method for call in plugin.calls]
         name = (
             "kubelet back: calls to the CSI plugin "
@@ -149,48 +147,48 @@ def test_what_changes_when_the_node_is_deleted_and_when_it_comes_back() -> None:
         csinode = client.get("storage.k8s.io/v1", "CSINode", "node-b")
         created = recorded(FILE, "CSINode re-created")["object"]
         assert csinode["spec"] == created["spec"]
-        assert anonymous(csinode["metadata"]["ownerReferences"]) == anonymous(
+        assert without_ids(csinode["metadata"]["ownerReferences"]) == without_ids(
             created["metadata"]["ownerReferences"]
         )
         assert node.mounts.table() == ()
 
 
-def test_a_kubelet_that_comes_back_in_time_heals_everything() -> None:
+def test_node_recovers_before_eviction() -> None:
     """The taints go, the node is ready again, and the Pod that was not evicted goes on."""
-    with world() as there:
-        node, _ = lose_node_b(there)
-        there.advance(50)
-        assert facts(there)["nodeReady"] == "Unknown"
+    with kubelet_env() as env:
+        node, _ = lose_node_b(env)
+        env.advance(50)
+        assert facts(env)["nodeReady"] == "Unknown"
         node.start_kubelet()
-        there.advance(1)
-        now = facts(there)
+        env.advance(1)
+        now = facts(env)
         assert (now["nodeReady"], now["taints"]) == ("True", [])
         assert now["podWithDefaultTolerations300s"] == {
             "phase": "Running", "ready": ["True"], "disruptionTarget": [], "terminating": False,
         }  # fmt: skip
-        there.advance(400)
-        assert facts(there)["podTolerating20s"]["terminating"] is False
+        env.advance(400)
+        assert facts(env)["podTolerating20s"]["terminating"] is False
 
 
-def test_the_only_node_of_a_cluster_evicts_nobody(there: World) -> None:
+def test_the_only_node_of_a_cluster_evicts_nobody(env: KubeletEnv) -> None:
     """When no node is ready any more there is no NoExecute taint, and every Pod stays."""
-    there.add_pod("alone", tolerations=[{**TOLERATES_20, "tolerationSeconds": 0}])
-    there.node.stop_kubelet()
-    there.advance(500)
-    taints = there.node_object()["spec"]["taints"]
+    env.add_pod("alone", tolerations=[{**TOLERATES_20, "tolerationSeconds": 0}])
+    env.node.stop_kubelet()
+    env.advance(500)
+    taints = env.node_object()["spec"]["taints"]
     assert [(taint["key"], taint["effect"]) for taint in taints] == [
         ("node.kubernetes.io/unreachable", "NoSchedule")
     ]
-    pod = there.pod("alone")
+    pod = env.pod("alone")
     assert "deletionTimestamp" not in pod["metadata"]
 
 
-def test_other_peoples_taints_stay_and_evict(there: World) -> None:
+def test_custom_taints_stay_and_evict(env: KubeletEnv) -> None:
     """A taint that an administrator sets is left alone, and its NoExecute evicts at once."""
-    there.add_pod("p")
+    env.add_pod("p")
     taint = {"key": "maintenance", "value": "yes", "effect": "NoExecute"}
-    there.cluster.client.patch("v1", "Node", "node-a", {"spec": {"taints": [taint]}})
-    assert there.cluster.settle()
-    assert not there.has_pod("p")
-    there.advance(600)
-    assert [t["key"] for t in there.node_object()["spec"]["taints"]] == ["maintenance"]
+    env.cluster.client.patch("v1", "Node", "node-a", {"spec": {"taints": [taint]}})
+    assert env.cluster.settle()
+    assert not env.has_pod("p")
+    env.advance(600)
+    assert [t["key"] for t in env.node_object()["spec"]["taints"]] == ["maintenance"]

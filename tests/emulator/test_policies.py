@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from emulator.contracts import Json
-from tests.emulator.access_rig import SecuredSession, certificate, secured
+from tests.emulator.secured_session import SecuredSession, certificate, secured
 
 GROUP = "/apis/admissionregistration.k8s.io/v1"
 MAPS = "/api/v1/namespaces/t1/configmaps"
@@ -114,7 +114,7 @@ def test_conditions_and_the_namespace_are_seen(opened: SecuredSession) -> None:
         ({"variables": [{"name": "v", "expression": "1 +"}]}, 422, "spec.variables[0].expression"),
     ],
 )
-def test_what_is_not_evaluated_is_refused(
+def test_unsupported_policies_are_rejected(
     opened: SecuredSession, spec: Json, status: int, message: str
 ) -> None:
     """A policy that cannot be evaluated like on a real server is rejected."""

@@ -31,7 +31,7 @@ def test_a_mark_that_means_nothing_is_refused(cluster):
 """
 
 
-def test_the_fixture_in_somebody_elses_project(tmp_path: Path) -> None:
+def test_fixture_in_another_project(tmp_path: Path) -> None:
     """Each test has a cluster as its mark says; a wrong mark is an error that names the choices."""
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["emulator.pytest_plugin"]\n', "utf-8")
     (tmp_path / "test_it.py").write_text(TESTS, "utf-8")

@@ -36,7 +36,7 @@ def _fetch(relay: Relay) -> bytes:
         return content
 
 
-def test_what_passes_is_whole(relay: Relay) -> None:
+def test_concurrent_transfers(relay: Relay) -> None:
     """Connections pass both ways, also several at a time, and are counted."""
     got: list[bytes] = []
     threads = [threading.Thread(target=lambda: got.append(_fetch(relay))) for _ in range(4)]
@@ -58,11 +58,11 @@ def test_a_cut_in_the_middle_of_a_transfer(relay: Relay) -> None:
     with pytest.raises((http.client.HTTPException, OSError)):
         _fetch(relay)
     assert relay.passed_bytes == 100_000
-    relay.mend()
+    relay.restore()
     assert _fetch(relay) == CONTENT
 
 
-def test_a_cut_now_breaks_what_is_open(relay: Relay) -> None:
+def test_cut_resets_open_connections(relay: Relay) -> None:
     """A transfer under way breaks at once."""
     host, port = relay.address
     with urllib.request.urlopen(f"http://{host}:{port}/large", timeout=30) as answer:
@@ -72,7 +72,7 @@ def test_a_cut_now_breaks_what_is_open(relay: Relay) -> None:
             answer.read()
 
 
-def test_what_is_held_up_goes_on(relay: Relay) -> None:
+def test_held_transfer_resumes(relay: Relay) -> None:
     """Nothing arrives while the relay is held; the transfer completes once it is restored."""
     relay.hold()
     got: list[bytes] = []
@@ -81,7 +81,7 @@ def test_what_is_held_up_goes_on(relay: Relay) -> None:
     eventually(lambda: relay.connections)
     assert relay.passed_bytes == 0
     assert got == []
-    relay.mend()
+    relay.restore()
     thread.join(30)
     assert got == [CONTENT]
 

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from emulator.contracts import Json
-from tests.emulator.access_rig import (
+from tests.emulator.replay import Hook, Session, all_cases
+from tests.emulator.secured_session import (
     SecuredSession,
     act_as_agent,
     allow_agent,
@@ -20,8 +21,7 @@ from tests.emulator.access_rig import (
     pod,
     secured,
 )
-from tests.emulator.replay import Hook, Session, all_cases
-from tests.emulator.rig import WIDGETS, widget
+from tests.emulator.servers import WIDGETS, widget
 
 
 def _claims(token: str, part: int) -> Any:
@@ -29,7 +29,7 @@ def _claims(token: str, part: int) -> Any:
     return json.loads(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)))
 
 
-def _said(placeholder: str, *keys: str) -> Callable[[Session], Json]:
+def _token_content(placeholder: str, *keys: str) -> Callable[[Session], Json]:
     """Return a hook that tells what a token says, times left out, as the recording does."""
 
     def observe(opened: Session) -> Json:
@@ -45,7 +45,7 @@ def _said(placeholder: str, *keys: str) -> Callable[[Session], Json]:
     return observe
 
 
-def _people(opened: Session) -> None:
+def _token_objects(opened: Session) -> None:
     """Create the objects that recording 20 assumes."""
     assert isinstance(opened, SecuredSession)
     core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
@@ -71,12 +71,12 @@ def _without_pod(opened: Session) -> None:
 
 _POD_BOUND = Hook(before=as_token("<jwt-3>"))
 TOKEN_HOOKS = {
-    "TokenRequest unbound, default audience": Hook(before=_people),
-    "claims of that token": Hook(observe=_said("<jwt-1>", "header", "claims")),
+    "TokenRequest unbound, default audience": Hook(before=_token_objects),
+    "claims of that token": Hook(observe=_token_content("<jwt-1>", "header", "claims")),
     "claims of the pod-bound token (the node of the Pod is added by the API server)": Hook(
-        observe=_said("<jwt-2>", "claims", "lifetimeSeconds")
+        observe=_token_content("<jwt-2>", "claims", "lifetimeSeconds")
     ),
-    "lifetime": Hook(observe=_said("<jwt-3>", "lifetimeSeconds")),
+    "lifetime": Hook(observe=_token_content("<jwt-3>", "lifetimeSeconds")),
     "TokenReview of a token with a broken signature": Hook(before=_broken),
     "using a rig-audience token against the API server (401)": Hook(before=as_token("<jwt-2>")),
     "SelfSubjectReview pod-bound token": _POD_BOUND,
@@ -88,10 +88,10 @@ TOKEN_HOOKS = {
 
 def _bad_token(opened: Session) -> None:
     assert isinstance(opened, SecuredSession)
-    opened.carry("garbage")
+    opened.use_token("garbage")
 
 
-def _node_world(opened: Session) -> None:
+def _node_objects(opened: Session) -> None:
     """Create the objects that recording 21 assumes: two nodes, their Pods, two Secrets."""
     core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
     unready = {"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]}
@@ -119,7 +119,7 @@ HOOKS = {
     "11-errors-authz": {"bad bearer token (401)": Hook(before=_bad_token)},
     "20-tokens-and-reviews": TOKEN_HOOKS,
     "21-node-authorizer-and-noderestriction": {
-        "node lists pods with its nodeName field selector": Hook(before=_node_world)
+        "node lists pods with its nodeName field selector": Hook(before=_node_objects)
     },
     "24-validating-admission-policy": {"allowed: same node": Hook(before=_agent)},
 }

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.emulator.access_rig import RBAC, act_as_agent
-from tests.emulator.aggregation_rig import ROOT, SERVICES, AggregatedSession, aggregated
+from tests.emulator.aggregated_session import ROOT, SERVICES, AggregatedSession, aggregated
 from tests.emulator.replay import Hook, Session, cases
-from tests.emulator.rig import elsewhere
+from tests.emulator.secured_session import RBAC, act_as_agent
+from tests.emulator.servers import unrelated_write
 
 RECORDING = "25-apiservice-aggregation"
 
@@ -20,7 +20,7 @@ def _aggregated(opened: Session) -> AggregatedSession:
 
 
 def _checked(opened: Session) -> None:
-    _aggregated(opened).rest()
+    _aggregated(opened).wait_idle()
 
 
 def _agent(opened: Session) -> None:
@@ -37,7 +37,7 @@ def _distrusted(opened: Session) -> None:
     session = _aggregated(opened)
     opened.make("DELETE", f"{SERVICES}/v1.agg.example.io")
     opened.make("POST", SERVICES, session.service(trusted=False))
-    session.rest()
+    session.wait_idle()
 
 
 HOOKS = {
@@ -45,7 +45,7 @@ HOOKS = {
     "APIService conditions once the service exists": Hook(before=_checked),
     "proxied list with a pod-bound token (X-Remote-Extra headers)": Hook(before=_agent),
     "APIService with a wrong caBundle: conditions": Hook(before=_distrusted),
-    "APIService Table": Hook(before=elsewhere),
+    "APIService Table": Hook(before=unrelated_write),
 }
 
 
@@ -71,8 +71,8 @@ def test_the_aggregated_server_gets_no_credentials() -> None:
             "/api/v1/namespaces/default/services",
             {"metadata": {"name": "agg"}, "spec": external},
         )
-        opened.rest()
-        opened.carry(opened.security.user_token("admin"))
+        opened.wait_idle()
+        opened.use_token(opened.security.user_token("admin"))
         headers = {
             **opened.callers["bearer token"],
             "X-Remote-User": "forged",

@@ -14,9 +14,9 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.http_server import Response
-from tests.emulator.access_rig import ADMIN, SecuredSession, secured
 from tests.emulator.replay import cases, exchanges
-from tests.emulator.rig import WIDGETS, widget
+from tests.emulator.secured_session import ADMIN, SecuredSession, secured
+from tests.emulator.servers import WIDGETS, widget
 from tests.emulator.test_k8s_wire import TOKEN_REQUEST, WHO_AM_I, can_i
 from tests.emulator.test_replay_discovery import unless_changed
 
@@ -99,7 +99,7 @@ for _command, _bodies in _HELM.items():
     WRITES[f"helm {_command}"] = WRITES[f"helm (v3.17.2) {_command}"] = _bodies
 
 
-def _furnish(session: SecuredSession) -> None:
+def _create_kubelet_objects(session: SecuredSession) -> None:
     """Make what kubelet found: its node, its Pods, and the events that it counts up."""
     session.make("POST", "/api/v1/nodes", {"metadata": {"name": "node-a"}})
     session.make(
@@ -156,7 +156,7 @@ class _Replay:
 
     def _exchange(self, name: str) -> list[str]:
         if name == _kubelets():
-            _furnish(self._session)
+            _create_kubelet_objects(self._session)
         writes = iter(self._writes(name))
         differing = []
         for request in _BY_NAME[name]["requests"]:

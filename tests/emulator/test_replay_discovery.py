@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from emulator.contracts import Json
-from tests.emulator.access_rig import ADMIN, secured
 from tests.emulator.replay import Session, cases, exchanges
-from tests.emulator.rig import DEFINITIONS
+from tests.emulator.secured_session import ADMIN, secured
+from tests.emulator.servers import DEFINITIONS
 
 RECORDING = "01-discovery"
 CACHED = "aggregated discovery with If-None-Match"
@@ -48,7 +48,7 @@ def test_exchange(played: Session, name: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["/apis", "/openapi/v3"])
-def test_a_client_is_not_sent_what_it_has(path: str) -> None:
+def test_conditional_requests(path: str) -> None:
     """A conditional request gets 304 until a CRD changes the document."""
     asked = next(one for one in exchanges(RECORDING) if one["name"] == CACHED)["request"]
     with secured() as session:

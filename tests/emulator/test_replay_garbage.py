@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.emulator.replay import Hook, Session, cases
-from tests.emulator.rig import DEFINITIONS, MERGE, WIDGETS, definition, session, widget
+from tests.emulator.servers import DEFINITIONS, MERGE, WIDGETS, definition, session, widget
 
 RECORDING = "40-garbage-collection"
 MAPS = "/api/v1/namespaces/{}/configmaps"
@@ -71,17 +71,17 @@ def _orphaned(opened: Session) -> None:
     _dependent(opened, "c4", _owner(opened, "o3"))
 
 
-def _nobody(opened: Session) -> None:
+def _missing_owner(opened: Session) -> None:
     owner = _owner(opened, "o5")
     _dependent(opened, "c5", {**owner, "name": "nobody", "uid": "0" * 8 + owner["uid"][8:]})
 
 
-def _namesake(opened: Session) -> None:
+def _owner_with_other_uid(opened: Session) -> None:
     owner = _owner(opened, "o6")
     _dependent(opened, "c6", {**owner, "uid": "0" * 8 + owner["uid"][8:]})
 
 
-def _abroad(opened: Session) -> dict[str, Any]:
+def _owner_in_other_namespace(opened: Session) -> dict[str, Any]:
     owner = _owner(opened, "o7")
     opened.api.settle()
     _dependent(opened, "c7", owner, namespace="t2")
@@ -153,12 +153,12 @@ HOOKS = {
     "delete owner, Orphan": Hook(before=_orphaned),
     "orphaned dependent (ownerReferences removed)": Hook(before=_settled),
     "dependent of an owner that does not exist": _soon(
-        "secondsUntilDeleted", MAPS.format("t1") + "/c5", _nobody
+        "secondsUntilDeleted", MAPS.format("t1") + "/c5", _missing_owner
     ),
     "dependent whose owner name exists with another uid": _soon(
-        "secondsUntilDeleted", MAPS.format("t1") + "/c6", _namesake
+        "secondsUntilDeleted", MAPS.format("t1") + "/c6", _owner_with_other_uid
     ),
-    "namespaced owner in another namespace": Hook(observe=_abroad),
+    "namespaced owner in another namespace": Hook(observe=_owner_in_other_namespace),
     "two owners, one deleted: dependent stays, the dangling reference is removed": Hook(
         before=_two_owners
     ),

@@ -12,10 +12,10 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.http_server import Response
-from tests.emulator.access_rig import SecuredSession, act_as_agent, secured
 from tests.emulator.comparison import differences
 from tests.emulator.replay import Hook, Session, all_cases, exchanges
-from tests.emulator.webhook_rig import RecordedHook, recorded_hook
+from tests.emulator.secured_session import SecuredSession, act_as_agent, secured
+from tests.emulator.webhook_server import WebhookServer, webhook_server
 
 REQUESTS, OUTCOMES = "22-admission-review-requests", "23-webhook-outcomes"
 WIDGETS = "/apis/rig.example.io/v1/namespaces/t1/widgets"
@@ -27,7 +27,7 @@ _EXPECTED_UID = re.compile(r'expected response\.uid="([0-9a-f-]{36})"')
 class HookedSession(SecuredSession):
     """A session whose server has webhooks; what they were sent is compared too."""
 
-    hook: RecordedHook = field(kw_only=True)
+    hook: WebhookServer = field(kw_only=True)
 
     def configure(self, kind: str, webhook: Json) -> None:
         """Make this the only webhook."""
@@ -168,7 +168,7 @@ HOOKS = {REQUESTS: REQUEST_HOOKS, OUTCOMES: _outcome_hooks()}
 
 @cache
 def played(recording: str) -> Session:
-    with recorded_hook() as hook, secured(HookedSession, hook=hook) as opened:
+    with webhook_server() as hook, secured(HookedSession, hook=hook) as opened:
         return opened.play(recording, HOOKS[recording])
 
 

@@ -10,14 +10,14 @@ import pytest
 
 from tests.emulator.comparison import read_token
 from tests.emulator.replay import Hook, Session, all_cases, exchanges
-from tests.emulator.rig import (
+from tests.emulator.servers import (
     DEFINITIONS,
     MERGE,
     WIDGETS,
     definition,
-    elsewhere,
     made,
     session,
+    unrelated_write,
     widget,
 )
 
@@ -73,7 +73,7 @@ def _guarded(opened: Session) -> None:
 
 
 def _version_312(opened: Session) -> None:
-    elsewhere(opened)
+    unrelated_write(opened)
     opened.bindings.version("312", str(opened.api.store.version))
 
 
@@ -150,7 +150,7 @@ HOOKS: dict[str, dict[str, Hook]] = {
         "bad propagationPolicy": Hook(before=_release),
         "list all namespaces": Hook(before=_pages),
         "decoded continue token": Hook(observe=_decoded("02-crud", "list limit=2")),
-        "list empty namespace": Hook(before=elsewhere),
+        "list empty namespace": Hook(before=unrelated_write),
     },
     "03-patch-apply": {"strategic-merge-patch on ConfigMap": Hook(before=_config_map)},
     "04-status-scale-subresource": {

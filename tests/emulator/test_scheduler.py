@@ -85,9 +85,9 @@ def test_a_cordoned_node_gets_nothing(cluster: Cluster) -> None:
     assert place(cluster, "named", nodeName="node-a")["status"]["phase"] == "Running"
 
 
-def test_a_demand_that_is_not_judged_is_refused(cluster: Cluster) -> None:
+def test_unsupported_constraint_is_reported(cluster: Cluster) -> None:
     """Required Pod affinity is not ignored: the Pod waits, and the reason names the field."""
     term = {"topologyKey": "zone", "labelSelector": {"matchLabels": {"a": "b"}}}
     wanted = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
     pod = place(cluster, "close", affinity=wanted)
-    assert "does not judge spec.affinity.podAffinity" in condition(pod)["message"]
+    assert "does not support spec.affinity.podAffinity" in condition(pod)["message"]

@@ -47,7 +47,7 @@ TABLE = [
 @pytest.mark.parametrize(
     "row", TABLE, ids=[f"{repository}-{token}" for repository, token, *_ in TABLE]
 )
-def test_who_sees_what(hub: HuggingFaceHub, row: tuple[str, str, int, str, int, str]) -> None:
+def test_access_by_token(hub: HuggingFaceHub, row: tuple[str, str, int, str, int, str]) -> None:
     """Each kind of repository answers each kind of caller as the real hub does."""
     repository, token, api_status, api_code, file_status, file_code = row
     for path in ("revision/main", "tree/main", ""):
@@ -59,7 +59,7 @@ def test_who_sees_what(hub: HuggingFaceHub, row: tuple[str, str, int, str, int, 
         assert ("x-error-message" in answer.headers) == (file_status >= 400)
 
 
-def test_strangers_see_masked_digests(hub: HuggingFaceHub) -> None:
+def test_gated_digests_are_masked(hub: HuggingFaceHub) -> None:
     """A gated listing shows LFS digests to readers only; git's ids show to all."""
 
     def digest(token: str) -> str:

@@ -99,7 +99,7 @@ def test_dump_withholds_secrets(hub: HuggingFaceHub) -> None:
     assert [entry.authorized for entry in entries] == [True, False, False]
 
 
-def test_stop_lets_nothing_hang(hub: HuggingFaceHub) -> None:
+def test_stop_ends_blocked_responses(hub: HuggingFaceHub) -> None:
     """Stalled and delayed answers do not outlive the hub."""
     hub.add_repository("org/model", {"a.txt": DATA, "b.txt": DATA})
     hub.faults.add(Stall(offset=100), path="a.txt")

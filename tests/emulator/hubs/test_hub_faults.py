@@ -98,7 +98,7 @@ def test_status_with_retry_after(hub: HuggingFaceHub) -> None:
     "fault",
     [Flip(500_000), Reset(500_000), Close(500_000), BrokenChunks(500_000), Stall(500_000, 1.0)],
 )
-def test_fault_at_a_byte_strikes_its_range_only(hub: HuggingFaceHub, fault: Fault) -> None:
+def test_fault_at_a_byte_affects_only_its_range(hub: HuggingFaceHub, fault: Fault) -> None:
     """However a file is cut into ranges, only the one that carries the byte goes wrong."""
     url = content_url(hub)
     rule = hub.faults.add(fault, times=1)

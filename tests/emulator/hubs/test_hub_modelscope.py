@@ -40,7 +40,7 @@ def api(
     return ask(f"{hub.url}/api/v1/models/{name}/{rest}", token=token, context=None, **headers)
 
 
-def test_who_sees_what(scope: ModelScopeHub) -> None:
+def test_access_by_token(scope: ModelScopeHub) -> None:
     """A private repository answers 401 without a valid token and 404 to other users."""
     queries = ("commits?Ref=master", "repo/files?Revision=master", "repo?FilePath=config.json")
     for query in queries:

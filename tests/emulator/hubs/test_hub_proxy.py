@@ -101,7 +101,7 @@ def test_tunnels_end_with_the_proxy(hub: HuggingFaceHub, proxy: Proxy) -> None:
     assert entry.sent_bytes == len(answer)
 
 
-def test_bodies_go_up_too(hub: HuggingFaceHub, proxy: Proxy, session: requests.Session) -> None:
+def test_post_is_forwarded(hub: HuggingFaceHub, proxy: Proxy, session: requests.Session) -> None:
     """A request with a body arrives with it, and the hub's own refusal comes back."""
     answer = session.post(f"{hub.url}/api/models", data=b"body", timeout=PATIENCE_SECONDS)
     assert answer.status_code == 405

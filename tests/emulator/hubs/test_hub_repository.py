@@ -83,7 +83,7 @@ def test_lfs_rule(path: str, size: int, *, lfs: bool) -> None:
     assert LfsRule().covers(path, size) == lfs
 
 
-def test_lfs_rule_of_ones_own() -> None:
+def test_custom_lfs_rule() -> None:
     """A pattern with a slash is about the whole path, one without about the name."""
     rule = LfsRule(patterns=("weights/*", "*.q4"), size_bytes=100)
     assert rule.covers("weights/config.json", 1)
@@ -174,7 +174,7 @@ def test_contents_agree(tmp_path: Path, size: int) -> None:
             assert b"".join(content.pieces(start, length)) == data[start : start + length]
 
 
-def test_repositories_that_cannot_be(hub: HuggingFaceHub) -> None:
+def test_invalid_repositories_and_refs(hub: HuggingFaceHub) -> None:
     """Invalid and duplicate names are rejected, as are refs to unknown commits."""
     for name in ("", "a/b/c", "/b", "a/"):
         with pytest.raises(HubError, match="owner/name"):

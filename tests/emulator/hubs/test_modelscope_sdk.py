@@ -42,7 +42,7 @@ def _download(hub: ModelScopeHub, folder: Path, token: str = "", revision: str =
     return Path(str(found))
 
 
-def test_a_repository_comes_whole(tmp_path: Path) -> None:
+def test_repository_download(tmp_path: Path) -> None:
     """Small files and weights arrive as they are; the weights from the content host."""
     with ModelScopeHub() as hub:
         hub.add_repository("org/name", FILES)
@@ -63,7 +63,7 @@ def test_a_revision_is_the_one_that_was_named(tmp_path: Path) -> None:
         assert _downloaded(_download(hub, tmp_path / "new")) == {"config.json": b"2"}
 
 
-def test_a_private_repository_wants_a_reader(tmp_path: Path) -> None:
+def test_private_repository_needs_a_token(tmp_path: Path) -> None:
     """Without a reader's token there is no such repository."""
     with ModelScopeHub() as hub:
         hub.add_repository("org/name", FILES, private=True, readers=["ann"])

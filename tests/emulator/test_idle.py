@@ -9,7 +9,7 @@ from emulator.stillness import wait_for_rest
 _PATIENCE_SECONDS = 30.0
 
 
-def test_work_between_two_looks_is_seen() -> None:
+def test_work_between_two_checks_is_detected() -> None:
     """A thread that works in short bursts is not idle between them."""
     pause, bursts = threading.Event(), list[int]()
 
@@ -20,12 +20,12 @@ def test_work_between_two_looks_is_seen() -> None:
 
     worker = threading.Thread(target=work)
     worker.start()
-    assert wait_for_rest(lambda: False, patience_seconds=_PATIENCE_SECONDS, calm_seconds=0.05)
+    assert wait_for_rest(lambda: False, patience_seconds=_PATIENCE_SECONDS, quiet_seconds=0.05)
     assert len(bursts) == 40
     worker.join()
 
 
-def test_what_the_caller_knows_to_be_busy_counts() -> None:
+def test_busy_callback() -> None:
     """The process is not idle while `busy` is true."""
     left = [3]
 
@@ -37,6 +37,6 @@ def test_what_the_caller_knows_to_be_busy_counts() -> None:
     assert left[0] <= 0
 
 
-def test_patience_ends() -> None:
+def test_timeout() -> None:
     """The wait returns False on timeout."""
     assert not wait_for_rest(lambda: True, patience_seconds=0.01)

@@ -22,7 +22,7 @@ def recorded(file: str, name: str) -> Json:
 
 
 @dataclass
-class World:
+class KubeletEnv:
     """A cluster with one node, one plugin, and the recordings' namespace, account and secret."""
 
     cluster: Cluster
@@ -117,9 +117,9 @@ class World:
 
 
 @contextmanager
-def world(
+def kubelet_env(
     script: Script | None = None, *, started: bool = True, kubernetes: str = "1.36"
-) -> Iterator[World]:
+) -> Iterator[KubeletEnv]:
     """Run the cluster; `started` also registers its plugin."""
     clock = ManualClock()
     with Cluster(kubernetes=kubernetes, clock=clock) as cluster:
@@ -144,7 +144,7 @@ def world(
         if started:
             plugin.start()
         assert cluster.settle()
-        built = World(cluster, clock, node, plugin)
+        built = KubeletEnv(cluster, clock, node, plugin)
         try:
             yield built
         finally:
@@ -153,12 +153,12 @@ def world(
                 one.stop()
 
 
-def anonymous(value: Any) -> Any:
+def without_ids(value: Any) -> Any:
     """Replace uids, paths and hashes by placeholders."""
     if isinstance(value, dict):
-        return {key: anonymous(one) for key, one in value.items()}
+        return {key: without_ids(one) for key, one in value.items()}
     if isinstance(value, list):
-        return [anonymous(one) for one in value]
+        return [without_ids(one) for one in value]
     if not isinstance(value, str):
         return value
     value = re.sub(r"^.*?/kubelet/", "/kubelet/", value)
@@ -177,7 +177,7 @@ def calls_made(made: list[Call]) -> list[Json]:
         }
         if "target_path" in call.request:
             one["onDiskAtCall"] = call.disk
-        listed.append(anonymous(one))
+        listed.append(without_ids(one))
     return listed
 
 
@@ -194,7 +194,7 @@ def calls_recorded(exchange: Json, key: str = "calls") -> list[Json]:
         }
         if "onDiskAtCall" in call:
             one["onDiskAtCall"] = call["onDiskAtCall"]
-        listed.append(anonymous(one))
+        listed.append(without_ids(one))
     return listed
 
 

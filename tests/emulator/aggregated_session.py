@@ -18,17 +18,17 @@ from emulator.clock import ManualClock
 from emulator.contracts import Caller, Json
 from emulator.discovery.handler import Discovery
 from emulator.http_server import Request, Response, Server
-from tests.emulator.access_rig import (
+from tests.emulator.comparison import differences
+from tests.emulator.replay import Hook
+from tests.emulator.secured_session import (
     ADDRESS,
     CERTIFICATE,
     VERSION,
-    Certified,
+    HeaderCertificates,
     SecuredSession,
     normalized,
     secured,
 )
-from tests.emulator.comparison import differences
-from tests.emulator.replay import Hook
 
 RECORDED_PORT = "19443"
 SERVICES = "/apis/apiregistration.k8s.io/v1/apiservices"
@@ -55,7 +55,7 @@ _NOTHING = {
 }
 
 
-class _Reached(ApiServer):
+class _LoopbackServer(ApiServer):
     """Gives every request a loopback client address."""
 
     def handle(self, request: Request) -> Response:
@@ -106,13 +106,13 @@ class AggregatedSession(SecuredSession):
 
     aggregation: Aggregation = field(init=False)
     backend: Backend = field(init=False)
-    stranger: Authority = field(default_factory=lambda: Authority("stranger"))
+    other_authority: Authority = field(default_factory=lambda: Authority("stranger"))
     _audits: list[str] = field(default_factory=list)
 
-    def rest(self) -> None:
+    def wait_idle(self) -> None:
         """Wait until the aggregator has handled every change."""
         assert isinstance(self.clock, ManualClock)
-        self.clock.rest()
+        self.clock.wait_idle()
 
     def serve(self) -> None:
         """Put the backend behind a Service by a route, and an APIService before it."""
@@ -121,11 +121,11 @@ class AggregatedSession(SecuredSession):
         self.make("POST", "/api/v1/namespaces/default/services", service)
         self.webhooks.routes["default", "agg"] = ("127.0.0.1", self.backend.server.port)
         self.make("POST", SERVICES, self.service())
-        self.rest()
+        self.wait_idle()
 
     def service(self, *, trusted: bool = True) -> Json:
         """Return the recorded APIService with our port and certificate."""
-        authority = self.backend.authority if trusted else self.stranger
+        authority = self.backend.authority if trusted else self.other_authority
         bundle = base64.b64encode(authority.certificate_pem.encode()).decode()
         service = {"namespace": "default", "name": "agg", "port": self.backend.server.port}
         spec = {
@@ -168,7 +168,7 @@ class AggregatedSession(SecuredSession):
 
     def _as_recorded(self, value: Json) -> Json:
         text = json.dumps(value).replace(str(self.backend.server.port), RECORDED_PORT)
-        for authority in (self.backend.authority, self.stranger):
+        for authority in (self.backend.authority, self.other_authority):
             bundle = base64.b64encode(authority.certificate_pem.encode()).decode()
             text = text.replace(bundle, "<base64-pem>")
         found: Json = json.loads(text)
@@ -206,7 +206,7 @@ def aggregated(hosts: tuple[str, ...] = ("agg.default.svc",)) -> Iterator[Aggreg
         discovery = Discovery(
             opened.api, VERSION, ADDRESS, opened.security.signer, opened.aggregation
         )
-        authenticator = Certified(opened.security)
-        opened.server = _Reached(opened.api, authenticator, discovery, opened.aggregation)
-        opened.rest()
+        authenticator = HeaderCertificates(opened.security)
+        opened.server = _LoopbackServer(opened.api, authenticator, discovery, opened.aggregation)
+        opened.wait_idle()
         yield opened

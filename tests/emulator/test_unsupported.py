@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from emulator.contracts import Json
-from tests.emulator.access_rig import SecuredSession, certificate, secured
 from tests.emulator.replay import exchanges
+from tests.emulator.secured_session import SecuredSession, certificate, secured
 
 PODS = "/api/v1/namespaces/t1/pods"
 POD = f"{PODS}/p"
@@ -63,9 +63,7 @@ def _served(opened: SecuredSession, root: str, plural: str) -> bool:
 
 
 @pytest.mark.parametrize(("root", "name"), _recorded())
-def test_what_a_real_server_serves_is_served_or_refused_by_name(
-    opened: SecuredSession, root: str, name: str
-) -> None:
+def test_recorded_resources_are_served_or_501(opened: SecuredSession, root: str, name: str) -> None:
     """Each resource and subresource of the recorded server is in discovery, or answers 501."""
     plural, _, subresource = name.partition("/")
     if plural in _LATER or _served(opened, root, name):

@@ -28,7 +28,7 @@ _EVENTS = 40
 _HUB_LINES = 60
 
 
-def lines(
+def dump_lines(
     client: Client, nodes: Iterable[Node], hubs: Iterable[Hub], rules: Iterable[RequestRule]
 ) -> Iterator[str]:
     """Yield the summary's lines; `client` must be an administrator."""

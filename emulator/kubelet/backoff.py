@@ -10,7 +10,7 @@ LONGEST_SECONDS = 122.0
 
 
 @dataclass(slots=True)
-class Retries:
+class Backoff:
     """The backoff of one operation; a different operation resets it.
 
     It doubles from 0.5 s to 122 s. The retry happens at the next tick of kubelet's loop after that.

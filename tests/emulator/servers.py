@@ -22,7 +22,7 @@ DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 _OPEN = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 
 
-class Everybody:
+class AlwaysAdmin:
     """Authenticates every request as the admin."""
 
     def authenticate(self, request: Request) -> Caller:
@@ -42,7 +42,7 @@ def session(*, controllers: bool = False) -> Iterator[Session]:
         controllers=controllers,
     )
     try:
-        opened = Session(api, ApiServer(api, Everybody()))
+        opened = Session(api, ApiServer(api, AlwaysAdmin()))
         create_recorded_objects(opened)
         yield opened
     finally:
@@ -89,7 +89,7 @@ def widget(name: str, spec: dict[str, Any] | None = None, **metadata: Any) -> di
     }
 
 
-def elsewhere(opened: Session) -> None:
+def unrelated_write(opened: Session) -> None:
     """Increment the resourceVersion with an unrelated write."""
     body = {"metadata": {"generateName": "elsewhere-"}}
     opened.make("POST", "/api/v1/namespaces/kube-public/configmaps", body)
@@ -126,7 +126,7 @@ def config_map(name: str, **data: str) -> Json:
     }
 
 
-class Gatekeeper:
+class DenyDeletion:
     """Admission that refuses some deletions of an object named "dependent"."""
 
     def __init__(self, code: int = 403) -> None:

@@ -22,7 +22,7 @@ from emulator.discovery.handler import Discovery
 from emulator.http_server import Request, Response
 from emulator.state import State
 from tests.emulator.replay import Hook, Session, SteppingClock
-from tests.emulator.rig import create_recorded_objects
+from tests.emulator.servers import create_recorded_objects
 
 VERSION = "1.36.2"
 ADDRESS = "192.0.2.2:6443"
@@ -47,7 +47,7 @@ CALLERS: Mapping[str, Mapping[str, str]] = {
 }
 
 
-class Certified:
+class HeaderCertificates:
     """Turns the certificate header into a verified client certificate."""
 
     def __init__(self, security: Security) -> None:
@@ -80,7 +80,7 @@ class SecuredSession(Session):
         """Send one request with the Accept header that the recordings omit."""
         return super().send(method, path, body, {"Accept": "application/json", **(headers or {})})
 
-    def carry(self, token: str) -> None:
+    def use_token(self, token: str) -> None:
         """Use this bearer token from now on."""
         assert isinstance(self.callers, dict)
         self.callers["bearer token"] = {"Authorization": f"Bearer {token}"}
@@ -160,7 +160,7 @@ def secured(
     try:
         security.install(api)
         discovery = Discovery(api, VERSION, ADDRESS, security.signer)
-        server = ApiServer(api, Certified(security), discovery)
+        server = ApiServer(api, HeaderCertificates(security), discovery)
         opened = kind(
             api,
             server,
@@ -211,7 +211,7 @@ def as_token(placeholder: str) -> Callable[[Session], None]:
 
     def before(opened: Session) -> None:
         assert isinstance(opened, SecuredSession)
-        opened.carry(opened.tokens[placeholder])
+        opened.use_token(opened.tokens[placeholder])
 
     return before
 
@@ -222,4 +222,4 @@ def act_as_agent(opened: SecuredSession) -> None:
     core(opened, "nodes", {"metadata": {"name": "node-a"}}, namespace="")
     core(opened, "pods", pod("agent-a", "agent", "node-a"))
     allow_agent(opened)
-    opened.carry(opened.security.account_token("t1", "agent", pod="agent-a"))
+    opened.use_token(opened.security.account_token("t1", "agent", pod="agent-a"))

@@ -39,7 +39,7 @@ def user_info(caller: Caller) -> Json:
     return info
 
 
-class Stamp:
+class FieldTracker:
     """Adds managedFields to responses that are not stored, as the real server does."""
 
     def __init__(self, patcher: FieldPatcher, clock: Clock) -> None:

@@ -16,7 +16,7 @@ from emulator.kubelet.node_objects import NodeDescription, NodeObjects
 from emulator.node import ALLOCATABLE
 
 
-class PaperNode:
+class FakeNode:
     """One fake node."""
 
     def __init__(self, objects: NodeObjects, address: str) -> None:
@@ -28,7 +28,7 @@ class PaperNode:
         return configuration({})
 
 
-class PaperNodes:
+class FakeNodes:
     """The fake nodes of one cluster, by name."""
 
     def __init__(self, api: Api, clock: Clock, version: str) -> None:
@@ -36,9 +36,9 @@ class PaperNodes:
         self._api = api
         self._clock = clock
         self._version = version
-        self._nodes: dict[str, PaperNode] = {}
+        self._nodes: dict[str, FakeNode] = {}
 
-    def get(self, name: str) -> PaperNode | None:
+    def get(self, name: str) -> FakeNode | None:
         return self._nodes.get(name)
 
     def add(
@@ -50,13 +50,13 @@ class PaperNodes:
             ValueError: the name is taken.
         """
         if name in self._nodes:
-            raise ValueError(f"there is a paper node {name!r} already: choose another name")
+            raise ValueError(f"there is a fake node {name!r} already: choose another name")
         number = len(self._nodes) + 1
         address = f"10.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}"
-        facts = NodeDescription(name, address, self._version, ALLOCATABLE)
+        description = NodeDescription(name, address, self._version, ALLOCATABLE)
         groups = ("system:nodes", "system:authenticated")
         caller = Caller(f"system:node:{name}", groups, user_agent=f"kubelet/{self._version}")
-        node = PaperNode(NodeObjects(Client(self._api, caller), facts, self._clock), address)
+        node = FakeNode(NodeObjects(Client(self._api, caller), description, self._clock), address)
         node.objects.register()
         if labels:
             administrator = Client(self._api)

@@ -45,12 +45,12 @@ ANSWERS: Mapping[str, Callable[[], Json]] = {
 }
 
 
-class RecordedHook:
+class WebhookServer:
     """The recordings' webhook server, on a port of our own."""
 
     def __init__(self, hosts: Sequence[str] = ("127.0.0.1",)) -> None:
         self.authority = Authority("rig")
-        self.stranger = Authority("stranger")
+        self.other_authority = Authority("stranger")
         self.requests: list[Request] = []
         self.released = threading.Event()
         pair = self.authority.issue("hook", hosts)
@@ -82,7 +82,7 @@ class RecordedHook:
 
     def config(self, recorded: Json, *, trusted: bool = True) -> Json:
         """Return a recorded clientConfig with our address and our certificate in it."""
-        authority = self.authority if trusted else self.stranger
+        authority = self.authority if trusted else self.other_authority
         changed = dict(recorded)
         if "url" in changed:
             changed["url"] = changed["url"].replace(RECORDED_ADDRESS, self.address)
@@ -134,9 +134,9 @@ class RecordedHook:
 
 
 @contextmanager
-def recorded_hook(*hosts: str) -> Iterator[RecordedHook]:
+def webhook_server(*hosts: str) -> Iterator[WebhookServer]:
     """Run the server, with a certificate for its address or for these hosts."""
-    hook = RecordedHook(hosts or ("127.0.0.1",))
+    hook = WebhookServer(hosts or ("127.0.0.1",))
     try:
         yield hook
     finally:

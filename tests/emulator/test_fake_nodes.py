@@ -34,38 +34,38 @@ def test_it_looks_like_a_node() -> None:
     """Node, CSINode and configz are those of a machine with the same driver."""
     with Cluster() as cluster:
         cluster.add_node("machine")
-        cluster.paper_nodes.add("paper", labels={"pool": "a"}, drivers=[DRIVER])
+        cluster.fake_nodes.add("fake", labels={"pool": "a"}, drivers=[DRIVER])
         client = cluster.client
-        paper = client.get("v1", "Node", "paper")
-        assert paper["metadata"]["labels"].pop("pool") == "a"
-        assert without_time(paper) == without_time(client.get("v1", "Node", "machine"))
-        (driver,) = client.get("storage.k8s.io/v1", "CSINode", "paper")["spec"]["drivers"]
-        assert driver == {"name": DRIVER, "nodeID": "paper"}
+        fake = client.get("v1", "Node", "fake")
+        assert fake["metadata"]["labels"].pop("pool") == "a"
+        assert without_time(fake) == without_time(client.get("v1", "Node", "machine"))
+        (driver,) = client.get("storage.k8s.io/v1", "CSINode", "fake")["spec"]["drivers"]
+        assert driver == {"name": DRIVER, "nodeID": "fake"}
         kube = connect(str(cluster.kubeconfig()))
         shown = [
             json.loads(kube.get_raw(f"/api/v1/nodes/{name}/proxy/configz", timeout_seconds=20))
-            for name in ("paper", "machine")
+            for name in ("fake", "machine")
         ]
         kube.close()
         assert shown[0] == shown[1]
         with pytest.raises(ValueError, match="another name"):
-            cluster.paper_nodes.add("paper")
+            cluster.fake_nodes.add("fake")
 
 
 def test_it_lives_as_long_as_its_lease_is_renewed() -> None:
     """A Lease renewal or a status report keeps it ready; without either it becomes Unknown."""
     clock = ManualClock()
     with Cluster(clock=clock) as cluster:
-        cluster.paper_nodes.add("paper")
-        for keep in (cluster.paper_nodes.renew, cluster.paper_nodes.heartbeat):
+        cluster.fake_nodes.add("fake")
+        for keep in (cluster.fake_nodes.renew, cluster.fake_nodes.heartbeat):
             for _ in range(4):
                 clock.advance(20)
                 keep()
             cluster.settle()
-            assert ready(cluster, "paper") == "True"
+            assert ready(cluster, "fake") == "True"
         clock.advance(60)
         cluster.settle()
-        assert ready(cluster, "paper") == "Unknown"
-        cluster.paper_nodes.heartbeat()
+        assert ready(cluster, "fake") == "Unknown"
+        cluster.fake_nodes.heartbeat()
         cluster.settle()
-        assert ready(cluster, "paper") == "True"
+        assert ready(cluster, "fake") == "True"

@@ -17,16 +17,16 @@ from emulator.clock import ManualClock
 from emulator.faults import Relay
 from emulator.http_server import Request, Response, Server
 from emulator.hubs import Proxy
-from tests.emulator.access_rig import certificate
-from tests.emulator.aggregation_rig import ROOT, aggregated
-from tests.emulator.rig import config_map
-from tests.emulator.webhook_rig import recorded_hook
+from tests.emulator.aggregated_session import ROOT, aggregated
+from tests.emulator.secured_session import certificate
+from tests.emulator.servers import config_map
+from tests.emulator.webhook_server import webhook_server
 
 _PATIENCE_SECONDS = 30.0
 
 
 @pytest.fixture
-def held_back(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def without_nodelay(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Collect the connections that send without TCP_NODELAY."""
     found: list[str] = []
 
@@ -51,37 +51,37 @@ def _answer(request: Request) -> Response:
     return Response(200, body=request.body or b"served")
 
 
-def test_webhooks_are_called_at_once(held_back: list[str]) -> None:
+def test_webhooks_are_called_at_once(without_nodelay: list[str]) -> None:
     """Webhook calls use TCP_NODELAY."""
-    with Cluster() as cluster, recorded_hook() as hook:
+    with Cluster() as cluster, webhook_server() as hook:
         cluster.apply(hook.configuration())
         cluster.client.create(config_map("judged"))
         assert hook.requests
-    assert held_back == []
+    assert without_nodelay == []
 
 
-def test_requests_are_passed_on_at_once(held_back: list[str]) -> None:
+def test_requests_are_passed_on_at_once(without_nodelay: list[str]) -> None:
     """Availability checks and proxied requests use TCP_NODELAY."""
     with aggregated() as session:
         session.serve()
         headers = certificate("kubernetes-admin", "system:masters")
         session.send("POST", f"{ROOT}/namespaces/t1/gizmos", {"kind": "Gizmo"}, headers)
         assert session.backend.requests
-    assert held_back == []
+    assert without_nodelay == []
 
 
-def test_the_network_between_programs_does_not_dawdle(held_back: list[str]) -> None:
+def test_relay(without_nodelay: list[str]) -> None:
     """A relay uses TCP_NODELAY in both directions."""
     with Server(_answer, name="far") as far, Relay(("127.0.0.1", far.port)) as relay:
         host, port = relay.address
         request = urllib.request.Request(f"http://{host}:{port}/", data=b"x" * 3000)
         with urllib.request.urlopen(request, timeout=_PATIENCE_SECONDS) as answer:  # noqa: S310
             assert answer.read() == b"x" * 3000
-    assert held_back == []
+    assert without_nodelay == []
 
 
 @pytest.mark.parametrize("tunnelled", [False, True])
-def test_a_forward_proxy_does_not_dawdle(held_back: list[str], tunnelled: bool) -> None:  # noqa: FBT001 - a parameter
+def test_forward_proxy(without_nodelay: list[str], tunnelled: bool) -> None:  # noqa: FBT001 - a parameter
     """The proxy uses TCP_NODELAY in both directions."""
     with Server(_answer, name="far") as far, Proxy(clock=ManualClock()) as proxy:
         address = urlsplit(proxy.url)
@@ -93,4 +93,4 @@ def test_a_forward_proxy_does_not_dawdle(held_back: list[str], tunnelled: bool) 
                 client.set_tunnel("127.0.0.1", far.port)
             client.request("POST", "/" if tunnelled else f"{far.url}/", b"body")
             assert client.getresponse().read() == b"body"
-    assert held_back == []
+    assert without_nodelay == []
