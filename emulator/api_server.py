@@ -1,8 +1,4 @@
-"""The API over HTTP: requests in, verbs of the model, answers out. Nothing is decided here.
-
-In order: who asks (authenticator), what for (`routes`), may they (`Api.authorize`), is it served,
-what does the body say (`decoding`), the verb, and the form of the answer (`tables`).
-"""
+"""The HTTP front of `Api`: authentication, routing, authorization, decoding and encoding."""
 
 from __future__ import annotations
 
@@ -17,9 +13,10 @@ import msgspec
 import yaml
 
 from emulator import k8s_wire, tables
+from emulator.access.authentication import ANONYMOUS
 from emulator.aggregation import Aggregation
 from emulator.api import Api
-from emulator.contracts import Access, Caller, Json, Outcome, Patch, Target
+from emulator.contracts import Caller, Json, Outcome, Patch, Target
 from emulator.decoding import (
     JSON,
     PROTOBUF,
@@ -36,7 +33,7 @@ from emulator.discovery.handler import Discovery
 from emulator.errors import ApiError, bad_request, failure, internal, not_allowed, not_emulated
 from emulator.http_server import Request, Response
 from emulator.routes import Route, parse
-from emulator.watch_body import WatchBody
+from emulator.watching import WatchBody
 
 _LOG = logging.getLogger(__name__)
 _PLAIN_404 = b"404 page not found\n"
@@ -68,7 +65,7 @@ class ApiServer:
         *,
         connectors: Mapping[tuple[str, str, str], Connector] | None = None,
     ) -> None:
-        """Put a server together; what is left out is not served, and everybody is anonymous."""
+        """Omitted parts are not served; without an authenticator every request is anonymous."""
         self._api, self._authenticator = api, authenticator
         self._discovery, self._aggregation = discovery, aggregation
         self._connectors = connectors or {}
@@ -79,7 +76,6 @@ class ApiServer:
         ]
 
     def handle(self, request: Request) -> Response:
-        """Answer one request."""
         audit = request.headers.get("Audit-Id") or self._api.new_uid()
         try:
             response = self._answer(request, audit)
@@ -94,9 +90,9 @@ class ApiServer:
 
     def _answer(self, request: Request, audit: str) -> Response:
         known = self._authenticator
-        caller = known.authenticate(request) if known else _anonymous(request)
+        caller = known.authenticate(request) if known else ANONYMOUS
         route = parse(request.method, request.path, request.query)
-        self._api.authorize(_access(caller, route))
+        self._api.authorize(route.access(caller))
         behind = self._aggregation
         forwarded = behind.forward(caller, request, audit) if behind else None
         if forwarded is not None:
@@ -154,14 +150,14 @@ class ApiServer:
             return self._api.patch(caller, target, patch, options)
         kind = "CreateOptions" if route.verb == "create" else "UpdateOptions"
         write_options(route, kind)
-        body, complaints = decode_object(request.body, content_type, target.resource)
-        options = write_options(route, kind, complaints)
+        body, field_errors = decode_object(request.body, content_type, target.resource)
+        options = write_options(route, kind, field_errors)
         verb = self._api.create if route.verb == "create" else self._api.update
         return verb(caller, target, body, options)
 
 
 class _Answer:
-    """Puts results into the form that a request asked for."""
+    """Encodes results in the format that the request accepts."""
 
     def __init__(self, api: Api, target: Target, route: Route, form: tables.AnswerForm) -> None:
         self._api, self._target, self._form = api, target, form
@@ -186,7 +182,6 @@ class _Answer:
         return self._rendered(outcome.code, body, outcome.warnings)
 
     def page(self, result: Any) -> Response:
-        """Answer with a page of a collection."""
         if self._tabulator is not None:
             body = self._tabulator.page(result)
         elif self._form.shape == "PartialObjectMetadataList":
@@ -198,7 +193,6 @@ class _Answer:
         return self._rendered(200, body, ())
 
     def stream(self, stream: Any) -> Response:
-        """Answer with a watch."""
         shape: Callable[[Json], Json] | None = None
         if self._tabulator is not None:
             shape = _Tables(self._tabulator)
@@ -240,22 +234,6 @@ class _Tables:
         return table
 
 
-def _access(caller: Caller, route: Route) -> Access:
-    if not route.plural:
-        return Access(caller, route.verb, path=route.path)
-    return Access(
-        caller=caller,
-        verb=route.verb,
-        group=route.group,
-        version=route.version,
-        plural=route.plural,
-        subresource=route.subresource,
-        namespace=route.namespace,
-        name=route.name,
-        field_selector=route.parameter("fieldSelector"),
-    )
-
-
 def _check_verb(target: Target, route: Route) -> None:
     """Refuse combinations of verb and path that no resource has. Raises ApiError 400, 404, 405."""
     resource = target.resource
@@ -278,11 +256,6 @@ def _unsupported_method() -> ApiError:
 
 def _content_type(request: Request) -> str:
     return media_type(request.headers.get("Content-Type"))
-
-
-def _anonymous(request: Request) -> Caller:
-    agent = request.headers.get("User-Agent") or ""
-    return Caller("system:anonymous", ("system:unauthenticated",), user_agent=agent)
 
 
 def _warning_headers(warnings: Sequence[str]) -> list[tuple[str, str]]:

@@ -1,7 +1,6 @@
-"""An API client in the same process, for one caller, on plain dicts.
+"""An in-process API client on plain dicts, for tests, kubelets and the scheduler.
 
-It asks for permission as the HTTP server would, and copies what comes out, so its user may do with
-an object what it likes. Tests, the kubelet and the scheduler of the emulator use it.
+It authorizes requests like the HTTP server and returns copies.
 """
 
 from __future__ import annotations
@@ -36,18 +35,12 @@ class Client:
         self.api = api
         self.caller = caller
 
-    def as_caller(self, caller: Caller) -> Client:
-        """Return a client of the same server for somebody else."""
-        return Client(self.api, caller)
-
     # reading
 
     def get(
         self, api_version: str, kind: str, name: str, *, namespace: str = "", subresource: str = ""
     ) -> Json:
-        """Return one object."""
-        target = self._target(api_version, kind, namespace, name)
-        target = Target(target.resource, target.namespace, name, subresource)
+        target = self._target(api_version, kind, namespace, name, subresource)
         self._ask("get", target)
         return copied(self.api.get(target))
 
@@ -111,7 +104,6 @@ class Client:
         return copied(self.api.update(self.caller, target, copied(object_)).object)
 
     def update_status(self, object_: Json) -> Json:
-        """Replace an object's status."""
         return self.update(object_, subresource="status")
 
     def modify(
@@ -124,7 +116,7 @@ class Client:
         namespace: str = "",
         subresource: str = "",
     ) -> Json:
-        """Read, change and write an object until nobody else wrote in between."""
+        """Read, change and update an object, retrying on conflict."""
         while True:
             found = self.get(api_version, kind, name, namespace=namespace)
             change(found)
@@ -144,9 +136,8 @@ class Client:
         namespace: str = "",
         subresource: str = "",
     ) -> Json:
-        """Patch an object: by JSON merge patch, or by a Patch that says its type itself."""
-        resource = self.api.resource_of(api_version, kind)
-        target = Target(resource, namespace, name, subresource)
+        """Patch an object; a mapping is a JSON merge patch."""
+        target = self._target(api_version, kind, namespace, name, subresource)
         self._ask("patch", target)
         sent = patch if isinstance(patch, Patch) else Patch(MERGE, copied(dict(patch)))
         return copied(self.api.patch(self.caller, target, sent).object)
@@ -176,21 +167,22 @@ class Client:
         namespace: str = "",
         options: DeleteOptions | None = None,
     ) -> Json:
-        """Delete an object; return the Status, or the object when something still holds it."""
+        """Delete an object; return a Status, or the object while it is terminating."""
         target = self._target(api_version, kind, namespace, name)
         self._ask("delete", target)
         outcome = self.api.delete(self.caller, target, options or DeleteOptions())
         return copied(outcome.object)
 
     def bind(self, namespace: str, pod: str, node: str) -> None:
-        """Bind a Pod to a node."""
         target = Target(self.api.resource("", "v1", "pods"), namespace, pod, "binding")
         self.post(target, {"metadata": {"name": pod}, "target": {"kind": "Node", "name": node}})
 
     # internals
 
-    def _target(self, api_version: str, kind: str, namespace: str, name: str = "") -> Target:
-        return Target(self.api.resource_of(api_version, kind), namespace, name)
+    def _target(
+        self, api_version: str, kind: str, namespace: str, name: str = "", subresource: str = ""
+    ) -> Target:
+        return Target(self.api.resource_of(api_version, kind), namespace, name, subresource)
 
     def _target_of(self, object_: Json, namespace: str = "") -> Target:
         resource = self.api.resource_of(object_["apiVersion"], object_["kind"])
@@ -212,7 +204,6 @@ class Watch:
             yield event.type, copied(event.object)
 
     def close(self) -> None:
-        """End the watch; safe from any thread, and twice."""
         self._stream.close()
 
     def __enter__(self) -> Watch:

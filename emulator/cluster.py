@@ -13,14 +13,13 @@ from __future__ import annotations
 
 import json
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Self
 
 import yaml
 
-from emulator import picture
 from emulator.access.features import full_version
 from emulator.aggregation.front_proxy import FrontProxy
 from emulator.client import Client
@@ -28,22 +27,21 @@ from emulator.clock import ManualClock, SystemClock
 from emulator.contracts import Caller, Json
 from emulator.control_plane import ControlPlane
 from emulator.disk import EmulatedDisk, unchanged
+from emulator.dump import dump_lines
 from emulator.faults.cluster_faults import ClusterFaults
 from emulator.faults.relay import Relay
 from emulator.folders import remove_folder
 from emulator.hubs.hub import Hub
 from emulator.hubs.huggingface import HuggingFaceHub
-from emulator.hubs.modelscope import ModelScopeHub
-from emulator.hubs.modelscope_api import ModelScopeQuirks
+from emulator.hubs.modelscope_api import ModelScopeHub, ModelScopeQuirks
 from emulator.kubelet.node_objects import NodeDescription
 from emulator.mounts import MountTable, NodeKernelMounts
-from emulator.node import ALLOCATABLE, Node, NodeOptions
+from emulator.node import ALLOCATABLE, Node
 from emulator.stillness import wait_for_rest
 
 _FIRST = ("Namespace", "CustomResourceDefinition", "ServiceAccount")
-# Longer than the kernel keeps a packet on its way over loopback; nobody sees it until it is there.
-_CALM_SECONDS = 0.02
-_DEFAULT_NODE = NodeOptions()
+# Longer than a loopback packet is in transit, during which no thread is runnable.
+_QUIET_SECONDS = 0.02
 
 
 class Cluster:
@@ -80,7 +78,8 @@ class Cluster:
         self._folder: Path | None = None
         self._plane = ControlPlane(kubernetes, self.clock, self._nodes, seed)
         self.api = self._plane.api
-        self.paper_nodes = self._plane.paper_nodes
+        self.fake_nodes = self._plane.fake_nodes
+        self.paper_nodes = self.fake_nodes  # its name in the first release
         self.webhooks = self._plane.webhooks
         self.client = Client(self.api)
         self._users: dict[Path, tuple[str, tuple[str, str] | None]] = {}  # of kubeconfigs
@@ -88,13 +87,12 @@ class Cluster:
         self._plane.request_faults = self.faults
 
     def start(self) -> Self:
-        """Bring the control plane up."""
         self._folder = Path(tempfile.mkdtemp(prefix="emulator-"))
         self._plane.start()
         return self
 
     def stop(self) -> None:
-        """Take everything down, and the private folder with it; twice is no error."""
+        """Stop everything and remove the private folder. Idempotent."""
         if self._folder is None:
             return
         for hub in self._hubs:
@@ -111,20 +109,14 @@ class Cluster:
         self._folder = None
 
     def __enter__(self) -> Self:
-        """Start."""
         return self.start()
 
     def __exit__(self, *_: object) -> None:
-        """Stop."""
         self.stop()
 
     @property
     def folder(self) -> Path:
-        """Return the cluster's private folder.
-
-        Raises:
-            RuntimeError: the cluster is not started.
-        """
+        """The cluster's private folder. Raises RuntimeError before `start`."""
         if self._folder is None:
             raise RuntimeError(
                 "the cluster is not started: call start(), or use it in a with block"
@@ -133,17 +125,16 @@ class Cluster:
 
     @property
     def url(self) -> str:
-        """Return where clients find the API server."""
         return self._plane.url
 
     @property
     def ca_pem(self) -> str:
-        """Return what a client has to trust."""
+        """The CA certificate that clients must trust."""
         return self._plane.authority.certificate_pem
 
     @property
     def front_proxy(self) -> FrontProxy:
-        """Who the API server is to servers behind it, for calls past the API server."""
+        """The API server's client identity, for calling extension servers directly."""
         return self._plane.front_proxy
 
     @property
@@ -161,12 +152,13 @@ class Cluster:
         name: str,
         *,
         labels: dict[str, str] | None = None,
-        options: NodeOptions = _DEFAULT_NODE,
+        allocatable: Mapping[str, str] | None = None,
     ) -> Node:
         """Add a machine with a running kubelet; its Node is registered when this returns.
 
         Args:
             labels: put on the Node by the cluster's administrator, on top of kubelet's own.
+            allocatable: resources in addition to cpu, memory and Pods.
 
         Raises:
             ValueError: the name is taken, or makes socket paths that are too long. A node that was
@@ -177,17 +169,15 @@ class Cluster:
                 raise ValueError(f"there is a node {name!r} already: choose another name")
             before.unmount_all()
         self._node_count += 1
-        facts = NodeDescription(
+        description = NodeDescription(
             name=name,
             address=f"127.20.{self._node_count}.1",  # 127/8 can be bound to, so each has its own
             version=full_version(self.kubernetes),
-            allocatable={**ALLOCATABLE, **options.allocatable},
+            allocatable={**ALLOCATABLE, **(allocatable or {})},
         )
         folder = self.folder / (name if before is None else f"{name}.{self._node_count}")
         cache = folder / "cache"
-        disk = EmulatedDisk(
-            folder, cache, total_bytes=options.disk_bytes, translate=self._translate
-        )
+        disk = EmulatedDisk(folder, cache, translate=self._translate)
         mounts: MountTable | NodeKernelMounts
         if self._kernel_mounts:
             mounts = NodeKernelMounts(folder, translate=self._translate)
@@ -196,14 +186,13 @@ class Cluster:
         caller = Caller(
             f"system:node:{name}",
             ("system:nodes", "system:authenticated"),
-            user_agent=f"kubelet/{facts.version}",
+            user_agent=f"kubelet/{description.version}",
         )
-        node = Node(Client(self.api, caller), facts, folder, disk, mounts)
+        node = Node(Client(self.api, caller), description, folder, disk, mounts)
         self._nodes[name] = node
-        node.configuration.update(options.configuration)
         node.start_kubelet()
         if isinstance(self.clock, ManualClock):
-            self.clock.rest()  # so that what comes next is always the same
+            self.clock.wait_idle()  # keeps seeded runs deterministic
         if labels:
             self.client.patch("v1", "Node", name, {"metadata": {"labels": labels}})
         return node
@@ -217,14 +206,14 @@ class Cluster:
     def add_model_scope(
         self, *, tls: bool = False, habits: ModelScopeQuirks | None = None
     ) -> ModelScopeHub:
-        """Add a ModelScope hub likewise; `habits` says where it cuts listings and the like."""
+        """Add a ModelScope hub on this cluster's clock, plain or with the cluster's CA."""
         authority = self._plane.authority if tls else None
         hub = ModelScopeHub(clock=self.clock, authority=authority, habits=habits)
         self._hubs.append(hub.start())
         return hub
 
     def add_relay(self, name: str, target: tuple[str, int]) -> Relay:
-        """Add a network link to a program, which can be cut; give clients its `address` instead.
+        """Add a TCP relay to a target; give clients its `address` instead.
 
         Raises:
             ValueError: the name is taken.
@@ -255,7 +244,7 @@ class Cluster:
         return [self.client.apply(obj) for obj in objects]
 
     def kubeconfig(self, user: str = "admin", pod: tuple[str, str] | None = None) -> Path:
-        """Write a file that clients find the cluster with, and return its path.
+        """Write a kubeconfig and return its path.
 
         Args:
             user: `admin`, a service account as `system:serviceaccount:NAMESPACE:NAME`, or any name.
@@ -273,7 +262,7 @@ class Cluster:
         return path
 
     def _renew(self, kubeconfig: Path) -> None:
-        """Replace a kubeconfig as a whole by one with a new token. Raises LookupError."""
+        """Atomically replace a kubeconfig by one with a new token. Raises LookupError."""
         if kubeconfig not in self._users:
             raise LookupError(f"{kubeconfig} is not a kubeconfig of this cluster")
         fresh = self.kubeconfig(*self._users[kubeconfig])
@@ -304,14 +293,14 @@ class Cluster:
         )
 
     def dump(self) -> str:
-        """Return what the cluster looks like now, for whoever has a failed test; no secrets."""
-        found = picture.lines(self.client, self.nodes, self._hubs, self.faults.rules())
+        """Return a text summary of the cluster's state, without secrets."""
+        found = dump_lines(self.client, self.nodes, self._hubs, self.faults.rules())
         return "\n".join(found) + "\n"
 
     def settle(self, patience_seconds: float = 30.0) -> bool:
-        """Wait until nothing is in flight and nothing changes; say whether it came to that.
+        """Wait until the cluster is idle; return False on timeout.
 
-        What waits for its time, such as a retry in half a second, does not count.
+        Pending timers, such as a retry in half a second, do not count as activity.
         """
         seen = self.api.store.version
 
@@ -320,9 +309,11 @@ class Cluster:
             before, seen = seen, self.api.store.version
             return before != seen or not self.api.idle()
 
-        wait = partial(wait_for_rest, patience_seconds=patience_seconds, calm_seconds=_CALM_SECONDS)
+        wait = partial(
+            wait_for_rest, patience_seconds=patience_seconds, quiet_seconds=_QUIET_SECONDS
+        )
         if isinstance(clock := self.clock, ManualClock):
-            clock.rest()
+            clock.wait_idle()
             return wait(lambda: busy() or clock.stirring(), asleep=clock.asleep)
         return wait(busy)
 

@@ -1,8 +1,4 @@
-"""The API server with everything it is put together from, its controllers and the scheduler.
-
-`Cluster` owns one. The parts know each other only here: access, admission, patches, discovery and
-the connections that pass through the server.
-"""
+"""Assembles the API server, its controllers and the scheduler for a `Cluster`."""
 
 from __future__ import annotations
 
@@ -11,8 +7,9 @@ import json
 from collections.abc import Mapping
 from typing import Self
 
+from emulator.access.accounts import PREFIX
 from emulator.access.features import full_version
-from emulator.access.security import Security, SecurityOptions
+from emulator.access.security import Security
 from emulator.admission import AdmissionChain, NodeRestriction, Policies, Webhooks
 from emulator.aggregation import Aggregation
 from emulator.aggregation.front_proxy import FrontProxy
@@ -21,19 +18,18 @@ from emulator.api_server import ApiServer
 from emulator.certificates import Authority, server_context
 from emulator.client import Client
 from emulator.contracts import Caller, Clock, Json, Target
-from emulator.discovery.handler import Discovery, ServerInfo
+from emulator.discovery.handler import Discovery
 from emulator.errors import ApiError, failure
+from emulator.fake_nodes import FakeNodes
 from emulator.faults.requests import RequestFaults
 from emulator.http_server import Request, Response, Server
 from emulator.node import Node
 from emulator.node_lifecycle import NodeLifecycle
-from emulator.paper import PaperNodes
 from emulator.routes import Route
 from emulator.scheduler import Scheduler
 from emulator.state import State
 
 _HOSTS = ("127.0.0.1", "localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc")
-_ACCOUNT_PREFIX = "system:serviceaccount:"
 _TOKEN_SECONDS = 10 * 365 * 86400
 _KUBELET_PATHS = {"configz", "healthz"}
 _PLAIN_TEXT = "text/plain; charset=utf-8"
@@ -51,13 +47,7 @@ class ControlPlane:
         nodes: Mapping[str, Node],
         seed: int | None = None,
     ) -> None:
-        """Prepare.
-
-        Args:
-            kubernetes: the version it plays, such as 1.30.
-            nodes: the machines by name, whose kubelets the node proxy reaches; it may grow.
-            seed: of uids and generated names.
-        """
+        """`nodes` is a live mapping of the nodes that the node proxy can reach."""
         self._kubernetes = kubernetes
         self._nodes = nodes
         self.authority = Authority("emulated-kubernetes")
@@ -66,10 +56,10 @@ class ControlPlane:
         state.admission = AdmissionChain(
             NodeRestriction(state.store), Policies(state), self.webhooks
         )
-        self.security = Security(state, SecurityOptions(kubernetes=kubernetes))
-        state.bookmarks_at_rest = self.security.features.bookmarks_at_rest
+        self.security = Security(state, kubernetes)
+        state.bookmarks_before_first_write = self.security.features.bookmarks_before_first_write
         self.api = Api(state, root_ca=self.authority.certificate_pem)
-        self.paper_nodes = PaperNodes(self.api, clock, full_version(kubernetes))
+        self.fake_nodes = FakeNodes(self.api, clock, full_version(kubernetes))
         self.security.install(self.api)
         self.front_proxy = FrontProxy(self.security.features, self.authority.certificate_pem)
         self.aggregation = Aggregation(
@@ -86,10 +76,11 @@ class ControlPlane:
         self._front: ApiServer | None = None
 
     def start(self) -> Self:
-        """Serve."""
         self._server.start()
-        info = ServerInfo(self._kubernetes, f"127.0.0.1:{self._server.port}")
-        discovery = Discovery(self.api, info, self.security.signer, self.aggregation)
+        address = f"127.0.0.1:{self._server.port}"
+        discovery = Discovery(
+            self.api, self._kubernetes, address, self.security.signer, self.aggregation
+        )
         self._front = ApiServer(
             self.api,
             self.security.authenticator,
@@ -103,7 +94,6 @@ class ControlPlane:
         return self
 
     def stop(self) -> None:
-        """End it all."""
         self._lifecycle.stop()
         self._scheduler.stop()
         self.aggregation.stop()
@@ -113,18 +103,17 @@ class ControlPlane:
     def start_server(self) -> None:
         """Serve again after `stop_server`, at the same address."""
         self.request_faults.gate.shut = True
-        self.api.store.begin_anew()
+        self.api.store.mark_restarted()
         self._server.start()
 
     def stop_server(self) -> None:
-        """Break every connection and refuse new ones; controllers and what is stored stay."""
+        """Close all connections and refuse new ones; controllers and the store keep running."""
         self.request_faults.gate.shut = False
         self.request_faults.gate.open()
         self._server.stop(drain_seconds=0.0)
 
     @property
     def url(self) -> str:
-        """Return where clients find the server."""
         return f"https://127.0.0.1:{self._server.port}"
 
     def kubeconfig(self, user: str, pod: tuple[str, str] | None) -> Json:
@@ -146,10 +135,10 @@ class ControlPlane:
         }
 
     def _token(self, user: str, pod: tuple[str, str] | None) -> str:
-        """Return a token that outlives any test: whoever reads a file once cannot renew it."""
-        if not user.startswith(_ACCOUNT_PREFIX):
+        """Return a token that outlives any test: a client may read its file only once."""
+        if not user.startswith(PREFIX):
             return self.security.user_token(user)
-        namespace, _, name = user.removeprefix(_ACCOUNT_PREFIX).partition(":")
+        namespace, _, name = user.removeprefix(PREFIX).partition(":")
         bound = pod[1] if pod is not None else ""
         return self.security.account_token(namespace, name, pod=bound, seconds=_TOKEN_SECONDS)
 
@@ -159,7 +148,7 @@ class ControlPlane:
         return self.request_faults.respond(request, self._front.handle)
 
     def user_of(self, request: Request) -> str:
-        """Return the name of the user that sent a request, "" for one that has no right."""
+        """Return the name of a request's user, "" if authentication fails."""
         try:
             return self.security.authenticator.authenticate(request).name
         except ApiError:
@@ -175,7 +164,7 @@ class ControlPlane:
         """Pass a request on to a node's kubelet."""
         name = target.name.split(":")[0]
         self.api.get(Target(target.resource, name=name))
-        node = self._nodes.get(name) or self.paper_nodes.get(name)
+        node = self._nodes.get(name) or self.fake_nodes.get(name)
         configuration = node.configz() if node is not None else None
         if configuration is None:
             address = node.address if node is not None else name

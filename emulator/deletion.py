@@ -1,6 +1,4 @@
-"""delete and deletecollection: preconditions, finalizers by propagation policy, grace periods, and
-the end.
-"""
+"""delete and deletecollection: preconditions, propagation policies and grace periods."""
 
 from __future__ import annotations
 
@@ -29,44 +27,46 @@ ORPHAN = "orphan"
 
 
 class Deletion:
-    """The verbs that end objects."""
+    """The deleting verbs."""
 
     def __init__(self, state: State, reads: Reads) -> None:
         self._state = state
         self._reads = reads
 
     def delete(
-        self, caller: Caller, target: Target, options: DeleteOptions, *, judged: bool = True
+        self, caller: Caller, target: Target, options: DeleteOptions, *, admit: bool = True
     ) -> Outcome:
-        """Delete one object: a Status when it is gone, the object when something still holds it.
+        """Delete an object; return a Status, or the object while it is terminating.
 
-        `judged` says whether admission hears of it; an eviction was judged as what it is.
+        An eviction has passed admission already and sets `admit` to False.
         """
         _check_policy(options)
         warnings: dict[str, None] = {}  # each once, in order
-        review = self._review(caller, target, options, warnings.setdefault) if judged else _unheard
-        ended = self._ended(target, options, review)
+        review = (
+            self._review(caller, target, options, warnings.setdefault) if admit else _skip_admission
+        )
+        ended = self._delete(target, options, review)
         return Outcome(ended, warnings=tuple(warnings))
 
     def delete_collection(
         self, caller: Caller, target: Target, chosen: ListOptions, options: DeleteOptions
     ) -> ListResult:
-        """Delete one by one what a selection matches; return it as it was before."""
+        """Delete the selected objects and return their previous state."""
         _check_policy(options)
         found = self._reads.list(target, chosen)
         for object_ in found.items:
             metadata = object_["metadata"]
             one = replace(target, name=metadata["name"], namespace=metadata.get("namespace", ""))
-            # Admission hears of each object, without its name, as the real server does it.
+            # As on a real server, admission is called for each object, without its name.
             review = self._review(caller, replace(one, name=""), options)
             try:
-                self._ended(one, options, review)
+                self._delete(one, options, review)
             except ApiError as error:
-                if error.code != 404:  # somebody else was faster, which is as good
+                if error.code != 404:  # already deleted
                     raise
         return found
 
-    def _ended(self, target: Target, options: DeleteOptions, review: Review) -> Json:
+    def _delete(self, target: Target, options: DeleteOptions, review: Review) -> Json:
         kind = self._state.kind(target.resource)
 
         def attempt() -> Json | None:
@@ -85,10 +85,10 @@ class Deletion:
         options: DeleteOptions,
         warn: Callable[[str], None] = lambda _: None,
     ) -> Review:
-        """Return the question to admission about the deletion of an object."""
+        """Return a function that runs validating admission on a deletion."""
         admission = self._state.admission
         if admission is None:
-            return _unheard
+            return _skip_admission
         wire = {"kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1", **options.wire}
 
         def review(old: Json) -> None:
@@ -104,12 +104,14 @@ class Deletion:
         store, key = self._state.store, collection_of(kind.resource)
         marked = copied(stored)
         self._mark(kind, options, marked)
-        held = kind.die(marked, self._state.now())
+        held = kind.prepare_for_delete(marked, self._state.now())
         if options.dry_run:
             return (
-                kind.convert(marked) if held or not kind.released(marked) else _answer(kind, stored)
+                kind.convert(marked)
+                if held or not kind.can_be_removed(marked)
+                else _answer(kind, stored)
             )
-        if not held and kind.released(marked):
+        if not held and kind.can_be_removed(marked):
             return self._removed(kind, stored, marked, review)
         if marked == stored:
             return kind.convert(stored)
@@ -119,7 +121,7 @@ class Deletion:
     def _removed(self, kind: Kind, stored: Json, marked: Json, review: Review) -> Json | None:
         store, key = self._state.store, collection_of(kind.resource)
         if kind.resource.kind == "Pod":
-            # A Pod is seen to die before it is gone, and its end is judged once more.
+            # A Pod gets a MODIFIED event and a second admission call before it is removed.
             put = store.put(key, marked, stored)
             if put is None:
                 return None
@@ -129,7 +131,7 @@ class Deletion:
         if gone is None and kind.resource.kind == "Pod":
             metadata = stored["metadata"]
             if store.get(key, metadata["namespace"], metadata["name"]) is None:
-                gone = stored  # its kubelet saw it die and was faster
+                gone = stored  # its kubelet deleted it first
         return None if gone is None else _answer(kind, gone)
 
     def _mark(self, kind: Kind, options: DeleteOptions, object_: Json) -> None:
@@ -148,7 +150,7 @@ class Deletion:
             metadata["deletionGracePeriodSeconds"] = grace
 
 
-def _unheard(_: Json) -> None:
+def _skip_admission(_: Json) -> None:
     """Ask nobody."""
 
 
@@ -194,15 +196,13 @@ def check_preconditions(kind: Kind, options: DeleteOptions, metadata: Json) -> N
     if options.uid and options.uid != metadata["uid"]:
         text = (
             f"the UID in the precondition ({options.uid}) does not match the UID in record "
-            f"({metadata['uid']}). "
-            "The object might have been deleted and then recreated"
+            f"({metadata['uid']}). The object might have been deleted and then recreated"
         )
         raise conflict(group, kind.resource.kind, name, text)
     version = metadata["resourceVersion"]
     if options.resource_version and options.resource_version != version:
         text = (
-            f"the ResourceVersion in the precondition ({options.resource_version}) does not "
-            f"match the "
-            f"ResourceVersion in record ({version}). The object might have been modified"
+            f"the ResourceVersion in the precondition ({options.resource_version}) does not match "
+            f"the ResourceVersion in record ({version}). The object might have been modified"
         )
         raise conflict(group, kind.resource.kind, name, text)

@@ -1,24 +1,22 @@
-"""One emulated machine: its folders, its disk, its mounts, its kubelet, and a look into its Pods.
+"""An emulated node: folders, disk, mounts and kubelet.
 
-Everything a node has lies in one private folder. Unix sockets, whose paths the kernel limits to 107
-bytes, lie in it too: a name that makes them longer is refused at once.
+Its unix sockets are in its folder, so a name that makes their paths exceed 107 bytes is rejected.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Mapping
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from emulator.client import Client
 from emulator.contracts import Json
-from emulator.disk import DEFAULT_SIZE_BYTES, EmulatedDisk
+from emulator.disk import EmulatedDisk
 from emulator.errors import ApiError
 from emulator.kubelet.agent import Kubelet, Machine
 from emulator.kubelet.calls import Deadlines
+from emulator.kubelet.configz import configuration
 from emulator.kubelet.node_objects import NodeDescription
 from emulator.kubelet.pods import Runtime
 from emulator.kubelet.publishing import VolumePath
@@ -31,20 +29,10 @@ LONGEST_SOCKET_PATH_BYTES = 107
 ALLOCATABLE = {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "900Gi", "pods": "110"}
 
 
-@dataclass(frozen=True, slots=True)
-class NodeOptions:
-    """What a new node is to be like."""
-
-    allocatable: Mapping[str, str] = field(default_factory=dict)  # on top of cpu, memory and Pods
-    disk_bytes: int = DEFAULT_SIZE_BYTES
-    configuration: Mapping[str, Any] = field(default_factory=dict)  # what differs in configz
-
-
 class PodMount:
-    """What a container sees where one of its CSI volumes is mounted."""
+    """A container's view of a mounted CSI volume."""
 
     def __init__(self, folder: Path, *, read_only: bool) -> None:
-        """Look at a folder of the real disk, as through a mount of it."""
         self._folder = folder
         self._read_only = read_only
 
@@ -81,25 +69,21 @@ class Node:
     def __init__(
         self,
         client: Client,
-        facts: NodeDescription,
+        description: NodeDescription,
         folder: Path,
         disk: EmulatedDisk,
         mounts: MountTable | NodeKernelMounts,
     ) -> None:
-        """Make the node's folders; `start_kubelet` brings it to life.
-
-        Raises:
-            ValueError: the folder's path is so long that sockets in it cannot be.
-        """
-        self.name = facts.name
-        self.address = facts.address
+        """Create the node's folders. Raises ValueError if its socket paths would be too long."""
+        self.name = description.name
+        self.address = description.address
         self.kubelet_dir = folder / "kubelet"
         self.cache_root = folder / "cache"
         self.disk = disk
         self.mounts = mounts
         self.configuration: dict[str, Any] = {}
         self._client = client
-        self._facts = facts
+        self._description = description
         self._runtime = Runtime()
         self._deadlines = Deadlines()
         self._kubelet: Kubelet | None = None
@@ -116,7 +100,6 @@ class Node:
 
     @property
     def plugins_registry(self) -> Path:
-        """Return the folder in which kubelet looks for registration sockets."""
         return self.kubelet_dir / "plugins_registry"
 
     @property
@@ -126,10 +109,10 @@ class Node:
 
     def configz(self) -> Json | None:
         """Return what the configz endpoint shows; None while no kubelet runs."""
-        return self._kubelet.configz() if self._kubelet is not None else None
+        return configuration(self.configuration) if self._kubelet is not None else None
 
     def start_kubelet(self) -> None:
-        """Start kubelet, unless it runs; a machine that was taken away is back with it."""
+        """Start kubelet unless it is running; this also brings back a removed node."""
         self.removed = False
         if self._kubelet is None:
             machine = Machine(
@@ -137,11 +120,12 @@ class Node:
                 mounts=self.mounts,
                 runtime=self._runtime,
                 pod_network=self.address.rpartition(".")[0],
-                minor=int(self._facts.version.split(".")[1]),
-                configuration=self.configuration,
+                minor=int(self._description.version.split(".")[1]),
                 deadlines=self._deadlines,
             )
-            self._kubelet = Kubelet(self._client, self._client.api.clock, self._facts, machine)
+            self._kubelet = Kubelet(
+                self._client, self._client.api.clock, self._description, machine
+            )
             self._kubelet.start()
 
     def stop_kubelet(self) -> None:
@@ -173,7 +157,7 @@ class Node:
         self._deadlines.shorten(method, seconds, times)
 
     def remove(self) -> None:
-        """Take the machine away: kubelet ends and the Node object is deleted."""
+        """Stop kubelet and delete the Node object."""
         self.stop_kubelet()
         self.removed = True
         administrator = Client(self._client.api)

@@ -1,9 +1,8 @@
-"""The store: what etcd and the watch cache are to a real server.
+"""The object store, in place of etcd and the watch cache.
 
-Every write takes the next version of one counter. A stored object is never changed again;
-whoever reads gets the very dict, so reads cost nothing. Writers compare and swap: they say which
-dict they started from. Each collection keeps its last changes, out of which watches are served,
-older lists are rebuilt, and whose end is the 410.
+Every write increments one resourceVersion. Stored objects are immutable and shared with readers;
+writers compare and swap. Each collection keeps its recent changes to serve watches and older lists;
+anything before them is 410.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ import threading
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
 
 import msgspec
 
@@ -38,6 +38,7 @@ class Event:
         return self._line
 
 
+@dataclass(eq=False, slots=True)
 class Change:
     """One write as watches see it.
 
@@ -46,37 +47,23 @@ class Change:
     that many watches compute and encode once.
     """
 
-    __slots__ = (
-        "collection",
-        "events",
-        "fields",
-        "key",
-        "namespace",
-        "object",
-        "previous",
-        "type",
-        "version",
+    type: str
+    collection: CollectionKey
+    key: str
+    version: int
+    previous: Json | None
+    object: Json
+    fields: dict[str, tuple[Mapping[str, str] | None, Mapping[str, str]]] = field(
+        default_factory=dict
     )
+    events: dict[tuple[str, str], Event] = field(default_factory=dict)
 
-    def __init__(
-        self,
-        type_: str,
-        collection: CollectionKey,
-        key: str,
-        version: int,
-        states: tuple[Json | None, Json],
-    ) -> None:
-        self.type = type_
-        self.collection = collection
-        self.key = key
-        self.namespace = key.partition("/")[0]
-        self.version = version
-        self.previous, self.object = states
-        self.fields: dict[str, tuple[Mapping[str, str] | None, Mapping[str, str]]] = {}
-        self.events: dict[tuple[str, str], Event] = {}
+    @property
+    def namespace(self) -> str:
+        return self.key.partition("/")[0]
 
     def departed(self) -> Json:
-        """Return what a watch that loses the object shows: the state before, at this version."""
+        """Return the object of a DELETED event: the previous state, at this version."""
         if self.type == "DELETED" or self.previous is None:
             return self.object
         return versioned(self.previous, self.version)
@@ -90,11 +77,11 @@ SELECTED_BY = ("metadata.name", "spec.nodeName")
 
 
 def _interests(change: Change) -> Iterator[Interest]:
-    for field in SELECTED_BY:
-        part, name = field.split(".")
+    for path in SELECTED_BY:
+        part, name = path.split(".")
         for state in (change.object, change.previous):
             if state is not None:
-                yield (field, str((state.get(part) or {}).get(name, "")))
+                yield (path, str((state.get(part) or {}).get(name, "")))
 
 
 def encoded_event(type_: str, object_: Json) -> bytes:
@@ -110,22 +97,21 @@ def versioned(object_: Json, version: int) -> Json:
 class ObjectCollection:
     """All objects of one resource, ordered as etcd orders their keys, and their latest changes."""
 
-    def __init__(self, key: CollectionKey, version: int, history: int) -> None:
+    def __init__(self, key: CollectionKey, version: int) -> None:
         self.key = key
         self.oldest = version  # a watch or list from before this version is too old
         self.keys: list[str] = []
         self.objects: dict[str, Json] = {}
         self.changes: deque[Change] = deque()
-        self.history = history
         self.moved = False  # whether anything was written since the server began
         self._listeners: dict[Interest, list[Listener]] = {}
 
     def listen(self, interest: Interest, listener: Listener) -> None:
-        """Tell a listener of changes; only of those that its interest meets before or after."""
+        """Subscribe to the changes whose old or new state matches `interest`."""
         self._listeners.setdefault(interest, []).append(listener)
 
     def unlisten(self, interest: Interest, listener: Listener) -> None:
-        """Tell a listener no more; one that is not told is no error."""
+        """Unsubscribe. Idempotent."""
         told = self._listeners.get(interest, [])
         if listener in told:
             told.remove(listener)
@@ -134,14 +120,13 @@ class ObjectCollection:
 
     @property
     def listener_count(self) -> int:
-        """Return how many listen."""
         return sum(map(len, self._listeners.values()))
 
     def note(self, change: Change) -> None:
-        """Keep a change and tell the listeners."""
+        """Record a change and notify the listeners."""
         self.moved = True
         self.changes.append(change)
-        if len(self.changes) > self.history:
+        if len(self.changes) > HISTORY:
             self.oldest = self.changes.popleft().version
         for interest in dict.fromkeys((EVERYTHING, *_interests(change))):
             for listener in tuple(self._listeners.get(interest, ())):
@@ -180,22 +165,21 @@ class ObjectCollection:
 class ObjectStore:
     """Collections under one version counter. Thread-safe; listeners must not block."""
 
-    def __init__(self, history: int = HISTORY) -> None:
+    def __init__(self) -> None:
         self.lock = threading.RLock()
         self.moved = threading.Condition(self.lock)  # notified at each new version
         self.version = 1
-        self.taps: list[Callable[[Change], None]] = []  # hear every change, as controllers must
-        self._history = history
+        self.observers: list[Callable[[Change], None]] = []  # called for every change
         self._collections: dict[CollectionKey, ObjectCollection] = {}
 
     def open(self, key: CollectionKey) -> None:
-        """Begin a collection; one that is there stays as it is."""
+        """Create a collection unless it exists."""
         with self.lock:
             if key not in self._collections:
-                self._collections[key] = ObjectCollection(key, self.version, self._history)
+                self._collections[key] = ObjectCollection(key, self.version)
 
     def drop(self, key: CollectionKey) -> None:
-        """End a collection; its listeners hear None."""
+        """Remove a collection; its listeners get None."""
         with self.lock:
             collection = self._collections.pop(key, None)
             if collection is not None:
@@ -206,7 +190,6 @@ class ObjectStore:
         return self._collections.get(key)
 
     def get(self, key: CollectionKey, namespace: str, name: str) -> Json | None:
-        """Return a stored object."""
         collection = self._collections.get(key)
         return collection.objects.get(f"{namespace}/{name}") if collection else None
 
@@ -238,7 +221,7 @@ class ObjectStore:
             if expected is None:
                 insort(collection.keys, place)
             type_ = "ADDED" if expected is None else "MODIFIED"
-            self._publish(collection, Change(type_, key, place, self.version, (expected, object_)))
+            self._publish(collection, Change(type_, key, place, self.version, expected, object_))
             return object_
 
     def remove(self, key: CollectionKey, expected: Json) -> Json | None:
@@ -253,11 +236,11 @@ class ObjectStore:
             del collection.objects[place]
             del collection.keys[bisect_left(collection.keys, place)]
             gone = versioned(expected, self.version)
-            self._publish(collection, Change("DELETED", key, place, self.version, (expected, gone)))
+            self._publish(collection, Change("DELETED", key, place, self.version, expected, gone))
             return gone
 
     def rewrite(self, key: CollectionKey, change: Callable[[Json], Json]) -> None:
-        """Show every object of a collection otherwise, at the version it has: nobody wrote."""
+        """Transform all objects of a collection without new versions or events."""
         with self.lock:
             collection = self._collections.get(key)
             if collection is not None:
@@ -266,20 +249,20 @@ class ObjectStore:
                 }
 
     def compact(self) -> None:
-        """Forget every change: whoever is not up to date gets 410 Expired."""
+        """Drop the history: older resourceVersions get 410 Expired."""
         with self.lock:
             for collection in self._collections.values():
                 collection.changes.clear()
                 collection.oldest = self.version
 
-    def begin_anew(self) -> None:
-        """Take every collection for one at rest, as a server does that has just started."""
+    def mark_restarted(self) -> None:
+        """Mark all collections as unwritten, as after a server restart."""
         with self.lock:
             for collection in self._collections.values():
                 collection.moved = False
 
     def _publish(self, collection: ObjectCollection, change: Change) -> None:
         collection.note(change)
-        for tap in self.taps:
+        for tap in self.observers:
             tap(change)
         self.moved.notify_all()

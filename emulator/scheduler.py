@@ -1,44 +1,41 @@
-"""Binds Pods to nodes.
+"""The scheduler: binds each pending Pod to the fitting node with the fewest Pods.
 
-Every Pod without a node is weighed against every node by `predicates`; of those that fit, the one
-with the fewest Pods takes it, the first by name among equals. A Pod that fits nowhere gets the
-condition and the event of the real scheduler, and is weighed again whenever a node, or a Pod that
-takes up room, changes.
+Ties go by name. An unschedulable Pod gets the real scheduler's condition and event, and is retried
+when a node or a Pod changes.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from functools import partial
+
 from emulator import predicates
 from emulator.client import Client
-from emulator.contracts import Clock, Json
+from emulator.contracts import Clock, Json, new_condition
 from emulator.errors import ApiError
 from emulator.events import Recorder
-from emulator.follow import Follower, FollowingController
+from emulator.follow import Follower, InformerController
 from emulator.timestamps import time
 
 _NAME = "default-scheduler"
 
 
-class Scheduler(FollowingController):
+class Scheduler(InformerController):
     """The cluster's scheduler, on one thread of its own."""
 
     def __init__(self, client: Client, clock: Clock) -> None:
+        self._pods: dict[str, Json] = {}
+        self._nodes: dict[str, Json] = {}
         super().__init__(
             clock,
             "scheduler",
-            Follower(client, ("v1", "Node"), self._node_seen, name="scheduler:nodes"),
-            Follower(client, ("v1", "Pod"), self._pod_seen, name="scheduler:pods"),
+            Follower(
+                client, ("v1", "Node"), partial(self._note, self._nodes), name="scheduler:nodes"
+            ),
+            Follower(client, ("v1", "Pod"), partial(self._note, self._pods), name="scheduler:pods"),
         )
         self._client = client
         self._recorder = Recorder(client, clock, _NAME)
-        self._pods: dict[str, Json] = {}
-        self._nodes: dict[str, Json] = {}
-
-    def _node_seen(self, kind: str, node: Json) -> None:
-        self._note(self._nodes, kind, node)
-
-    def _pod_seen(self, kind: str, pod: Json) -> None:
-        self._note(self._pods, kind, pod)
 
     def _note(self, known: dict[str, Json], kind: str, obj: Json) -> None:
         with self._condition:
@@ -49,33 +46,25 @@ class Scheduler(FollowingController):
                 known[uid] = obj
             self._wake()
 
-    def _act(self) -> None:
+    def _reconcile(self) -> None:
         with self._condition:
             pods, nodes = list(self._pods.values()), list(self._nodes.values())
         for pod in sorted(pods, key=_waiting_since):
-            if _waits(pod):
+            if _is_pending(pod):
                 self._place(pod, nodes, pods)
 
     def _place(self, pod: Json, nodes: list[Json], pods: list[Json]) -> None:
         """Bind a Pod, or say why it cannot be bound."""
-        there = {
-            node["metadata"]["name"]: [
-                p for p in pods if p["spec"].get("nodeName") == node["metadata"]["name"]
-            ]
-            for node in nodes
-        }
-        demand = predicates.unsupported(pod)
-        if demand:
-            text = f"the emulator's scheduler does not judge {demand}"
+        constraint = predicates.unsupported(pod)
+        if constraint:
+            text = f"the emulator's scheduler does not support {constraint}"
             self._refuse(pod, f"{text}: take it out, or set spec.nodeName")
             return
-        reasons = {
-            node["metadata"]["name"]: predicates.why_not(pod, node, there[node["metadata"]["name"]])
-            for node in nodes
-        }
+        reasons = {node["metadata"]["name"]: predicates.why_not(pod, node) for node in nodes}
         fit = [name for name, why in reasons.items() if not why]
         if fit:
-            self._bind(pod, min(fit, key=lambda name: (len(there[name]), name)))
+            load = Counter(other["spec"].get("nodeName") for other in pods)
+            self._bind(pod, min(fit, key=lambda name: (load[name], name)))
         else:
             self._refuse(pod, predicates.unavailable(reasons))
 
@@ -84,36 +73,31 @@ class Scheduler(FollowingController):
         try:
             self._client.bind(metadata["namespace"], metadata["name"], node)
         except ApiError:
-            return  # it went, or somebody else was faster; what is true now comes by the watch
-        # The watch will tell the same; until then nobody else may be given this room.
+            return  # deleted or already bound; the watch will show it
+        # Count the Pod against the node before the watch event arrives.
         pod["spec"]["nodeName"] = node
         text = f"Successfully assigned {metadata['namespace']}/{metadata['name']} to {node}"
         self._recorder.normal(pod, "Scheduled", text)
 
     def _refuse(self, pod: Json, message: str) -> None:
         """Write the condition and the event of a Pod that fits nowhere, unless said already."""
-        condition = {
-            "type": "PodScheduled",
-            "status": "False",
-            "lastProbeTime": None,
-            "lastTransitionTime": time(self._clock.now()),
-            "reason": "Unschedulable",
-            "message": message,
-        }
+        condition = new_condition(
+            "PodScheduled", "False", "Unschedulable", message, time(self._clock.now())
+        )
         conditions: list[Json] = pod["status"].get("conditions") or []
-        said: Json = next((c for c in conditions if c["type"] == "PodScheduled"), {})
-        if said.get("message") == message:
+        previous: Json = next((c for c in conditions if c["type"] == "PodScheduled"), {})
+        if previous.get("message") == message:
             return
-        pod["status"]["conditions"] = [c for c in conditions if c is not said] + [condition]
+        pod["status"]["conditions"] = [c for c in conditions if c is not previous] + [condition]
         try:
             self._client.update_status(pod)
         except ApiError:
-            return  # it changed: it is weighed again when the watch says how
+            return  # it changed; the watch event triggers a retry
         self._recorder.warning(pod, "FailedScheduling", message)
 
 
-def _waits(pod: Json) -> bool:
-    """Say whether a Pod is ours to place, and not placed yet."""
+def _is_pending(pod: Json) -> bool:
+    """Return whether a Pod is ours to place, and not placed yet."""
     spec = pod["spec"]
     return (
         not spec.get("nodeName")

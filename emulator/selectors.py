@@ -1,7 +1,4 @@
-"""Label and field selectors: read once, matched often.
-
-The errors are the server's, word for word: people recognise them.
-"""
+"""Label and field selectors, with the real server's error messages."""
 
 from __future__ import annotations
 
@@ -32,7 +29,7 @@ class Selection:
         return bool(self.labels or self.fields)
 
     def matches(self, object_: Json, fields: Mapping[str, str] | None = None) -> bool:
-        """Say whether an object is selected; `fields`, if known, are its selectable ones."""
+        """Return whether an object is selected; `fields`, if known, are its selectable ones."""
         labels = object_["metadata"].get("labels") or {}
         if not all(test(labels) for test in self.labels):
             return False
@@ -44,7 +41,7 @@ class Selection:
 
     @property
     def interest(self) -> Interest:
-        """Return the one field value without which nothing is selected, if it is a common one."""
+        """Return the indexed field value that the selector requires, if any."""
         wanted = ((name, value) for name, value, equal in self.fields if equal)
         return next((one for one in wanted if one[0] in SELECTED_BY), EVERYTHING)
 
@@ -62,7 +59,9 @@ def selectable_fields(kind: Kind, object_: Json) -> Mapping[str, str]:
 def selection(kind: Kind, label_selector: str, field_selector: str) -> Selection:
     """Compile both selectors for a kind. Raises ApiError 400."""
     return Selection(
-        tuple(label_tests(label_selector)), tuple(_field_terms(kind, field_selector)), kind
+        tuple(_Labels(label_selector).requirements()),
+        tuple(_field_terms(kind, field_selector)),
+        kind,
     )
 
 
@@ -80,13 +79,8 @@ def _field_terms(kind: Kind, text: str) -> list[tuple[str, str, bool]]:
     return terms
 
 
-def label_tests(text: str) -> list[Test]:
-    """Compile a label selector. Raises ApiError 400."""
-    return _Labels(text).requirements()
-
-
 class _Labels:
-    """Reads requirements off a row of words and symbols."""
+    """The label selector parser."""
 
     def __init__(self, text: str) -> None:
         self._words = _TOKEN.findall(text)
@@ -101,7 +95,6 @@ class _Labels:
         return word
 
     def requirements(self) -> list[Test]:
-        """Return one test for each requirement."""
         tests: list[Test] = []
         if not self._words:
             return tests

@@ -1,10 +1,8 @@
-"""Where a Service leads, and the TLS call to the program behind it.
+"""Resolves Services and connects to them with TLS, for webhooks and extension servers.
 
-The API server itself calls two kinds of program: webhooks, and the servers of aggregated APIs. Both
-name a Service. It is looked up like the cluster's own network would: a route that was registered
-for it, an ExternalName, or the first address of its Endpoints. The certificate must be valid for
-`NAME.NAMESPACE.svc` in either case. What goes wrong is worded as a Go program words it, because
-that is what people read in conditions and messages.
+A Service resolves to its route, its ExternalName, or the first address of its Endpoints. The
+certificate must be valid for `NAME.NAMESPACE.svc`. Errors are worded like Go's, because they appear
+in conditions and messages.
 """
 
 from __future__ import annotations
@@ -31,12 +29,12 @@ HOP_BY_HOP = frozenset(
 """Header fields that are for the next program alone, and not passed on."""
 
 
-class ServiceFault(Exception):
-    """A Service that leads nowhere; the text says why."""
+class ServiceError(Exception):
+    """A Service cannot be resolved."""
 
 
 class Routes(MutableMapping[tuple[str, str], tuple[str, int]]):
-    """What stands in for Services: (namespace, name) to (host, port). Tells who listens."""
+    """Replaces the endpoints of Services: (namespace, name) to (host, port)."""
 
     def __init__(self) -> None:
         """Start empty; `listeners` are called after each change, on the thread that made it."""
@@ -50,12 +48,12 @@ class Routes(MutableMapping[tuple[str, str], tuple[str, int]]):
     def __setitem__(self, service: tuple[str, str], address: tuple[str, int]) -> None:
         with self._lock:
             self._routes[service] = address
-        self._tell(service)
+        self._notify(service)
 
     def __delitem__(self, service: tuple[str, str]) -> None:
         with self._lock:
             del self._routes[service]
-        self._tell(service)
+        self._notify(service)
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
         with self._lock:
@@ -64,7 +62,7 @@ class Routes(MutableMapping[tuple[str, str], tuple[str, int]]):
     def __len__(self) -> int:
         return len(self._routes)
 
-    def _tell(self, service: tuple[str, str]) -> None:
+    def _notify(self, service: tuple[str, str]) -> None:
         for listener in tuple(self.listeners):
             listener(service)
 
@@ -89,13 +87,13 @@ def resolve(
     """Return the host and port that a Service's port leads to.
 
     Raises:
-        ServiceFault: there is no such Service, or nothing behind it.
+        ServiceError: there is no such Service, or nothing behind it.
     """
     if (namespace, name) in routes:
         return routes[namespace, name]
     found = objects.get(("", "services"), namespace, name)
     if found is None:
-        raise ServiceFault(f"service {json.dumps(name)} not found")
+        raise ServiceError(f"service {json.dumps(name)} not found")
     spec = found.get("spec") or {}
     if spec.get("type") == "ExternalName":
         return spec.get("externalName", ""), port
@@ -103,7 +101,7 @@ def resolve(
         for address in subset.get("addresses") or ():
             ports = subset.get("ports") or [{}]
             return address["ip"], ports[0].get("port", port)
-    raise ServiceFault(f"no endpoints available for service {json.dumps(name)}")
+    raise ServiceError(f"no endpoints available for service {json.dumps(name)}")
 
 
 def connect(
@@ -112,7 +110,7 @@ def connect(
     """Return an open TLS connection, to be closed by the caller. Raises OSError."""
     connection = http.client.HTTPConnection(address.server_name, address.port)
     plain = socket.create_connection((address.host, address.port), timeout_seconds)
-    # A body follows its head at once, instead of waiting until the other end has acknowledged that.
+    # Send the body without waiting for the ACK of the headers.
     plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     try:
         connection.sock = trust.wrap_socket(plain, server_hostname=address.server_name)
@@ -123,21 +121,21 @@ def connect(
 
 
 FAILURES = (OSError, http.client.HTTPException)
-"""What a call to a program may end in."""
+"""The exceptions of a failed call."""
 
 
-def reason(fault: Exception, address: Address) -> str:
+def reason(error: Exception, address: Address) -> str:
     """Return a failed call as a Go client words it."""
-    if isinstance(fault, http.client.HTTPException):
+    if isinstance(error, http.client.HTTPException):
         return "EOF"
-    if isinstance(fault, TimeoutError):
+    if isinstance(error, TimeoutError):
         return "context deadline exceeded"
-    if isinstance(fault, ssl.SSLCertVerificationError):
-        unknown = fault.verify_code in _UNKNOWN_AUTHORITY
-        detail = "certificate signed by unknown authority" if unknown else fault.verify_message
+    if isinstance(error, ssl.SSLCertVerificationError):
+        unknown = error.verify_code in _UNKNOWN_AUTHORITY
+        detail = "certificate signed by unknown authority" if unknown else error.verify_message
         return f"tls: failed to verify certificate: x509: {detail}"
-    if isinstance(fault, ConnectionRefusedError):
+    if isinstance(error, ConnectionRefusedError):
         return f"dial tcp {address.host}:{address.port}: connect: connection refused"
-    if isinstance(fault, ConnectionResetError):
+    if isinstance(error, ConnectionResetError):
         return "read: connection reset by peer"
-    return str(fault)
+    return str(error)

@@ -1,4 +1,4 @@
-"""What the verbs share: the clock, the store, the kinds, access and admission."""
+"""The state that all verbs share: clock, store, kinds, authorizer and admission."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import random
 import uuid
 from collections import Counter
 from collections.abc import Callable
-from datetime import UTC, datetime
 
 from emulator.clock import wait_until
 from emulator.contracts import (
@@ -25,6 +24,7 @@ from emulator.kinds.kind import Kind
 from emulator.kinds.registry import KindRegistry
 from emulator.objects import CollectionKey, ObjectStore
 from emulator.patches import FieldPatcher
+from emulator.timestamps import time
 
 PATIENCE_SECONDS = 3.0
 HEARTBEAT_SECONDS = 10.0
@@ -33,10 +33,10 @@ _ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 
 
 class State:
-    """One server's state. It has no behaviour of its own beyond looking things up."""
+    """One API server's state."""
 
     def __init__(self, clock: Clock, seed: int | None = None) -> None:
-        """`seed` is one of uids and generated names, for a test that wants them always the same."""
+        """`seed` makes uids and generated names reproducible."""
         # Names and uids need no secrecy, and a test may want the same ones twice.
         self._random = random.Random()  # noqa: S311
         self._seed = seed
@@ -49,14 +49,14 @@ class State:
         self.registry = KindRegistry()
         self.virtuals: dict[tuple[str, str, str], Virtual] = {}
         self.listeners: list[Callable[[Access], None]] = []
-        self.bookmarks_at_rest = True
+        self.bookmarks_before_first_write = True
         self.heartbeat_seconds = HEARTBEAT_SECONDS
         self.closed = False
         for kind in self.registry.kinds():
             self.store.open(collection_of(kind.resource))
 
     def authorize(self, access: Access) -> None:
-        """Ask the authorizer. Raises ApiError 403 in the server's own sentence when it says no."""
+        """Raise ApiError 403 unless the request is authorized."""
         for listener in self.listeners:
             listener(access)
         if self.authorizer is None:
@@ -71,8 +71,7 @@ class State:
 
     def later(self, seconds: float) -> str:
         """Return the time in some seconds as objects carry it."""
-        moment = datetime.fromtimestamp(self.clock.now() + seconds, UTC)
-        return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
+        return time(self.clock.now() + seconds)
 
     def uid(self, of: str = "") -> str:
         """Return a new uid; with a seed, the n-th one of the same `of` is always the same."""
@@ -83,20 +82,12 @@ class State:
         return "".join(self._draw(f"suffix {of}").choices(_ALPHABET, k=5))
 
     def _draw(self, what: str) -> random.Random:
-        """Return where to draw from.
-
-        With a seed, threads that do things at the same moment must not take each other's numbers,
-        so each subject has numbers of its own.
-        """
+        """Return a generator; with a seed, one per subject, so thread order does not matter."""
         if self._seed is None:
             return self._random
         with self.store.lock:
             self._draws[what] += 1
             return random.Random(f"{self._seed} {what} {self._draws[what]}")  # noqa: S311 - no secret
-
-    def lookup(self, key: CollectionKey, namespace: str, name: str) -> Json | None:
-        """Return a stored object, or None."""
-        return self.store.get(key, namespace, name)
 
     def stored(self, target: Target) -> Json:
         """Return the stored object a target names. Raises ApiError 404."""

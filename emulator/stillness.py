@@ -1,10 +1,9 @@
-"""When a process has come to rest, judged from outside its threads.
+"""Detects that all other threads of the process are idle.
 
-A thread is at rest when it is not runnable and has burnt no CPU time since the look before. Work
-that one thread hands to another, through a socket for instance, shows at any instant: the kernel
-marks the receiver runnable before the sender goes on. Only a thread that waits for the
-interpreter's lock does not show, and whoever looks lets go of that lock; such a thread then shows
-by the CPU time it burns.
+A thread is idle when it is not runnable and has used no CPU time since the previous check. A
+handover, for example through a socket, is always visible, because the kernel marks the receiver
+runnable before the sender continues. A thread that waits for the GIL is not runnable, but the check
+releases the GIL and then sees its CPU time.
 """
 
 from __future__ import annotations
@@ -17,16 +16,13 @@ from collections.abc import Callable, Collection
 _PAUSE_SECONDS = 0.0001
 _LONGEST_PAUSE_SECONDS = 0.002
 _GROWTH = 1.25
-"""How long whoever waits steps aside for the others: longer, the longer they have been at it."""
+"""The pause between two checks grows by this factor while other threads stay busy."""
 
 _NOISE_SECONDS = 0.000005
-"""CPU time of other threads that counts as none: what two clocks read in turn may differ by."""
+"""The measurement error of reading the process's and the thread's CPU clocks in turn."""
 
 _POLLING_SHARE = 0.003
-"""What part of a calm's time may go to gRPC's threads, which look for work many times a second.
-
-Whoever receives something and answers takes longer.
-"""
+"""The CPU share that gRPC's idle polling may use; handling a request takes more."""
 
 _TASKS = "/proc/self/task"
 _STAT_BYTES = 512
@@ -37,62 +33,56 @@ def wait_for_rest(
     busy: Callable[[], bool],
     *,
     patience_seconds: float,
-    calm_seconds: float = 0.0,
+    quiet_seconds: float = 0.0,
     asleep: Callable[[], Collection[int]] = frozenset,
 ) -> bool:
-    """Wait, in real time, until nothing is busy and no other thread of the process runs.
+    """Wait in real time until `busy` is false and no other thread runs; return False on timeout.
 
-    Args:
-        busy: what the caller knows to be busy, asked before and after each look at the process.
-        calm_seconds: how long all must stay like this.
-        asleep: gives the native identifiers of threads that need no look, as `busy` knows of them.
-
-    Returns:
-        Whether it came to that within the caller's patience.
+    The process must stay idle for `quiet_seconds`. `asleep` returns the native ids of threads that
+    `busy` already covers.
     """
     give_up = time.monotonic() + patience_seconds
     pause = _PAUSE_SECONDS
-    burnt = _burnt_by_others()
+    cpu_time = _others_cpu_seconds()
     while time.monotonic() < give_up:
-        if _at_rest(busy, asleep, burnt):
-            if not calm_seconds:
+        if _is_idle(busy, asleep, cpu_time):
+            if not quiet_seconds:
                 return True
-            _sleep(calm_seconds)
-            if _at_rest(busy, asleep, burnt + calm_seconds * _POLLING_SHARE):
+            _sleep(quiet_seconds)
+            if _is_idle(busy, asleep, cpu_time + quiet_seconds * _POLLING_SHARE):
                 return True
             pause = _PAUSE_SECONDS
-        burnt = _burnt_by_others()
+        cpu_time = _others_cpu_seconds()
         _sleep(pause)
         pause = min(pause * _GROWTH, _LONGEST_PAUSE_SECONDS)
     return False
 
 
-def step_aside() -> None:
+def yield_cpu() -> None:
     """Let other threads run for a moment of real time."""
     _sleep(_PAUSE_SECONDS)
 
 
-def _at_rest(busy: Callable[[], bool], asleep: Callable[[], Collection[int]], burnt: float) -> bool:
-    """Say whether nothing is busy, runs or wants to run, nor has since others had burnt so much."""
+def _is_idle(
+    busy: Callable[[], bool], asleep: Callable[[], Collection[int]], cpu_time: float
+) -> bool:
+    """Return whether nothing is busy or runnable and the CPU time has not grown."""
     return (
-        _burnt_by_others() - burnt < _NOISE_SECONDS
+        _others_cpu_seconds() - cpu_time < _NOISE_SECONDS
         and not busy()
         and not runnable(_TASKS, but={threading.get_native_id(), *asleep()})
         and not busy()
-        and _burnt_by_others() - burnt < _NOISE_SECONDS
+        and _others_cpu_seconds() - cpu_time < _NOISE_SECONDS
     )
 
 
-def _burnt_by_others() -> float:
+def _others_cpu_seconds() -> float:
     """Return the CPU seconds that all threads but the caller's have used so far."""
     return time.process_time() - time.thread_time()
 
 
 def runnable(tasks: str, *, but: Collection[int] = frozenset()) -> bool:
-    """Look in a process's folder of threads for one that runs or wants to, and is none of `but`.
-
-    Without /proc, believe there is none.
-    """
+    """Return whether a /proc task folder has a runnable thread outside `but`; False without it."""
     try:
         with os.scandir(tasks) as found:
             others = [task.path for task in found if int(task.name) not in but]

@@ -1,6 +1,4 @@
-"""Subresources with a shape of their own: scale, Pod binding, namespace finalize is an ordinary
-update.
-"""
+"""The scale, binding and eviction subresources."""
 
 from __future__ import annotations
 
@@ -8,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from emulator.contracts import Caller, Json, Outcome, Patch, Target, WriteOptions
+from emulator.contracts import Caller, Json, Outcome, Patch, Target, WriteOptions, new_condition
 from emulator.decoding import read_delete_options
 from emulator.deletion import Deletion, check_preconditions
 from emulator.errors import not_allowed, not_emulated, not_found
@@ -30,11 +28,7 @@ _POSTED = frozenset((("pods", "binding"), ("pods", "eviction")))
 
 
 def check_verb(state: State, target: Target, verb: str) -> None:
-    """Refuse subresources that are not there, and verbs they do not have.
-
-    Raises:
-        ApiError: 404; 405; 501 for what a real server has and this one has not.
-    """
+    """Raise ApiError 404, 405 or 501 for a subresource or verb that is not served."""
     if not target.subresource:
         return
     resource, verbs = target.resource, _verbs(state, target)
@@ -70,13 +64,11 @@ class Scales:
         self._writes = writes
 
     def serves(self, target: Target) -> bool:
-        """Say whether a target is the scale of an object that has one."""
         return target.subresource == "scale" and bool(
             scale_paths(self._state.kind(target.resource))
         )
 
     def get(self, target: Target) -> Json:
-        """Return the scale of an object. Raises ApiError 404."""
         kind = self._state.kind(target.resource)
         return _scale(kind, kind.convert(self._state.stored(target)))
 
@@ -139,8 +131,8 @@ def _scale(kind: Kind, object_: Json) -> Json:
     }
 
 
-class PodPosts:
-    """What is POSTed to a Pod: a binding to a node, or an eviction from it."""
+class PodSubresources:
+    """The binding and eviction subresources of Pods."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
@@ -150,7 +142,7 @@ class PodPosts:
         node = body.get("target", {}).get("name", "")
         annotations = body.get("metadata", {}).get("annotations", {})
         binding = {"kind": "Binding", "apiVersion": "v1", **body}
-        self._judge(caller, target, binding, options, tracked=True)
+        self._admit(caller, target, binding, options, tracked=True)
         now = self._state.now()
 
         def change(pod: Json) -> None:
@@ -170,38 +162,37 @@ class PodPosts:
         options = replace(options, dry_run=deleting.dry_run)
         before = self._state.stored(target)
         check_preconditions(self._state.kind(target.resource), deleting, before["metadata"])
-        self._judge(caller, target, eviction, options, tracked=False)
-        condition = {
-            "type": "DisruptionTarget",
-            "status": "True",
-            "lastProbeTime": None,
-            "lastTransitionTime": self._state.now(),
-            "reason": "EvictionByEvictionAPI",
-            "message": "Eviction API: evicting",
-        }
+        self._admit(caller, target, eviction, options, tracked=False)
+        condition = new_condition(
+            "DisruptionTarget",
+            "True",
+            "EvictionByEvictionAPI",
+            "Eviction API: evicting",
+            self._state.now(),
+        )
         status = replace(target, subresource="status")
 
         def change(pod: Json) -> None:
             pod["status"].setdefault("conditions", []).append(condition)
 
         self._writes.modify(caller, status, change, options, silent=True)
-        self._deletion.delete(caller, replace(target, subresource=""), deleting, judged=False)
+        self._deletion.delete(caller, replace(target, subresource=""), deleting, admit=False)
         return _created()
 
-    def _judge(
+    def _admit(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions, *, tracked: bool
     ) -> None:
-        """Let admission see what is POSTed, as a create of its own kind."""
+        """Run admission on the posted object, as a create."""
         self._state.stored(target)
         write = Write(caller, target, self._state.kind(target.resource), options, [])
         metadata = {**body.get("metadata", {}), "name": target.name, "namespace": target.namespace}
         object_ = {**body, "metadata": metadata}
         admission = self._state.admission
-        stations = WriteSteps(self._state)
+        steps = WriteSteps(self._state)
         if tracked:
-            self._state.patcher.track(target, None, object_, stations.field_write(write))
+            self._state.patcher.track(target, None, object_, steps.field_write(write))
         if admission is not None:
-            attributes = stations.attributes(write, None, object_)
+            attributes = steps.attributes(write, None, object_)
             admission.mutate(attributes, write.warnings.append)
             admission.validate(attributes, write.warnings.append)
 

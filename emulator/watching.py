@@ -1,9 +1,7 @@
-"""watch: events from the collection's changes, bookmarks, the streaming list, and the ends of a
-watch.
+"""Watches: events, bookmarks, streaming lists and timeouts.
 
-A watch listens under the store's lock and does no more there than to sort the change into its
-own queue; its reader encodes and sends. The encoded line is kept with the change, so a hundred
-watches encode it once.
+Under the store's lock a watch only enqueues the change; its reader encodes it. The encoded line is
+cached on the change and shared by all watches.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from emulator.contracts import Json, ListOptions, Target
 from emulator.errors import expired
 from emulator.kinds.kind import Kind
-from emulator.objects import Change, Event, ObjectCollection
+from emulator.objects import Change, Event, ObjectCollection, encoded_event
 from emulator.reads import check_list_options, parsed_version
 from emulator.selectors import Selection, selectable_fields, selection
 from emulator.state import State, collection_of
@@ -54,7 +52,7 @@ class ServerWatch:
             self._open(version)
 
     def _open(self, version: int) -> None:
-        """Fill the queue with what is past, and listen for what comes. Holds the store's lock."""
+        """Enqueue past events and subscribe. The caller holds the store's lock."""
         store = self._state.store
         collection = store.collection(collection_of(self._target.resource))
         if collection is None:
@@ -75,9 +73,9 @@ class ServerWatch:
         else:
             self._after = version or store.version
             for change in collection.since(self._after):
-                self._sort(change)
+                self._enqueue(change)
         self._collection = collection
-        collection.listen(self._interest, self._hear)
+        collection.listen(self._interest, self._on_change)
 
     def _snapshot(self, collection: ObjectCollection) -> None:
         for index in collection.span(self._target.namespace):
@@ -85,17 +83,17 @@ class ServerWatch:
             if not self._selection or self._selection.matches(object_):
                 self._queue.append(Event("ADDED", object_))
 
-    def _hear(self, change: Change | None) -> None:
-        """Take a change in; called under the store's lock. None means the collection is gone."""
+    def _on_change(self, change: Change | None) -> None:
+        """Handle a change under the store's lock. None means the collection is gone."""
         with self._wake:
             if change is None:
                 self._over = True
             elif change.version > self._after:
-                self._sort(change)
+                self._enqueue(change)
             if self._over or self._queue:
                 self._wake.notify_all()
 
-    def _sort(self, change: Change) -> None:
+    def _enqueue(self, change: Change) -> None:
         if self._target.namespace and change.namespace != self._target.namespace:
             return
         if not self._selection:
@@ -158,21 +156,21 @@ class ServerWatch:
     def _due_bookmark(self) -> Event | None:
         """Return a bookmark at the current version, unless a change came in the meantime."""
         with self._state.store.lock, self._wake:
-            if self._queue or self._over or not self._speaks():
+            if self._queue or self._over or not self._sends_bookmarks():
                 return None
             return self._bookmark({})
 
-    def _speaks(self) -> bool:
-        """Say whether there are bookmarks of this collection; an old server knows none at rest."""
-        if self._state.bookmarks_at_rest:
+    def _sends_bookmarks(self) -> bool:
+        """Return whether bookmarks are sent; up to 1.32 only after the resource's first write."""
+        if self._state.bookmarks_before_first_write:
             return True
         return self._collection is not None and self._collection.moved
 
     def close(self) -> None:
-        """End the watch; safe from any thread, and twice."""
+        """End the watch. Thread-safe and idempotent."""
         with self._state.store.lock:
             if self._collection is not None:
-                self._collection.unlisten(self._interest, self._hear)
+                self._collection.unlisten(self._interest, self._on_change)
         with self._wake:
             self._over = True
             self._wake.notify_all()
@@ -180,7 +178,7 @@ class ServerWatch:
 
 
 def _selected(chosen: Selection, kind: Kind, change: Change) -> tuple[bool, bool]:
-    """Say whether the state after a change, and the state before it, are selected."""
+    """Return whether the state after a change, and the state before it, are selected."""
     api_version = kind.resource.api_version
     fields = change.fields.get(api_version)
     if fields is None:
@@ -190,3 +188,32 @@ def _selected(chosen: Selection, kind: Kind, change: Change) -> tuple[bool, bool
     now = change.type != "DELETED" and chosen.matches(change.object, fields[1])
     before_matches = change.previous is not None and chosen.matches(change.previous, fields[0])
     return now, before_matches
+
+
+class WatchBody:
+    """Iterates on the connection's thread; `close` may come from any other, and more than once."""
+
+    def __init__(
+        self,
+        stream: ServerWatch,
+        shape: Callable[[Json], Json] | None,
+        encode: Callable[[str, Json], bytes] = encoded_event,
+    ) -> None:
+        """Send events as they are, sharing their bytes, or each object through `shape`."""
+        self._stream = stream
+        self._events = iter(stream)
+        self._shape = shape
+        self._encode = encode
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self
+
+    def __next__(self) -> bytes:
+        event = next(self._events)
+        if self._shape is None:
+            return event.line()
+        shown = event.object if event.type == "ERROR" else self._shape(event.object)
+        return self._encode(event.type, shown)
+
+    def close(self) -> None:
+        self._stream.close()

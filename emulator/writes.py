@@ -1,4 +1,4 @@
-"""create, update and patch: one way for every write, through the stations that `api` lists."""
+"""create, update and patch, in the steps that `api` lists."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from emulator.errors import (
 from emulator.kinds.kind import Kind
 from emulator.reads import parsed_version
 from emulator.state import State, collection_of
-from emulator.write_steps import APPLY, Write, WriteSteps, carry_metadata
+from emulator.write_steps import APPLY, Write, WriteSteps, preserve_metadata
 
 _LARGEST_BYTES = 1_572_864
 _NAME_ATTEMPTS = 8
@@ -43,27 +43,25 @@ _PLAIN = WriteOptions()
 
 
 class Writes:
-    """The writing verbs but delete."""
+    """The create, update and patch verbs."""
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._stations = WriteSteps(state)
+        self._steps = WriteSteps(state)
 
     def create(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
-        """Create an object. Raises ApiError."""
         write = Write(caller, target, self._state.kind(target.resource), options, [])
-        object_, complaints = write.kind.decode(body)
-        self._stations.complain(write, [*options.complaints, *complaints])
+        object_, field_errors = write.kind.decode(body)
+        self._steps.report_field_errors(write, [*options.field_errors, *field_errors])
         _place(target, object_)
         return self._creation(write, object_)
 
     def update(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
-        """Replace an object or its status. Raises ApiError."""
         kind = self._state.kind(target.resource)
         write = Write(caller, target, kind, options, [], "UPDATE")
-        object_, complaints = kind.decode(body)
+        object_, field_errors = kind.decode(body)
         _place(target, object_)
-        self._stations.complain(write, [*options.complaints, *complaints])
+        self._steps.report_field_errors(write, [*options.field_errors, *field_errors])
 
         def attempt() -> Json | None:
             stored = self._state.stored(target)
@@ -79,7 +77,7 @@ class Writes:
             cause = required("fieldManager", "is required for apply patch")
             raise invalid("meta.k8s.io", "PatchOptions", "", [cause])
         write = Write(caller, target, kind, options, [], "UPDATE", applied=applies)
-        stored = state.lookup(collection_of(target.resource), target.namespace, target.name)
+        stored = state.store.get(collection_of(target.resource), target.namespace, target.name)
         if stored is None and applies and not target.subresource:
             state.authorize(Access.to(target, caller, "create"))
             return self._applied_creation(replace(write, operation="CREATE"), patch)
@@ -88,11 +86,11 @@ class Writes:
             write.warnings.clear()
             stored = state.stored(target)
             # Copied, because a patcher may share with the stored object what it did not touch.
-            patched, complaints = kind.decode(
-                copied(self._stations.patched(write, patch, kind.convert(stored)))
+            patched, field_errors = kind.decode(
+                copied(self._steps.patched(write, patch, kind.convert(stored)))
             )
             _place(target, patched)
-            self._stations.complain(write, complaints)
+            self._steps.report_field_errors(write, field_errors)
             return self._updated(write, stored, patched)
 
         return Outcome(state.retrying(attempt), warnings=tuple(write.warnings))
@@ -132,8 +130,8 @@ class Writes:
                 f"was found"
             )
             raise conflict(target.resource.group, target.resource.plural, target.name, text)
-        object_, complaints = write.kind.decode(self._stations.patched(write, patch, None))
-        self._stations.complain(write, complaints)
+        object_, field_errors = write.kind.decode(self._steps.patched(write, patch, None))
+        self._steps.report_field_errors(write, field_errors)
         _place(target, object_)
         return self._creation(write, object_)
 
@@ -160,18 +158,18 @@ class Writes:
             metadata.pop(part, None)
         place = f"{kind.resource.plural} {metadata.get('namespace', '')}/{metadata.get('name', '')}"
         metadata.update(uid=state.uid(place), creationTimestamp=state.now())
-        kind.fill(object_)
+        kind.set_defaults(object_)
         self._check_namespace(write, metadata.get("name", ""))
-        object_ = self._stations.track_and_mutate(write, None, object_)
-        kind.begin(object_)
-        self._stations.check(write, None, object_)
-        self._stations.validate(write, None, object_)
+        object_ = self._steps.track_and_mutate(write, None, object_)
+        kind.prepare_for_create(object_)
+        self._steps.check(write, None, object_)
+        self._steps.validate(write, None, object_)
         if asked_version:
             raise internal("resourceVersion should not be set on objects to be created")
         _check_size(object_)
         key = collection_of(write.target.resource)
         if write.options.dry_run:
-            if state.lookup(key, metadata.get("namespace", ""), metadata["name"]) is not None:
+            if state.store.get(key, metadata.get("namespace", ""), metadata["name"]) is not None:
                 raise already_exists(write.target.resource, metadata["name"])
             return object_
         stored = state.store.put(key, kind.store_form(object_), None)
@@ -180,11 +178,11 @@ class Writes:
         return kind.convert(stored)
 
     def _check_namespace(self, write: Write, name: str) -> None:
-        """Refuse what would be created in a namespace that is not there, or on its way out."""
+        """Reject a create in a missing or terminating namespace."""
         target = write.target
         if not target.resource.namespaced:
             return
-        namespace = self._state.lookup(("", "namespaces"), "", target.namespace)
+        namespace = self._state.store.get(("", "namespaces"), "", target.namespace)
         if namespace is None:
             raise not_found(
                 self._state.registry.find("", "v1", "namespaces").resource, target.namespace
@@ -207,20 +205,20 @@ class Writes:
     def _updated(
         self, write: Write, stored: Json, object_: Json, *, replaces: bool = False
     ) -> Json | None:
-        """Take a private, decoded object all the way; None when another write came first."""
+        """Validate and store a decoded copy; return None when another write came first."""
         kind, target = write.kind, write.target
         old = kind.convert(stored)
-        kind.fill(object_)
+        kind.set_defaults(object_)
         if replaces:
             _check_uid(target, object_["metadata"], old["metadata"])
         _check_version(kind, target, object_["metadata"], old["metadata"])
-        carry_metadata(object_["metadata"], old["metadata"])
-        kind.carry(object_, old, target.subresource)
+        preserve_metadata(object_["metadata"], old["metadata"])
+        kind.prepare_for_update(object_, old, target.subresource)
         if kind.bumps_generation(object_, old):
             object_["metadata"]["generation"] = old["metadata"].get("generation", 0) + 1
-        object_ = self._stations.track_and_mutate(write, old, object_)
-        self._stations.check(write, old, object_)
-        self._stations.validate(write, old, object_)
+        object_ = self._steps.track_and_mutate(write, old, object_)
+        self._steps.check(write, old, object_)
+        self._steps.validate(write, old, object_)
         return self._replaced(write, stored, object_)
 
     def _replaced(self, write: Write, stored: Json, object_: Json) -> Json | None:
@@ -228,8 +226,8 @@ class Writes:
         old = kind.convert(stored)
         object_["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"]
         key = collection_of(write.target.resource)
-        if object_["metadata"].get("deletionTimestamp") and kind.released(object_):
-            # The last thing that held a deleted object is gone: the update is its end.
+        if object_["metadata"].get("deletionTimestamp") and kind.can_be_removed(object_):
+            # The update removed the last finalizer of a terminating object.
             if not write.options.dry_run and store.remove(key, stored) is None:
                 return None
             return object_
@@ -243,7 +241,7 @@ class Writes:
 
 
 def _place(target: Target, object_: Json) -> None:
-    """Bring name and namespace of a body and of its URL together. Raises ApiError 400."""
+    """Check the body's name and namespace against the URL and fill them in. Raises ApiError."""
     metadata = object_["metadata"]
     namespace = metadata.get("namespace", "")
     if namespace and namespace != target.namespace:
@@ -273,9 +271,8 @@ def _check_uid(target: Target, given: Json, old: Json) -> None:
         )
         text = (
             f"StorageError: invalid object, Code: 4, Key: /registry/{place}, ResourceVersion: 0, "
-            f"AdditionalErrorMsg: "
-            f"Precondition failed: UID in precondition: {given['uid']}, UID in object meta: "
-            f"{old['uid']}"
+            f"AdditionalErrorMsg: Precondition failed: UID in precondition: {given['uid']}, UID in "
+            f"object meta: {old['uid']}"
         )
         raise conflict(resource.group, resource.plural, target.name, text)
 
@@ -292,18 +289,12 @@ def _check_version(kind: Kind, target: Target, given: Json, old: Json) -> None:
 
 
 def _same(old: Json, new: Json) -> bool:
-    """Say whether a write changes nothing; times in managedFields alone are no change."""
+    """Return whether a write changes nothing; times in managedFields alone are no change."""
     if old == new:
         return True
-    if not _equal_but_metadata(old, new):
+    if {**old, "metadata": None} != {**new, "metadata": None}:
         return False
     return _without_times(old["metadata"]) == _without_times(new["metadata"])
-
-
-def _equal_but_metadata(old: Json, new: Json) -> bool:
-    return {name: part for name, part in old.items() if name != "metadata"} == {
-        name: part for name, part in new.items() if name != "metadata"
-    }
 
 
 def _without_times(metadata: Json) -> Json:

@@ -1,13 +1,5 @@
-"""Who is asking, and may they: authentication, tokens, reviews and RBAC of the emulated API server.
+"""Authentication, tokens, access reviews and RBAC. `Security` puts them together."""
 
-`Security` is the room's face. It is built before the API over the same state:
+from emulator.access.security import Security
 
-    state = State(clock)
-    security = Security(state)
-    api = Api(state)
-    security.install(api)
-"""
-
-from emulator.access.security import Security, SecurityOptions
-
-__all__ = ["Security", "SecurityOptions"]
+__all__ = ["Security"]

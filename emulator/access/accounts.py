@@ -1,8 +1,7 @@
-"""Service account tokens: what goes into one, and what still has to be true when it comes back.
+"""Issues and verifies service account tokens.
 
-A token names its account and, when bound, a Pod, Secret or Node by uid. It is good while all of
-them exist with those uids: deleting a Pod ends its tokens. The real server caches for some seconds;
-here it ends at once.
+A token names its account and, when bound, a Pod, Secret or Node by uid. It is valid while those
+objects exist. A real server caches the result for some seconds; this one does not.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from emulator.access.features import Features
-from emulator.access.tokens import Signer, TokenFault
+from emulator.access.tokens import Signer, TokenError
 from emulator.contracts import Caller, Json
 from emulator.state import State
 
@@ -24,19 +23,18 @@ _EXTRA = "authentication.kubernetes.io/"
 
 @dataclass(frozen=True, slots=True)
 class BoundObject:
-    """Something a token is bound to."""
+    """An object that a token is bound to."""
 
     name: str
     uid: str
 
     def to_claim(self) -> Json:
-        """Return the reference as a claim."""
         return {"name": self.name, "uid": self.uid}
 
 
 @dataclass(frozen=True, slots=True)
 class TokenRequest:
-    """What a new token shall say. `bound` goes by claim name: pod, node, secret."""
+    """The content of a new token. `bound` is keyed by claim name: pod, node, secret."""
 
     namespace: str
     account: BoundObject
@@ -46,18 +44,17 @@ class TokenRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted:
-    """A token that holds: whose it is, and which of the asked audiences it is for."""
+class VerifiedToken:
+    """A valid token's user, and the requested audiences that it matches."""
 
     caller: Caller
     audiences: tuple[str, ...]
 
 
 class ServiceAccounts:
-    """Issues tokens and judges them."""
+    """Issues and verifies tokens."""
 
     def __init__(self, signer: Signer, state: State, features: Features) -> None:
-        """Accounts, Pods, Secrets and Nodes are read from `state`."""
         self._signer, self._features = signer, features
         self._clock, self._objects = state.clock, state.store
 
@@ -82,23 +79,23 @@ class ServiceAccounts:
         }
         return self._signer.sign(claims), float(now + grant.seconds)
 
-    def judge(self, token: str, audiences: Sequence[str]) -> Accepted:
-        """Return whose token this is. Raises TokenFault when it does not hold for any audience."""
+    def verify(self, token: str, audiences: Sequence[str]) -> VerifiedToken:
+        """Return the token's user. Raises TokenError unless it is valid for an audience."""
         claims = self._signer.claims(token)
         now = self._clock.now()
         if now >= claims["exp"]:
-            raise TokenFault("service account token has expired")
+            raise TokenError("service account token has expired")
         if now < claims["nbf"]:
-            raise TokenFault("service account token is not valid yet")
+            raise TokenError("service account token is not valid yet")
         matching = tuple(audience for audience in audiences if audience in claims["aud"])
         if not matching:
-            raise TokenFault(
+            raise TokenError(
                 f"token audiences {_listed(claims['aud'])} is invalid "
                 f"for the target audiences {_listed(audiences)}"
             )
         private = claims["kubernetes.io"]
         self._check(private)
-        return Accepted(_caller(claims, private), matching)
+        return VerifiedToken(_caller(claims, private), matching)
 
     def _check(self, private: Json) -> None:
         namespace, account = private["namespace"], private["serviceaccount"]
@@ -113,7 +110,7 @@ class ServiceAccounts:
     def _require(self, key: tuple[str, str], namespace: str, reference: Json) -> None:
         found = self._objects.get(key, namespace, reference["name"])
         if found is None or found["metadata"]["uid"] != reference["uid"]:
-            raise TokenFault("service account token has been invalidated")
+            raise TokenError("service account token has been invalidated")
 
 
 def _listed(audiences: Sequence[str]) -> str:

@@ -1,15 +1,14 @@
-"""Reviews: who is this token, who am I, and may they?
+"""TokenReview, SubjectAccessReview and their relatives.
 
-Each is a create that stores nothing. A well-formed question is answered 201, also when the answer
-is no.
+Each is a create that stores nothing and returns 201, even when access is denied.
 """
 
 from __future__ import annotations
 
-from emulator.access.answers import Stamp, cleaned, user_info
 from emulator.access.authentication import Credentials
 from emulator.access.rbac import Rbac
-from emulator.access.tokens import TokenFault
+from emulator.access.responses import FieldTracker, cleaned, user_info
+from emulator.access.tokens import TokenError
 from emulator.contracts import (
     Access,
     Authorizer,
@@ -32,14 +31,14 @@ class Reviews:
     """The virtual resources of authentication.k8s.io and authorization.k8s.io."""
 
     def __init__(
-        self, credentials: Credentials, authorizer: Authorizer, rbac: Rbac, stamp: Stamp
+        self, credentials: Credentials, authorizer: Authorizer, rbac: Rbac, tracker: FieldTracker
     ) -> None:
-        """`rbac` lists a caller's rules; `authorizer` decides, and may know more."""
+        """`rbac` lists a caller's rules; `authorizer` also covers node identities."""
         self._credentials, self._authorizer = credentials, authorizer
-        self._rbac, self._stamp = rbac, stamp
+        self._rbac, self._tracker = rbac, tracker
 
     def virtuals(self) -> dict[tuple[str, str], Virtual]:
-        """Return the answering function of each resource, by (group, plural)."""
+        """Return the handler of each resource, by (group, plural)."""
         return {
             (AUTHENTICATION, "tokenreviews"): self.token,
             (AUTHENTICATION, "selfsubjectreviews"): self.self_subject,
@@ -50,18 +49,18 @@ class Reviews:
         }
 
     def token(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
-        """TokenReview: whose token is it, and for which of the audiences?"""
+        """Handle a TokenReview."""
         review = self._decoded(caller, target, body, options)
         spec = review["spec"]
         if not spec.get("token"):
             raise bad_request("token is required for TokenReview in authentication")
         try:
-            accepted = self._credentials.judge(spec["token"], spec.get("audiences") or ())
-        except TokenFault as fault:
-            error = "invalid bearer token"
-            if fault.reason:
-                error = f"[{error}, {fault.reason}]"
-            review["status"] = {"user": {}, "error": error}
+            accepted = self._credentials.verify(spec["token"], spec.get("audiences") or ())
+        except TokenError as error:
+            message = "invalid bearer token"
+            if error.reason:
+                message = f"[{message}, {error.reason}]"
+            review["status"] = {"user": {}, "error": message}
         else:
             review["status"] = {
                 "authenticated": True,
@@ -73,12 +72,12 @@ class Reviews:
     def self_subject(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """SelfSubjectReview: who does the server think I am?"""
+        """Handle a SelfSubjectReview."""
         return Outcome(
             {
                 "kind": "SelfSubjectReview",
                 "apiVersion": target.resource.api_version,
-                "metadata": {"creationTimestamp": time(self._stamp.now)},
+                "metadata": {"creationTimestamp": time(self._tracker.now)},
                 "status": {"userInfo": user_info(caller)},
             },
             201,
@@ -87,7 +86,7 @@ class Reviews:
     def subject_access(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """SubjectAccessReview and its local form: may that user do this?"""
+        """Handle a SubjectAccessReview or LocalSubjectAccessReview."""
         review = self._decoded(caller, target, body, options)
         spec = review["spec"]
         causes = _attribute_causes(spec)
@@ -111,7 +110,7 @@ class Reviews:
     def self_subject_access(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """SelfSubjectAccessReview: may I do this?"""
+        """Handle a SelfSubjectAccessReview."""
         review = self._decoded(caller, target, body, options)
         causes = _attribute_causes(review["spec"])
         if causes:
@@ -122,7 +121,7 @@ class Reviews:
     def self_subject_rules(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """SelfSubjectRulesReview: what may I do in a namespace?"""
+        """Handle a SelfSubjectRulesReview."""
         namespace = ((body.get("spec") or {}).get("namespace")) or ""
         if not namespace:
             raise bad_request("no namespace on request")
@@ -153,7 +152,7 @@ class Reviews:
             "metadata": {},
             "spec": cleaned(body.get("spec") or {}),
         }
-        self._stamp.track(review, target.resource, caller, options)
+        self._tracker.track(review, target.resource, caller, options)
         return review
 
     def _status(self, access: Access) -> Json:
@@ -165,7 +164,7 @@ class Reviews:
 
 
 def _attribute_causes(spec: Json) -> list[Cause]:
-    """Return what is wrong with a question: it asks about a resource or about a path, not both."""
+    """Validate that a review has exactly one of resource and non-resource attributes."""
     resource, path = spec.get("resourceAttributes"), spec.get("nonResourceAttributes")
     if resource and path:
         detail = "cannot be specified in combination with resourceAttributes"

@@ -1,25 +1,21 @@
-"""The access room put together: one object that a cluster makes, hands to its API server, and asks
-for tokens.
-"""
+"""Wires authentication, authorization, tokens and reviews into one API server."""
 
 from __future__ import annotations
 
 import secrets
-from dataclasses import dataclass
 
 from emulator.access import bootstrap
 from emulator.access.accounts import (
     AUTHENTICATED,
-    PREFIX,
     BoundObject,
     ServiceAccounts,
     TokenRequest,
 )
-from emulator.access.answers import Stamp
 from emulator.access.authentication import Credentials, RequestAuthenticator
 from emulator.access.features import Features
 from emulator.access.node import NodeAuthorizer
 from emulator.access.rbac import Rbac
+from emulator.access.responses import FieldTracker
 from emulator.access.reviews import Reviews
 from emulator.access.token_request import TokenRequests
 from emulator.access.tokens import Signer
@@ -35,39 +31,31 @@ from emulator.state import State
 ISSUER = "https://kubernetes.default.svc.cluster.local"
 
 
-@dataclass(frozen=True, slots=True)
-class SecurityOptions:
-    """Which version is played, and under which name tokens are issued."""
-
-    kubernetes: str = "1.30"
-    issuer: str = ISSUER
-
-
 class Security:
     """Authentication, authorization, tokens and reviews of one cluster. Thread-safe."""
 
-    def __init__(self, state: State, options: SecurityOptions = SecurityOptions()) -> None:
-        """Judge the requests of a state from now on."""
-        self.features = Features.of(options.kubernetes)
-        self.signer = Signer(options.issuer)
-        self.audiences = (options.issuer,)
+    def __init__(self, state: State, kubernetes: str) -> None:
+        """Install the authorizer in `state`; call this before the `Api` is constructed."""
+        self.features = Features.of(kubernetes)
+        self.signer = Signer(ISSUER)
+        self.audiences = (ISSUER,)
         self.accounts = ServiceAccounts(self.signer, state, self.features)
         self.credentials = Credentials(self.accounts, self.audiences)
         self.rbac = Rbac(state.store)
         self.authorizer = state.authorizer = NodeAuthorizer(state.store, self.rbac)
         self.authenticator = RequestAuthenticator(self.credentials, self.authorizer, self.features)
-        self._stamp = Stamp(state.patcher, state.clock)
+        self._tracker = FieldTracker(state.patcher, state.clock)
         self._state = state
 
     def install(self, api: Api) -> None:
-        """Answer the reviews of an API over the same state, and create the first roles."""
-        reviews = Reviews(self.credentials, self.authorizer, self.rbac, self._stamp)
+        """Register the review and token handlers and create the default roles."""
+        reviews = Reviews(self.credentials, self.authorizer, self.rbac, self._tracker)
         for (group, plural), virtual in reviews.virtuals().items():
             api.register(api.resource(group, "v1", plural), "", virtual)
         tokens = TokenRequests(
             self.accounts,
             self._state.store,
-            self._stamp,
+            self._tracker,
             self.audiences,
             self.features,
             self._state.admission,
@@ -77,12 +65,6 @@ class Security:
             plural = document["kind"].lower() + "s"
             resource = api.resource("rbac.authorization.k8s.io", "v1", plural)
             api.create(ADMIN, Target(resource, "", document["metadata"]["name"]), document)
-
-    def add_user(self, name: str, *groups: str) -> str:
-        """Return a new token that stands for a user until the cluster ends."""
-        token = secrets.token_urlsafe(32)
-        self.credentials.add(token, Caller(name, (*groups, AUTHENTICATED)))
-        return token
 
     def account_token(
         self,
@@ -110,17 +92,11 @@ class Security:
         grant = TokenRequest(namespace, owner, audiences or self.audiences, seconds, bound)
         return self.accounts.issue(grant)[0]
 
-    def user_token(self, user: str, pod: tuple[str, str] | None = None) -> str:
-        """Return a token for a user name: an account's when it is one, else a new user's.
-
-        `admin` is the cluster administrator. Raises LookupError for an account that is not there.
-        """
-        if user.startswith(PREFIX):
-            namespace, _, name = user.removeprefix(PREFIX).partition(":")
-            return self.account_token(namespace, name, pod=pod[1] if pod else "")
-        if user == "admin":
-            return self.add_user(ADMIN.name, "system:masters")
-        return self.add_user(user)
+    def user_token(self, user: str) -> str:
+        """Return a new static token for a user; `admin` is the cluster administrator."""
+        token = secrets.token_urlsafe(32)
+        self.credentials.add(token, ADMIN if user == "admin" else Caller(user, (AUTHENTICATED,)))
+        return token
 
     def _found(self, plural: str, namespace: str, name: str) -> Json:
         found = self._state.store.get(("", plural), namespace, name)

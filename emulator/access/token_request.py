@@ -1,6 +1,4 @@
-"""serviceaccounts/token: issues a token, bound or not, as kubelet, kubectl and controllers ask for
-it.
-"""
+"""The serviceaccounts/token subresource."""
 
 from __future__ import annotations
 
@@ -8,8 +6,8 @@ import copy
 from typing import Any
 
 from emulator.access.accounts import BoundObject, ServiceAccounts, TokenRequest
-from emulator.access.answers import Stamp, cleaned
 from emulator.access.features import Features
+from emulator.access.responses import FieldTracker, cleaned
 from emulator.contracts import (
     Admission,
     Attributes,
@@ -42,32 +40,31 @@ _BINDABLE = {
 
 
 class TokenRequests:
-    """The `contracts.Virtual` of serviceaccounts/token."""
+    """Handles TokenRequests."""
 
     def __init__(
         self,
         accounts: ServiceAccounts,
         objects: ObjectStore,
-        stamp: Stamp,
+        tracker: FieldTracker,
         audiences: tuple[str, ...],
         features: Features,
         admission: Admission | None = None,
     ) -> None:
-        """`audiences` are those of a token whose request names none."""
-        self._accounts, self._objects, self._stamp = accounts, objects, stamp
+        """`audiences` is the default for requests that name none."""
+        self._accounts, self._objects, self._tracker = accounts, objects, tracker
         self._audiences, self._features, self._admission = audiences, features, admission
 
     def __call__(
         self, caller: Caller, target: Target, body: Json, options: WriteOptions
     ) -> Outcome:
-        """Return the TokenRequest with its token. Raises ApiError 400, 404, 409 or 422."""
         request = self._decoded(body, caller, options)
         account = self._account(target)
         metadata = request["metadata"]
         metadata.setdefault("name", target.name)
         metadata.setdefault("namespace", target.namespace)
         metadata["uid"] = account["metadata"]["uid"]
-        metadata["creationTimestamp"] = time(self._stamp.now)
+        metadata["creationTimestamp"] = time(self._tracker.now)
         spec = request["spec"]
         spec["audiences"] = spec.get("audiences") or list(self._audiences)
         spec.setdefault("boundObjectRef", None)
@@ -94,7 +91,7 @@ class TokenRequests:
             "metadata": metadata,
             "spec": spec,
         }
-        self._stamp.track(request, RESOURCE, caller, options, "token")
+        self._tracker.track(request, RESOURCE, caller, options, "token")
         return request
 
     def _account(self, target: Target) -> Json:

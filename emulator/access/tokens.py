@@ -1,7 +1,4 @@
-"""Signed tokens: RS256 JSON web tokens, as the API server signs them for service accounts.
-
-One key per signer, made at the first token: a cluster that signs none starts without it.
-"""
+"""RS256 JSON web tokens for service accounts. The key is generated on first use."""
 
 from __future__ import annotations
 
@@ -21,11 +18,10 @@ from emulator.contracts import Json
 _MOST_CHECKED = 4096
 
 
-class TokenFault(Exception):
-    """A token is not accepted. `reason` is empty when it is not even one of ours."""
+class TokenError(Exception):
+    """A token is rejected. `reason`, as in a TokenReview, is empty for a foreign token."""
 
     def __init__(self, reason: str = "") -> None:
-        """Keep the reason, worded as TokenReview shows it."""
         super().__init__(reason)
         self.reason = reason
 
@@ -34,7 +30,7 @@ class Signer:
     """Signs and checks tokens of one issuer. Thread-safe."""
 
     def __init__(self, issuer: str) -> None:
-        """`issuer` is the `iss` of every token; one with another issuer is not ours."""
+        """Tokens of any other issuer are rejected."""
         self.issuer = issuer
         self._lock = threading.Lock()
         self._made: rsa.RSAPrivateKey | None = None
@@ -49,10 +45,10 @@ class Signer:
         return f"{signed}.{_encode(signature)}"
 
     def claims(self, token: str) -> Json:
-        """Return the claims of a token whose signature holds. Raises TokenFault.
+        """Verify the signature and return the claims. Raises TokenError.
 
-        Times and audiences are for the caller to judge. A signature that held once holds for ever,
-        so it is checked once: clients send the same token with every request.
+        The caller checks times and audiences. Results are cached, because clients send the same
+        token with every request.
         """
         with self._lock:
             known = self._checked.get(token)
@@ -67,18 +63,17 @@ class Signer:
     def _verified(self, token: str) -> Json:
         claims = unverified_claims(token)
         if claims.get("iss") != self.issuer:
-            raise TokenFault
+            raise TokenError
         signed, _, signature = token.rpartition(".")
         try:
             self._key().public_key().verify(
                 _decode(signature), signed.encode(), padding.PKCS1v15(), hashes.SHA256()
             )
         except (InvalidSignature, binascii.Error):
-            raise TokenFault("go-jose/go-jose: error in cryptographic primitive") from None
+            raise TokenError("go-jose/go-jose: error in cryptographic primitive") from None
         return claims
 
     def key_set(self) -> Json:
-        """Return the public key as a JSON web key set."""
         public = self._key().public_key()
         modulus = public.public_numbers().n
         return {
@@ -102,16 +97,16 @@ class Signer:
 
 
 def unverified_claims(token: str) -> Json:
-    """Return what a token says of itself. Raises TokenFault when it is no token at all."""
+    """Decode a token's claims. Raises TokenError if it is not a JWT."""
     parts = token.split(".")
     if len(parts) != 3:
-        raise TokenFault
+        raise TokenError
     try:
         claims: Any = json.loads(_decode(parts[1]))
     except ValueError:  # not base64, not UTF-8, not JSON
-        raise TokenFault from None
+        raise TokenError from None
     if not isinstance(claims, dict):
-        raise TokenFault
+        raise TokenError
     return claims
 
 

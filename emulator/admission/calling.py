@@ -1,6 +1,4 @@
-"""The HTTPS call to a webhook: where it is, whom to trust, how long to wait, and what its answer
-means. A webhook names a URL, or a Service, which `services` finds.
-"""
+"""The HTTPS call to a webhook, by URL or by Service."""
 
 from __future__ import annotations
 
@@ -9,27 +7,18 @@ import gzip
 import http.client
 import json
 import ssl
-from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
 
 from emulator import services
-from emulator.admission.review import ReviewFault
+from emulator.admission.review import WebhookError
 from emulator.contracts import Json
 from emulator.objects import ObjectStore
-from emulator.services import Address, Routes, ServiceFault
+from emulator.services import Address, Routes, ServiceError
 
 DEFAULT_TIMEOUT_SECONDS = 10
-
-
-@dataclass(frozen=True, slots=True)
-class WebhookEndpoint:
-    """Where a webhook is reached, and how messages show it."""
-
-    address: Address
-    url: str
 
 
 class WebhookClient:
@@ -40,68 +29,59 @@ class WebhookClient:
         self._reader, self._routes = reader, routes
 
     def post(self, client: Json, review: Json, timeout_seconds: int) -> Any:
-        """Return the JSON that a webhook answers. Raises ReviewFault with the reason otherwise."""
-        url, name = _url(client)
-        full = f"{url}?timeout={timeout_seconds}s"
-        endpoint = self._endpoint(client, full, name)
+        """Return the JSON that a webhook answers. Raises WebhookError with the reason otherwise."""
+        url = f"{_url(client)}?timeout={timeout_seconds}s"
+        address = self._address(client, url)
         try:
-            status, headers, body = _exchange(endpoint, client, review, timeout_seconds)
-        except services.FAILURES as fault:
-            text = services.reason(fault, endpoint.address)
-            raise ReviewFault(f'failed to call webhook: Post "{full}": {text}') from None
+            status, headers, body = _exchange(address, url, client, review, timeout_seconds)
+        except services.FAILURES as error:
+            text = services.reason(error, address)
+            raise WebhookError(f'failed to call webhook: Post "{url}": {text}') from None
         if not 200 <= status < 300:
-            raise ReviewFault(f"failed to call webhook: {_status_reason(status, headers, body)}")
+            raise WebhookError(f"failed to call webhook: {_status_reason(status, headers, body)}")
         try:
             return json.loads(body)
-        except ValueError as fault:
-            raise ReviewFault(f"failed to call webhook: {fault}") from None
+        except ValueError as error:
+            raise WebhookError(f"failed to call webhook: {error}") from None
 
-    def _endpoint(self, client: Json, url: str, name: str) -> WebhookEndpoint:
+    def _address(self, client: Json, url: str) -> Address:
         parts = urlsplit(url)
-        port = parts.port or 443
+        name, port = parts.hostname or "", parts.port or 443
         service = client.get("service")
         if not service:
-            host = parts.hostname or ""
-            return WebhookEndpoint(Address(host, port, host), url)
+            return Address(name, port, name)
         try:
             host, port = services.resolve(
                 self._reader, self._routes, service["namespace"], service["name"], port
             )
-        except ServiceFault as fault:
-            raise ReviewFault(f'failed to call webhook: Post "{url}": {fault}') from None
-        return WebhookEndpoint(Address(host, port, name), url)
+        except ServiceError as error:
+            raise WebhookError(f'failed to call webhook: Post "{url}": {error}') from None
+        return Address(host, port, name)
 
 
-def _url(client: Json) -> tuple[str, str]:
-    """Return the URL of a webhook without query, and the host name in it."""
+def _url(client: Json) -> str:
     service = client.get("service")
-    if service:
-        name = services.server_name(service["namespace"], service["name"])
-        return f"https://{name}:{service.get('port', 443)}{service.get('path') or ''}", name
-    url = str(client.get("url", ""))
-    return url, urlsplit(url).hostname or ""
+    if not service:
+        return str(client.get("url", ""))
+    name = services.server_name(service["namespace"], service["name"])
+    return f"https://{name}:{service.get('port', 443)}{service.get('path') or ''}"
 
 
 def _exchange(
-    endpoint: WebhookEndpoint, client: Json, review: Json, timeout_seconds: int
+    address: Address, url: str, client: Json, review: Json, timeout_seconds: int
 ) -> tuple[int, http.client.HTTPMessage, bytes]:
-    parts = urlsplit(endpoint.url)
+    parts = urlsplit(url)
     body = msgspec.json.encode(review)
-    connection = services.connect(endpoint.address, _trusting(client), timeout_seconds)
+    connection = services.connect(address, _tls_context(client), timeout_seconds)
     try:
-        connection.putrequest(
-            "POST", f"{parts.path or '/'}?{parts.query}", skip_host=True, skip_accept_encoding=True
-        )
-        for name, value in (
-            ("Host", parts.netloc),
-            ("User-Agent", "kube-apiserver-admission"),
-            ("Content-Length", str(len(body))),
-            ("Accept", "application/json, */*"),
-            ("Content-Type", "application/json"),
-            ("Accept-Encoding", "gzip"),
-        ):
-            connection.putheader(name, value)
-        connection.endheaders(body)
+        headers = {
+            "Host": parts.netloc,
+            "User-Agent": "kube-apiserver-admission",
+            "Accept": "application/json, */*",
+            "Content-Type": "application/json",
+            "Accept-Encoding": "gzip",
+        }
+        connection.request("POST", f"{parts.path or '/'}?{parts.query}", body, headers)
         response = connection.getresponse()
         content = response.read()
         if response.headers.get("Content-Encoding") == "gzip":
@@ -111,7 +91,7 @@ def _exchange(
         connection.close()
 
 
-def _trusting(client: Json) -> ssl.SSLContext:
+def _tls_context(client: Json) -> ssl.SSLContext:
     bundle = client.get("caBundle")
     if not bundle:
         return ssl.create_default_context()

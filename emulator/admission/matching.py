@@ -1,12 +1,17 @@
-"""Does a webhook want to see this write? Rules, selectors and match policy."""
+"""Selects the webhooks for a request by their rules, selectors and matchPolicy."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 from emulator import predicates
+from emulator.admission import review
+from emulator.cel.functions import EvaluationError
+from emulator.cel.parser import CompileError, Expression, compile_expression
 from emulator.contracts import Attributes, Json, Resource
+from emulator.errors import forbidden
 from emulator.objects import ObjectStore
 from emulator.state import State
 
@@ -25,16 +30,14 @@ _EXEMPT = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """A webhook that wants to see a write, and the version of the resource it wants it in."""
+    """A matching webhook and the version of the resource that it is sent."""
 
     webhook: Json
     resource: Resource
 
 
 def matching(configurations: Iterable[Json], attributes: Attributes, state: State) -> list[Match]:
-    """Return the webhooks that a write is shown to: configurations by name, webhooks in their
-    order.
-    """
+    """Return the matching webhooks, ordered by the name of their configuration."""
     resource = attributes.target.resource
     if resource.group == GROUP and resource.plural in _EXEMPT:
         return []
@@ -52,9 +55,7 @@ def matching(configurations: Iterable[Json], attributes: Attributes, state: Stat
 
 
 def _wanted_version(webhook: Json, attributes: Attributes, state: State) -> Resource | None:
-    """Return the resource as the rules name it: its own version, or another one that means the
-    same.
-    """
+    """Return the version of the resource that the rules match, exact or equivalent."""
     own = attributes.target.resource
     rules = webhook.get("rules") or ()
     if any(_rule_matches(rule, attributes, own) for rule in rules):
@@ -75,16 +76,12 @@ def _rule_matches(rule: Json, attributes: Attributes, resource: Resource) -> boo
         _listed(rule.get("operations"), attributes.operation)
         and _listed(rule.get("apiGroups"), resource.group)
         and _listed(rule.get("apiVersions"), resource.version)
-        and (scope == "*" or (scope == "Namespaced") == _is_namespaced(attributes))
+        and (scope == "*" or (scope == "Namespaced") == resource.namespaced)
         and any(
             _resource_matches(pattern, resource.plural, attributes.target.subresource)
             for pattern in rule.get("resources") or ()
         )
     )
-
-
-def _is_namespaced(attributes: Attributes) -> bool:
-    return attributes.target.resource.namespaced
 
 
 def _listed(values: Sequence[str] | None, wanted: str) -> bool:
@@ -123,7 +120,49 @@ def _labels(document: Json | None) -> dict[str, str]:
 
 
 def selects(selector: Json, labels: dict[str, str]) -> bool:
-    """Say whether a label selector object matches labels."""
+    """Return whether a label selector object matches labels."""
     return (selector.get("matchLabels") or {}).items() <= labels.items() and all(
         predicates.holds(one, labels) for one in selector.get("matchExpressions") or ()
     )
+
+
+_VARIABLES: dict[str, Json | None] = dict.fromkeys(("object", "oldObject", "request"))
+
+
+@lru_cache(maxsize=1024)
+def _compiled(text: str) -> Expression:
+    return compile_expression(text, _VARIABLES)
+
+
+def compile_error(expression: str) -> str:
+    """Return why an expression cannot be compiled, or ""."""
+    try:
+        _compiled(expression)
+    except CompileError as caught:
+        return str(caught)
+    return ""
+
+
+def conditions_match(match: Match, attributes: Attributes) -> bool:
+    """Return whether all conditions are true.
+
+    One false condition decides. Otherwise an evaluation error raises ApiError 403, or skips the
+    webhook if its failurePolicy is Ignore.
+    """
+    conditions = match.webhook.get("matchConditions") or ()
+    if not conditions:
+        return True
+    sent = review.request(attributes, match.resource, "")["request"]
+    variables = {"object": sent["object"], "oldObject": sent["oldObject"], "request": sent}
+    failure = ""
+    for condition in conditions:
+        try:
+            if _compiled(condition["expression"]).eval(variables) is not True:
+                return False
+        except (CompileError, EvaluationError) as caught:
+            failure = failure or f'match condition "{condition["name"]}" failed: {caught}'
+    if not failure:
+        return True
+    if match.webhook.get("failurePolicy", "Fail") == "Ignore":
+        return False
+    raise forbidden(attributes.target.resource, attributes.target.name, failure)

@@ -1,8 +1,7 @@
-"""ValidatingAdmissionPolicies: expressions that the API server itself holds writes against.
+"""ValidatingAdmissionPolicies, read from the store on every write.
 
-Policies and bindings are read from the store at each write. What a policy can name and this server
-does not evaluate (parameters, the authorizer) is refused when the policy is written. An audit
-action has no effect, because there is no audit log.
+A policy that uses parameters or the authorizer is rejected when it is written. The Audit action has
+no effect, because there is no audit log.
 """
 
 from __future__ import annotations
@@ -12,8 +11,7 @@ from functools import lru_cache
 from typing import Any
 
 from emulator.admission import review
-from emulator.admission.conditions import hold
-from emulator.admission.matching import GROUP, Match, matching
+from emulator.admission.matching import GROUP, Match, conditions_match, matching
 from emulator.cel.functions import EvaluationError
 from emulator.cel.parser import CompileError, Expression, compile_expression
 from emulator.contracts import Attributes, Json
@@ -40,7 +38,6 @@ class Policies:
         self._state = state
 
     def mutate(self, attributes: Attributes, warn: Callable[[str], None]) -> Json | None:
-        """Change nothing."""
         return None
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
@@ -54,10 +51,10 @@ class Policies:
             policy = self._state.store.get(_POLICIES, "", binding["spec"].get("policyName", ""))
             match = self._match(policy, binding, attributes) if policy is not None else None
             if policy is not None and match is not None:
-                self._judge(policy, binding, (match, attributes), warn)
+                self._evaluate(policy, binding, match, attributes, warn)
 
     def _match(self, policy: Json, binding: Json, attributes: Attributes) -> Match | None:
-        """Return how a policy and its binding want to see a write; None when they do not."""
+        """Return the match if both the policy and its binding select the request."""
         spec = policy["spec"]
         constraints = spec.get("matchConstraints") or {}
         narrowed = {"matchPolicy": "Equivalent", **(binding["spec"].get("matchResources") or {})}
@@ -75,16 +72,16 @@ class Policies:
             found = matching([configuration], attributes, self._state)
             if not found:
                 return None
-        return found[0] if hold(found[0], attributes) else None
+        return found[0] if conditions_match(found[0], attributes) else None
 
-    def _judge(
+    def _evaluate(
         self,
         policy: Json,
         binding: Json,
-        seen: tuple[Match, Attributes],
+        match: Match,
+        attributes: Attributes,
         warn: Callable[[str], None],
     ) -> None:
-        match, attributes = seen
         scope = self._scope(policy, match, attributes)
         actions = binding["spec"].get("validationActions") or ()
         names = (
@@ -92,7 +89,7 @@ class Policies:
             f"'{binding['metadata']['name']}'"
         )
         for validation in policy["spec"].get("validations") or ():
-            text = self._fault(policy, validation, scope)
+            text = self._failure_message(policy, validation, scope)
             if text is not None and "Warn" in actions:
                 warn(f"Validation failed for {names}: {text}")
             if text is not None and "Deny" in actions:
@@ -122,11 +119,11 @@ class Policies:
             try:
                 variables[variable["name"]] = _compiled(variable["expression"]).eval(scope)
             except EvaluationError:
-                continue  # whoever uses it finds that it is not there
+                continue  # an expression that uses it fails
         return scope
 
-    def _fault(self, policy: Json, validation: Json, scope: dict[str, Any]) -> str | None:
-        """Return what a validation says against a write, None when it holds."""
+    def _failure_message(self, policy: Json, validation: Json, scope: dict[str, Any]) -> str | None:
+        """Return the message of a failed validation, None if it passes."""
         expression = validation["expression"]
         try:
             if _compiled(expression).eval(scope) is True:
@@ -146,7 +143,7 @@ class Policies:
         return message or f"failed expression: {expression.strip()}"
 
     def _check_policy(self, attributes: Attributes) -> None:
-        """Refuse a policy that names what is not evaluated here, or does not compile."""
+        """Reject a policy that uses unsupported features or does not compile."""
         policy, resource = attributes.object, attributes.target.resource
         if resource.collection != _POLICIES or policy is None or attributes.target.subresource:
             return
@@ -158,13 +155,13 @@ class Policies:
             raise not_emulated(
                 "validatingadmissionpolicies spec.matchConstraints.excludeResourceRules"
             )
-        faults = [Cause(f, "FieldValueInvalid", text) for f, text in _uncompiled(spec)]
-        if faults:
-            raise invalid(resource.group, resource.kind, attributes.target.name, faults)
+        errors = [Cause(f, "FieldValueInvalid", text) for f, text in _uncompiled(spec)]
+        if errors:
+            raise invalid(resource.group, resource.kind, attributes.target.name, errors)
 
 
 def _uncompiled(spec: Json) -> Iterator[tuple[str, str]]:
-    """Yield each expression that does not compile: its field, and what is wrong with it."""
+    """Yield the field and the error of each expression that does not compile."""
     parts = (
         ("variables", "expression"),
         ("validations", "expression"),

@@ -1,8 +1,4 @@
-"""NodeRestriction: a kubelet writes only what belongs to its own node.
-
-The Node authorizer lets a node identity write Nodes, Pods, CSINodes, Leases and token requests;
-this step looks at which one. Everyone else passes.
-"""
+"""The NodeRestriction plugin: a kubelet may only write objects of its own node."""
 
 from __future__ import annotations
 
@@ -10,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 from emulator.access.node import LEASES, node_name
 from emulator.contracts import Attributes, Json
-from emulator.errors import ApiError, forbidden
+from emulator.errors import forbidden
 from emulator.objects import ObjectStore
 
 _RESTRICTED_PREFIX = "node-restriction.kubernetes.io/"
@@ -33,31 +29,29 @@ _KUBELET_PREFIXES = ("kubelet.kubernetes.io/", "node.kubernetes.io/")
 
 
 class NodeRestriction:
-    """The `contracts.Admission` of node identities."""
+    """Rejects in the mutating phase, as the real plugin does."""
 
     def __init__(self, store: ObjectStore) -> None:
-        """Pods and CSIDrivers are read from `store`."""
         self._store = store
 
     def mutate(self, attributes: Attributes, warn: Callable[[str], None]) -> Json | None:
-        """Change nothing, but refuse as early as the real plugin does. Raises ApiError 403."""
         node = node_name(attributes.caller)
         if not node:
             return None
-        judge = {
+        check = {
             ("", "nodes"): self._node,
             ("", "pods"): self._pod,
             ("", "serviceaccounts"): self._token,
             ("storage.k8s.io", "csinodes"): _csi_node,
             ("coordination.k8s.io", "leases"): _lease,
         }.get(attributes.target.resource.collection)
-        reason = judge(node, attributes) if judge else ""
+        reason = check(node, attributes) if check else ""
         if reason:
-            raise _refused(attributes, reason)
+            raise forbidden(attributes.target.resource, _name(attributes), reason)
         return None
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
-        """Judge a deletion, which `mutate` does not see. Raises ApiError 403."""
+        """Check deletions, which `mutate` does not see. Raises ApiError 403."""
         if attributes.operation == "DELETE":
             self.mutate(attributes, warn)
 
@@ -103,9 +97,9 @@ class NodeRestriction:
             return f'node requested token bound to a pod "{reference["name"]}" that is not there'
         if pod["spec"].get("nodeName") != node:
             return "node requested token bound to a pod scheduled on a different node"
-        return self._audience_fault(node, pod, spec.get("audiences") or ())
+        return self._audience_error(node, pod, spec.get("audiences") or ())
 
-    def _audience_fault(self, node: str, pod: Json, audiences: Iterable[str]) -> str:
+    def _audience_error(self, node: str, pod: Json, audiences: Iterable[str]) -> str:
         allowed = {*_SERVER_AUDIENCES, *_pod_audiences(pod, self._drivers(pod))}
         for audience in audiences:
             if audience not in allowed:
@@ -133,10 +127,6 @@ def _pod_audiences(pod: Json, drivers: Iterable[Json]) -> Iterable[str]:
     for driver in drivers:
         for request in (driver.get("spec") or {}).get("tokenRequests") or ():
             yield request.get("audience", "")
-
-
-def _refused(attributes: Attributes, reason: str) -> ApiError:
-    return forbidden(attributes.target.resource, _name(attributes), reason)
 
 
 def _name(attributes: Attributes) -> str:

@@ -1,4 +1,4 @@
-"""AdmissionReview: what a webhook is sent, and what its answer means."""
+"""Builds AdmissionReview requests and parses the responses."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
-from emulator.access.answers import user_info
+from emulator.access.responses import user_info
 from emulator.contracts import Attributes, Json, Resource
-from emulator.errors import ApiError
+from emulator.errors import ApiError, shown
 
 _API_VERSION = "admission.k8s.io/v1"
 
 
-class ReviewFault(Exception):
-    """A webhook could not be asked, or did not answer as it must; the text is the server's."""
+class WebhookError(Exception):
+    """A webhook call failed or returned an invalid response."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """An answer that is well formed. `patch` is a JSON patch, or None."""
+    """A valid webhook response. `patch` is a JSON patch, or None."""
 
     allowed: bool
     status: Json | None = None
@@ -60,14 +60,12 @@ def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
 
 
 def verdict(answer: Any, uid: str, *, mutating: bool) -> Verdict:
-    """Read a webhook's answer. Raises ReviewFault for one that breaks the protocol."""
+    """Parse a webhook's response. Raises WebhookError if it violates the protocol."""
     response = answer.get("response") if isinstance(answer, dict) else None
     if not isinstance(response, dict):
         raise _invalid("webhook response was absent")
     if response.get("uid") != uid:
-        raise _invalid(
-            f"expected response.uid={_quoted(uid)}, got {_quoted(response.get('uid', ''))}"
-        )
+        raise _invalid(f"expected response.uid={shown(uid)}, got {shown(response.get('uid', ''))}")
     if answer.get("apiVersion") != _API_VERSION or answer.get("kind") != "AdmissionReview":
         found = f"{answer.get('apiVersion', '')}, Kind={answer.get('kind', '')}"
         raise _invalid(
@@ -87,7 +85,7 @@ def denial(webhook: str, status: Json | None) -> ApiError:
     result["code"] = max(int(result.get("code") or 0), 400)
     result["status"] = "Failure"
     why = result.get("message") or result.get("reason")
-    denied = f"admission webhook {_quoted(webhook)} denied the request"
+    denied = f"admission webhook {shown(webhook)} denied the request"
     result["message"] = f"{denied}: {why}" if why else f"{denied} without explanation"
     return ApiError(result)
 
@@ -106,23 +104,19 @@ def _patch(response: Json, *, mutating: bool) -> Any:
     if not encoded:
         return None
     if kind != "JSONPatch":
-        raise _invalid(f"webhook returned invalid response.patchType of {_quoted(kind)}")
+        raise _invalid(f"webhook returned invalid response.patchType of {shown(kind)}")
     try:
         return json.loads(base64.b64decode(encoded, validate=True))
-    except (binascii.Error, ValueError) as fault:
-        raise _invalid(f"response.patch is not a base64 encoded JSON patch: {fault}") from None
+    except (binascii.Error, ValueError) as error:
+        raise _invalid(f"response.patch is not a base64 encoded JSON patch: {error}") from None
 
 
-def _invalid(reason: str) -> ReviewFault:
-    return ReviewFault(f"received invalid webhook response: {reason}")
-
-
-def _quoted(text: Any) -> str:
-    return json.dumps(text, ensure_ascii=False)
+def _invalid(reason: str) -> WebhookError:
+    return WebhookError(f"received invalid webhook response: {reason}")
 
 
 def _kind(content: Json | None, resource: Resource) -> Json:
-    """Return the kind of what is written: a subresource may be written as a kind of its own."""
+    """Return the kind of the request body; that of a subresource may differ from its parent's."""
     version, kind = resource.api_version, resource.kind
     if content is not None:
         version, kind = content.get("apiVersion", version), content.get("kind", kind)

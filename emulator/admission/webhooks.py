@@ -1,14 +1,11 @@
-"""Mutating and validating webhooks, called as the API server calls them.
+"""Calls mutating and validating webhooks.
 
-Configurations are read from the store at each write. Webhooks are asked one after the other; a real
-server asks validating ones at the same time, which shows only in how long several slow ones take.
-Time-outs run in real time, on the sockets: a webhook is another program, whatever clock the cluster
-has.
+Configurations are read from the store on every write. Validating webhooks are called in sequence,
+where a real server calls them in parallel. Timeouts use real time, whatever clock the cluster has.
 """
 
 from __future__ import annotations
 
-import copy
 import json
 import uuid
 from collections.abc import Callable
@@ -16,11 +13,10 @@ from dataclasses import replace
 
 from emulator.admission import configuration, review
 from emulator.admission.calling import DEFAULT_TIMEOUT_SECONDS, WebhookClient
-from emulator.admission.conditions import hold
-from emulator.admission.matching import GROUP, Match, matching
-from emulator.admission.review import ReviewFault, Verdict
+from emulator.admission.matching import GROUP, Match, conditions_match, matching
+from emulator.admission.review import Verdict, WebhookError
 from emulator.contracts import Attributes, Json
-from emulator.errors import ApiError, bad_request, failure
+from emulator.errors import ApiError, failure
 from emulator.patches.documents import json_patch
 from emulator.services import Routes
 from emulator.state import State
@@ -30,7 +26,7 @@ _VALIDATING = (GROUP, "validatingwebhookconfigurations")
 
 
 class Webhooks:
-    """The `contracts.Admission` that asks webhooks."""
+    """The `contracts.Admission` that calls webhooks."""
 
     def __init__(self, state: State) -> None:
         """`routes` stand in for Services: (namespace, name) to (host, port)."""
@@ -56,7 +52,7 @@ class Webhooks:
         return None if attributes.object is before else attributes.object
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
-        """Ask every validating webhook; raise the first refusal as an ApiError.
+        """Call every validating webhook and raise the first denial as an ApiError.
 
         A webhook configuration itself is never shown to webhooks; it is checked here instead.
         """
@@ -84,28 +80,23 @@ class Webhooks:
             return None
         try:
             patched = json_patch(attributes.object, verdict.patch)
-        except ApiError as fault:
-            raise _internal(fault.message) from None
+        except ApiError as error:
+            raise _internal(error.message) from None
         return None if patched == attributes.object else patched
 
     def _ask(
         self, match: Match, attributes: Attributes, warn: Callable[[str], None], *, mutating: bool
     ) -> Verdict | None:
-        """Return a webhook's verdict, None when it is not asked or its failure is ignored."""
+        """Return a webhook's response, None if it is skipped or its failure is ignored."""
         name = str(match.webhook["name"])
         try:
-            if not hold(match, attributes):
+            if not conditions_match(match, attributes):
                 return None
-            if attributes.dry_run and match.webhook.get("sideEffects") not in {
-                "None",
-                "NoneOnDryRun",
-            }:
-                raise bad_request(f'admission webhook "{name}" does not support dry run')
             verdict = self._call(match, attributes, mutating=mutating)
-        except ReviewFault as fault:
+        except WebhookError as error:
             if match.webhook.get("failurePolicy", "Fail") == "Ignore":
                 return None
-            raise _internal(f"failed calling webhook {json.dumps(name)}: {fault}") from None
+            raise _internal(f"failed calling webhook {json.dumps(name)}: {error}") from None
         for warning in verdict.warnings:
             warn(warning)
         if not verdict.allowed:
@@ -116,7 +107,7 @@ class Webhooks:
         uid = str(uuid.uuid4())
         sent = review.request(attributes, match.resource, uid)
         timeout = int(match.webhook.get("timeoutSeconds") or DEFAULT_TIMEOUT_SECONDS)
-        answer = self._caller.post(match.webhook["clientConfig"], copy.copy(sent), timeout)
+        answer = self._caller.post(match.webhook["clientConfig"], sent, timeout)
         return review.verdict(answer, uid, mutating=mutating)
 
 

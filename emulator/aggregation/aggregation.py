@@ -1,29 +1,29 @@
-"""The aggregator: which requests belong to another server, how they are passed on, and what that
-server adds to discovery and OpenAPI.
-"""
+"""Proxies requests to extension API servers and adds them to discovery and OpenAPI."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from urllib.parse import unquote
 
-from emulator.aggregation.availability import API_SERVICES, Availability
-from emulator.aggregation.backends import BackendFault, Backends, Outgoing, passed_on
-from emulator.aggregation.front_proxy import FrontProxy, names_somebody
+from emulator.aggregation.availability import API_SERVICES, AvailabilityController
+from emulator.aggregation.backends import BackendError, BackendRequest, Backends, end_to_end_headers
+from emulator.aggregation.front_proxy import FrontProxy, is_identity_header
 from emulator.aggregation.local import LocalServices
-from emulator.aggregation.specifications import Specifications
+from emulator.aggregation.specifications import OpenApiAggregator
 from emulator.client import Client
 from emulator.contracts import Caller, Clock, Json, condition_of
 from emulator.discovery.merging import RemoteVersion
 from emulator.http_server import Request, Response
-from emulator.services import Address, Routes, ServiceFault
+from emulator.services import Address, Routes, ServiceError
 
 _TEXT = [
     ("Content-Type", "text/plain; charset=utf-8"),
     ("X-Content-Type-Options", "nosniff"),
 ]
 _OPENAPI = "/openapi/v3/apis/"
-_FORWARDED = frozenset(("host", "x-forwarded-host", "x-forwarded-proto", "x-forwarded-uri"))
+_FORWARDED = frozenset(
+    ("host", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-forwarded-uri")
+)
 
 
 class Aggregation:
@@ -35,18 +35,19 @@ class Aggregation:
         self._store = client.api.store
         self._backends = Backends(self._store, routes, proxy)
         self._local = LocalServices(client)
-        self.specifications = Specifications(self._backends, self._services)
-        self._availability = Availability(client, clock, (self._backends, self._local), routes)
+        self.specifications = OpenApiAggregator(self._backends, self._services)
+        self._availability = AvailabilityController(
+            client, clock, self._backends, self._local, routes
+        )
 
     def start(self) -> None:
-        """Publish who the front proxy is, and begin to look after APIServices."""
+        """Publish the front proxy's ConfigMap and start the availability controller."""
         for document in self._proxy.objects():
             self._client.create(document)
         self._local.install()
         self._availability.start()
 
     def stop(self) -> None:
-        """End."""
         self._availability.stop()
 
     def _services(self) -> Iterator[tuple[Json, bool]]:
@@ -56,7 +57,7 @@ class Aggregation:
                 yield found, _available(found)
 
     def remote_versions(self) -> Iterator[RemoteVersion]:
-        """Yield what other servers serve, reachable or not."""
+        """Yield the group versions of extension servers, available or not."""
         for found, available in self._services():
             spec = found["spec"]
             resources = self._availability.served(found["metadata"]["name"])
@@ -69,7 +70,7 @@ class Aggregation:
             )
 
     def forward(self, caller: Caller, request: Request, audit_id: str) -> Response | None:
-        """Return another server's answer, or None when no APIService claims the path."""
+        """Proxy a request; return None if no APIService claims the path."""
         path = request.path
         if path.startswith(_OPENAPI):
             path = "/" + path.removeprefix("/openapi/v3/")
@@ -85,9 +86,9 @@ class Aggregation:
             return Response(501, list(_TEXT), text.encode())
         if request.path.startswith(_OPENAPI):
             self.specifications.wait()
-        return self._passed_on(found, caller, request, audit_id)
+        return self._proxy_request(found, caller, request, audit_id)
 
-    def _passed_on(
+    def _proxy_request(
         self, api_service: Json, caller: Caller, request: Request, audit_id: str
     ) -> Response:
         if not _available(api_service):
@@ -98,23 +99,21 @@ class Aggregation:
             return self._backends.send(
                 spec, address, self._outgoing(caller, request, address, audit_id)
             )
-        except ServiceFault:
+        except ServiceError:
             return _unavailable("service unavailable")
-        except BackendFault as fault:
-            return _unavailable(f"error trying to reach service: {fault}")
+        except BackendError as error:
+            return _unavailable(f"error trying to reach service: {error}")
 
     def _outgoing(
         self, caller: Caller, request: Request, address: Address, audit_id: str
-    ) -> Outgoing:
+    ) -> BackendRequest:
         """Return the request as the other server gets it."""
         host = f"{address.host}:{address.port}"
         before = request.headers.get_all("X-Forwarded-For")
         kept = [
             (key, value)
-            for key, value in passed_on(request.headers.items())
-            if not names_somebody(key)
-            and key.lower() not in _FORWARDED
-            and key.lower() != "x-forwarded-for"
+            for key, value in end_to_end_headers(request.headers.items())
+            if not is_identity_header(key) and key.lower() not in _FORWARDED
         ]
         headers = [
             ("Host", host),
@@ -127,7 +126,7 @@ class Aggregation:
             *self._proxy.headers(caller),
         ]
         target = f"{request.path}?{request.query}" if request.query else request.path
-        return Outgoing(request.method, target, tuple(headers), request.body)
+        return BackendRequest(request.method, target, tuple(headers), request.body)
 
 
 def _available(api_service: Json) -> bool:

@@ -1,7 +1,6 @@
-"""Calls to the server behind an APIService, with the front proxy's certificate.
+"""Calls extension API servers with the front proxy's client certificate.
 
-The answer to a request that is passed on is streamed when its length is not known: a watch is then
-one without the front knowing what a watch is.
+A response of unknown length is streamed, so watches need no special case.
 """
 
 from __future__ import annotations
@@ -35,13 +34,13 @@ FORWARD_SECONDS = 60.0
 _OWN = frozenset(("audit-id", "content-length", "date"))
 
 
-class BackendFault(Exception):
-    """The server behind an APIService did not answer; the text says why, in a Go client's words."""
+class BackendError(Exception):
+    """An extension server did not respond; the message is worded like Go's."""
 
 
 @dataclass(frozen=True, slots=True)
-class Outgoing:
-    """A request to be sent to a server behind the front."""
+class BackendRequest:
+    """A request to an extension server."""
 
     method: str
     target: str
@@ -50,15 +49,14 @@ class Outgoing:
 
 
 @dataclass(frozen=True, slots=True)
-class _Opened:
-    """An answer whose head has come."""
+class _BackendResponse:
+    """A response whose headers have arrived."""
 
     connection: http.client.HTTPConnection
     response: http.client.HTTPResponse
     socket: socket.socket  # the connection forgets it when the server says it will close
 
     def close(self) -> None:
-        """Close everything; twice is no error."""
         self.response.close()
         self.connection.close()
 
@@ -72,7 +70,6 @@ class Backends:
         self._trust: dict[str | None, ssl.SSLContext] = {}
 
     def address(self, spec: Json) -> Address:
-        """Return where the server is. Raises ServiceFault."""
         service = spec["service"]
         namespace, name = service["namespace"], service["name"]
         host, port = resolve(
@@ -81,40 +78,38 @@ class Backends:
         return Address(host, port, server_name(namespace, name))
 
     def ask(self, spec: Json, path: str, caller: Caller = CHECKER) -> tuple[int, bytes]:
-        """Return status and body of a request without one, as the aggregator itself or another.
-
-        Raises:
-            BackendFault: no answer. ServiceFault: nothing to ask.
-        """
+        """GET a path; return status and body. Raises BackendError or ServiceError."""
         address = self.address(spec)
         headers = (("Accept", "application/json"), *self._proxy.headers(caller))
-        outgoing = Outgoing("GET", path, (("Host", f"{address.host}:{address.port}"), *headers))
+        outgoing = BackendRequest(
+            "GET", path, (("Host", f"{address.host}:{address.port}"), *headers)
+        )
         try:
             with closing(self._exchange(spec, address, outgoing, CHECK_SECONDS)) as opened:
                 return opened.response.status, opened.response.read()
-        except FAILURES as fault:
+        except FAILURES as error:
             url = f"https://{address.host}:{address.port}{path}"
-            raise BackendFault(f'Get "{url}": {reason(fault, address)}') from None
+            raise BackendError(f'Get "{url}": {reason(error, address)}') from None
 
-    def send(self, spec: Json, address: Address, outgoing: Outgoing) -> Response:
-        """Return the server's answer to a request. Raises BackendFault."""
+    def send(self, spec: Json, address: Address, outgoing: BackendRequest) -> Response:
+        """Proxy a request. Raises BackendError."""
         try:
             opened = self._exchange(spec, address, outgoing, FORWARD_SECONDS)
-        except FAILURES as fault:
-            raise BackendFault(reason(fault, address)) from None
-        response, headers = opened.response, passed_on(opened.response.getheaders())
+        except FAILURES as error:
+            raise BackendError(reason(error, address)) from None
+        response, headers = opened.response, end_to_end_headers(opened.response.getheaders())
         if response.length is None:
             return Response(response.status, headers, StreamedBody(opened), live=True)
         with closing(opened):
             try:
                 return Response(response.status, headers, response.read())
             except FAILURES:
-                raise BackendFault("unexpected EOF") from None
+                raise BackendError("unexpected EOF") from None
 
     def _exchange(
-        self, spec: Json, address: Address, outgoing: Outgoing, timeout_seconds: float
-    ) -> _Opened:
-        connection = connect(address, self._trusting(spec), timeout_seconds)
+        self, spec: Json, address: Address, outgoing: BackendRequest, timeout_seconds: float
+    ) -> _BackendResponse:
+        connection = connect(address, self._tls_context(spec), timeout_seconds)
         opened_socket = connection.sock
         try:
             connection.putrequest(
@@ -125,13 +120,13 @@ class Backends:
             if outgoing.body or outgoing.method in {"POST", "PUT", "PATCH"}:
                 connection.putheader("Content-Length", str(len(outgoing.body)))
             connection.endheaders(outgoing.body or None)
-            return _Opened(connection, connection.getresponse(), opened_socket)
+            return _BackendResponse(connection, connection.getresponse(), opened_socket)
         except BaseException:
             connection.close()
             raise
 
-    def _trusting(self, spec: Json) -> ssl.SSLContext:
-        """Return the TLS context for a server: its caBundle, the system's CAs, or anyone."""
+    def _tls_context(self, spec: Json) -> ssl.SSLContext:
+        """Return the cached TLS context for an APIService's caBundle or insecureSkipTLSVerify."""
         key = None if spec.get("insecureSkipTLSVerify") else str(spec.get("caBundle") or "")
         with self._lock:
             if key not in self._trust:
@@ -139,8 +134,8 @@ class Backends:
             return self._trust[key]
 
 
-def passed_on(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-    """Return the headers that mean something beyond this connection, the length apart."""
+def end_to_end_headers(headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Drop hop-by-hop headers and those that this server sets itself."""
     return [pair for pair in headers if pair[0].lower() not in HOP_BY_HOP | _OWN]
 
 
@@ -156,9 +151,9 @@ def _context(bundle: str | None, proxy: FrontProxy) -> ssl.SSLContext:
 
 
 class StreamedBody:
-    """An answer of unknown length, as it comes; `close` ends it from any thread, and twice."""
+    """A response body of unknown length; `close` is thread-safe and idempotent."""
 
-    def __init__(self, opened: _Opened) -> None:
+    def __init__(self, opened: _BackendResponse) -> None:
         self._opened = opened
         self._reading = threading.Lock()
         opened.socket.settimeout(None)  # a watch may be silent for as long as it likes
@@ -178,7 +173,7 @@ class StreamedBody:
             return piece
 
     def close(self) -> None:
-        """End the stream: a read under way comes back."""
+        """End the stream and unblock a pending read."""
         with suppress(OSError):  # it has ended by itself
             self._opened.socket.shutdown(socket.SHUT_RDWR)
         with self._reading:

@@ -1,9 +1,7 @@
-"""OpenAPI of the servers behind this one, as it stands in this server's own documents.
+"""Merges the OpenAPI documents of extension servers into this server's.
 
-A group version's document is passed on to its server, as who asked. Its entry in the index of
-version 3, and its part of the one document of version 2, are that server's as well: a real
-aggregator fetches both about once a minute, this one whenever a client asks, and both go on with
-what they heard last when a server fails. A server that has no OpenAPI is not listed.
+A real aggregator fetches the v3 index and the v2 document about once a minute, this one on every
+request. Both keep the last good response when a server fails.
 """
 
 from __future__ import annotations
@@ -13,18 +11,18 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
-from emulator.aggregation.backends import BackendFault, Backends
+from emulator.aggregation.backends import BackendError, Backends
 from emulator.contracts import Caller, Json
-from emulator.services import ServiceFault
+from emulator.services import ServiceError
 
 AGGREGATOR = Caller("system:aggregator")
-"""As whom the servers are asked for their index and their version 2."""
+"""The user that fetches the v3 index and the v2 document."""
 
 _DEFINITIONS = "#/definitions/"
 
 
-class Specifications:
-    """What other servers say of their APIs. Thread-safe."""
+class OpenApiAggregator:
+    """The OpenAPI documents of extension servers. Thread-safe."""
 
     def __init__(
         self, backends: Backends, services: Callable[[], Iterable[tuple[Json, bool]]]
@@ -32,13 +30,13 @@ class Specifications:
         """`services` yields every APIService of another server, and whether it is available."""
         self._backends, self._services = backends, services
         self._lock = threading.Lock()
-        self._heard: dict[tuple[str, str], Json] = {}  # by APIService and path
-        self._asking = threading.Lock()
+        self._last_good: dict[tuple[str, str], Json] = {}  # by APIService and path
+        self._fetching = threading.Lock()
 
     def index(self) -> dict[str, Json]:
         """Return the entries of the other servers in the index of version 3."""
         found = {}
-        with self._asking:
+        with self._fetching:
             for spec, answer in self._answers("/openapi/v3"):
                 key = f"apis/{spec['group']}/{spec['version']}"
                 entry = (answer.get("paths") or {}).get(key)
@@ -47,15 +45,12 @@ class Specifications:
         return found
 
     def wait(self) -> None:
-        """Return when no server is being asked for its index.
-
-        A real aggregator holds a lock meanwhile, and every document of version 3 waits for it.
-        """
-        with self._asking:
+        """Block while an index is being fetched, as a real aggregator's lock does."""
+        with self._fetching:
             pass
 
     def add_to(self, swagger: Json) -> None:
-        """Add what the other servers say to a document of version 2."""
+        """Merge the extension servers' v2 documents into `swagger`."""
         merge(swagger, self._swaggers())
 
     def _swaggers(self) -> Iterator[Json]:
@@ -73,20 +68,20 @@ class Specifications:
     def _answers(self, path: str) -> Iterator[tuple[Json, Json]]:
         for service, available in self._services():
             name = service["metadata"]["name"], path
-            answer = self._asked(service["spec"], path) if available else None
+            answer = self._fetch(service["spec"], path) if available else None
             with self._lock:
                 if answer is not None:
-                    self._heard[name] = answer
-                answer = self._heard.get(name)
+                    self._last_good[name] = answer
+                answer = self._last_good.get(name)
             if answer is not None:
                 yield service["spec"], answer
 
-    def _asked(self, spec: Json, path: str) -> Json | None:
-        """Return what a server answers, None when it gives nothing that could be used."""
+    def _fetch(self, spec: Json, path: str) -> Json | None:
+        """Fetch a document; return None on failure."""
         try:
             status, body = self._backends.ask(spec, path, caller=AGGREGATOR)
             found = json.loads(body) if status == 200 else {} if status == 404 else None
-        except (BackendFault, ServiceFault, ValueError):
+        except (BackendError, ServiceError, ValueError):
             return None
         return found if isinstance(found, dict) else None
 

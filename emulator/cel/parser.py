@@ -1,4 +1,4 @@
-"""The part of the Common Expression Language that validation rules are written in.
+"""Compiles a subset of CEL to Python closures.
 
 Literals, all operators, field and index access, `has`, the comprehension macros and the common
 functions over strings, lists and maps. An expression that uses more is refused when it is
@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NoReturn
 
 from emulator.cel.functions import (
     FUNCTIONS,
@@ -25,8 +25,7 @@ from emulator.cel.functions import (
     indexed,
     truth,
 )
-
-Json = dict[str, Any]
+from emulator.contracts import Json
 
 _TOKEN = re.compile(
     r"\s*(?:(?P<float>\d+\.\d+(?:[eE][+-]?\d+)?)|(?P<int>0x[0-9a-fA-F]+|\d+)(?P<unsigned>[uU])?"
@@ -51,7 +50,7 @@ _LEVELS = (("||",), ("&&",), ("==", "!=", "<", "<=", ">", ">=", "in"), ("+", "-"
 
 
 class CompileError(ValueError):
-    """An expression cannot be compiled; the text is what a CRD's author would see."""
+    """A compile error, worded like the real server's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +59,7 @@ class CompiledNode:
 
     eval: Eval
     schema: Json | None = None
-    path: tuple[CompiledNode, str] | None = (
-        None  # operand and field, when the part is a field access
-    )
+    path: tuple[CompiledNode, str] | None = None  # operand and field of a field access
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,8 +92,8 @@ class _CelParser:
         self.kind = self.text = ""
         self.advance()
 
-    def fail(self, message: str, at: int | None = None) -> None:
-        """Raise with the place, as the compiler of the real server prints it."""
+    def fail(self, message: str, at: int | None = None) -> NoReturn:
+        """Raise a CompileError that points at a column."""
         column = self.start if at is None else at
         dots = "." * column
         raise CompileError(
@@ -104,7 +101,6 @@ class _CelParser:
         )
 
     def advance(self) -> None:
-        """Move to the next token."""
         rest = self.source[self.position :]
         if not rest.strip():
             self.start, self.kind, self.text = len(self.source), "end", "<EOF>"
@@ -113,7 +109,6 @@ class _CelParser:
         if found is None:
             self.start = self.position + len(rest) - len(rest.lstrip())
             self.fail(f"Syntax error: token recognition error at: '{self.source[self.start]}'")
-            return
         self.kind = next(
             name for name in ("float", "int", "string", "name", "op") if found[name] is not None
         )
@@ -127,14 +122,14 @@ class _CelParser:
             )
 
     def take(self, text: str) -> bool:
-        """Step over an operator if it is next."""
+        """Consume an operator if it is next."""
         if self.kind == "op" and self.text == text:
             self.advance()
             return True
         return False
 
     def expect(self, text: str) -> None:
-        """Step over an operator that must be next."""
+        """Consume an operator, or fail."""
         if not self.take(text):
             self.fail(f"Syntax error: mismatched input '{self.text}' expecting '{text}'")
 
@@ -231,7 +226,6 @@ class _CelParser:
         arguments = [one.eval for one in self.arguments()]
         if function is None:
             self.fail(f"undeclared reference to '{name}', or not emulated", at)
-            raise AssertionError
         receiver = operand.eval
         return CompiledNode(call(name, function, [receiver, *arguments]))
 
@@ -265,10 +259,9 @@ class _CelParser:
         self.advance()
         if kind == "name":
             return self.name(text)
-        if kind in _READS:
-            return _constant(_READS[kind](text))
-        self.fail(f"Syntax error: mismatched input '{text}' expecting {_STARTS}")
-        raise AssertionError
+        if kind not in _READS:
+            self.fail(f"Syntax error: mismatched input '{text}' expecting {_STARTS}")
+        return _constant(_READS[kind](text))
 
     def name(self, name: str) -> CompiledNode:
         """A literal word, a function call or a variable."""
@@ -281,7 +274,6 @@ class _CelParser:
             function = FUNCTIONS.get(name)
             if function is None:
                 self.fail(f"undeclared reference to '{name}', or not emulated", at)
-                raise AssertionError
             return CompiledNode(call(name, function, [one.eval for one in self.arguments()]))
         if name not in self.schemas:
             self.fail(f"undeclared reference to '{name}' (in container '')", at)
@@ -294,7 +286,6 @@ class _CelParser:
         self.expect(")")
         if argument.path is None:
             self.fail("invalid argument to has() macro")
-            raise AssertionError
         operand, field = argument.path
         evaluate = operand.eval
 

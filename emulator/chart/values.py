@@ -1,4 +1,4 @@
-"""The values of a chart: what a command line lays over them, and whether they fit its schema."""
+"""Chart values: files, `--set` overrides and schema validation."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ import yaml
 
 from emulator.chart.errors import ChartError
 from emulator.chart.functions import Value
+from emulator.contracts import Json
 
-Json = dict[str, Any]
 # libyaml's where the wheel has it: every installation reads the chart anew.
 LOADER = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 
 
 def given(files: Iterable[Path], settings: Iterable[str]) -> Json:
-    """Return the values of YAML files, each laid over the one before, and of KEY=VALUE over them.
+    """Merge YAML files in order, then KEY=VALUE settings; nulls stay, to remove defaults later.
 
     Args:
         settings: such as `worker.replicas=2`; the value is YAML, so `a.b=[1, 2]` is a list.
@@ -29,9 +29,9 @@ def given(files: Iterable[Path], settings: Iterable[str]) -> Json:
     """
     values: Json = {}
     for file in files:
-        values = laid_over(values, mapping(file))
+        values = merge_values(values, mapping(file), keep_none=True)
     for text in settings:
-        values = laid_over(values, _setting(text))
+        values = merge_values(values, _setting(text), keep_none=True)
     return values
 
 
@@ -50,33 +50,29 @@ def mapping(path: Path) -> Json:
     return content
 
 
-def laid_over(base: Json, over: Mapping[str, Value]) -> Json:
-    """Return a map with another laid over it, map by map; None takes a key away."""
+def merge_values(base: Json, over: Mapping[str, Value], *, keep_none: bool = False) -> Json:
+    """Deep-merge `over` into a copy of `base`; None removes a key unless `keep_none`."""
     result = dict(base)
     for key, value in over.items():
-        if value is None:
+        if value is None and not keep_none:
             result.pop(key, None)
         elif isinstance(value, Mapping) and isinstance(result.get(key), dict):
-            result[key] = laid_over(result[key], value)
+            result[key] = merge_values(result[key], value, keep_none=keep_none)
         else:
             result[key] = value
     return result
 
 
 def check(chart: Path, values: Mapping[str, Value]) -> None:
-    """Hold values against the chart's values.schema.json, if it has one, as Helm does.
-
-    Raises:
-        ChartError: the first place that does not fit, and why.
-    """
+    """Validate values against values.schema.json, if there is one. Raises ChartError."""
     path = chart / "values.schema.json"
     if not path.exists():
         return
     schema = json.loads(path.read_text("utf-8"))
-    fault = jsonschema.exceptions.best_match(jsonschema.Draft7Validator(schema).iter_errors(values))
-    if fault is not None:
-        place = ".".join(map(str, fault.absolute_path)) or "the values"
-        raise ChartError(f"{place} does not fit {path.name}: {fault.message}")
+    error = jsonschema.exceptions.best_match(jsonschema.Draft7Validator(schema).iter_errors(values))
+    if error is not None:
+        place = ".".join(map(str, error.absolute_path)) or "the values"
+        raise ChartError(f"{place} does not fit {path.name}: {error.message}")
 
 
 def _setting(text: str) -> Json:

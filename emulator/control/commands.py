@@ -1,7 +1,7 @@
 """Faults as text: `api.refuse code=503 verb=update times=3`, `node.flicker node=node-1`.
 
-A command is a name and parameters. What it can take is read off the fault or the function behind
-it, so this list and the Python API cannot drift apart.
+Parameters and help come from the dataclass or function behind each command, so the commands cannot
+drift from the Python API.
 """
 
 from __future__ import annotations
@@ -9,13 +9,14 @@ from __future__ import annotations
 import inspect
 import shlex
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import MISSING, dataclass, fields
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from emulator.cluster import Cluster
 from emulator.control import actions
-from emulator.control.values import CommandError, convert
 from emulator.disk import EmulatedDisk
 from emulator.faults.cluster_faults import ClusterFaults
 from emulator.faults.effects import Conflict, Delay, Gone, Hangup, Refuse, Silence
@@ -57,12 +58,13 @@ _HUB_FAULTS: Mapping[str, Callable[..., Any]] = {
     "hub.masked-digests": actions.masked_digests,
 }
 _PLACES = {"at": "str", "path": "str", "method": "str", "times": "int", "skip": "int"}
+_ALIASES = {"service.mend": "service.restore", "relay.mend": "relay.restore"}
 _SETTABLE = ("int", "float", "str", "bool", "bytes")
 
 
 @dataclass(frozen=True, slots=True)
 class _Command:
-    """One command: its parameters (name to type), and what does it."""
+    """One command: its parameters (name to type), help text and implementation."""
 
     parameters: Mapping[str, str]
     required: frozenset[str]
@@ -71,7 +73,7 @@ class _Command:
 
 
 def run(cluster: Cluster, text: str) -> str:
-    """Do what one command says; return a line about it.
+    """Run one command and return its output line.
 
     Raises:
         CommandError: there is no such command, or a parameter does not fit.
@@ -83,7 +85,7 @@ def run(cluster: Cluster, text: str) -> str:
     if not words:
         raise CommandError("an empty command: see the list")
     name, given = words[0], _pairs(words[1:])
-    command = _COMMANDS.get(name)
+    command = _COMMANDS.get(_ALIASES.get(name, name))
     if command is None:
         raise CommandError(f"there is no command {name!r}: see the list")
     for key in given.keys() - command.parameters.keys():
@@ -126,7 +128,7 @@ def _summary(documented: object) -> str:
 
 
 def _parameters(kind: Any) -> tuple[dict[str, str], frozenset[str]]:
-    """Return what of a fault can be said as text, and what has to be."""
+    """Return the fields of a fault that text can set, and the required ones."""
     if not hasattr(kind, "__dataclass_fields__"):
         return {}, frozenset()
     settable = {
@@ -192,8 +194,8 @@ def _on_hubs(method: str, text: str) -> _Command:
 
 
 _on_faults = partial(_call, on=lambda cluster: cluster.faults)
-_on_node = partial(_call, on=actions.at, of="node")
-_on_disk = partial(_call, on=lambda cluster, node: actions.at(cluster, node).disk, of="node")
+_on_node = partial(_call, on=actions.find_node, of="node")
+_on_disk = partial(_call, on=lambda cluster, node: actions.find_node(cluster, node).disk, of="node")
 _on_relay = partial(_call, on=Cluster.relay, of="name")
 
 _COMMANDS: Mapping[str, _Command] = {
@@ -208,7 +210,7 @@ _COMMANDS: Mapping[str, _Command] = {
     "token.rotate": _on_faults(ClusterFaults.rotate_token),
     "service.route": _call(actions.route_service),
     "service.cut": _on_faults(ClusterFaults.cut_service),
-    "service.mend": _on_faults(ClusterFaults.mend_service),
+    "service.restore": _on_faults(ClusterFaults.restore_service),
     "node.add": _call(Cluster.add_node),
     "node.stop-kubelet": _on_node(Node.stop_kubelet),
     "node.start-kubelet": _on_node(Node.start_kubelet),
@@ -227,9 +229,47 @@ _COMMANDS: Mapping[str, _Command] = {
     "relay.open": _call(actions.open_relay),
     "relay.cut": _on_relay(Relay.cut),
     "relay.hold": _on_relay(Relay.hold),
-    "relay.mend": _on_relay(Relay.mend),
+    "relay.restore": _on_relay(Relay.restore),
     "clock.advance": _call(actions.advance),
     "show": _call(actions.show),
     "release": _call(actions.release),
     "clear": _call(actions.clear),
 }
+
+
+_BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
+
+
+class CommandError(Exception):
+    """An invalid or failed command; the message says how to correct it."""
+
+
+def convert(what: str, text: str, type_: str) -> int | float | str | bool | bytes | Path:
+    """Return a parameter's value as the first of its types that the text fits.
+
+    Args:
+        what: names the parameter in the message.
+        type_: as annotations write it, such as `int | str | None`.
+
+    Raises:
+        CommandError: the text fits none.
+    """
+    kinds = type_.split(" | ")
+    for kind in kinds:
+        if kind == "bool" and text.lower() in _BOOLEANS:
+            return _BOOLEANS[text.lower()]
+        if kind in {"int", "float"}:
+            with suppress(ValueError):
+                return int(text) if kind == "int" else float(text)
+        if kind == "str":
+            return text
+        if kind == "bytes":
+            return text.encode()
+        if kind == "Path":
+            return Path(text)
+    wanted = {
+        "int": "a whole number",
+        "float": "a number of seconds or percent",
+        "bool": "true or false",
+    }
+    raise CommandError(f"{what}={text}: it takes {wanted.get(kinds[0], kinds[0])}")

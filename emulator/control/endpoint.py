@@ -1,7 +1,7 @@
-"""The control endpoint: an HTTP server on loopback that takes commands from whoever has its token.
+"""The control endpoint: an HTTP server on loopback, protected by a bearer token.
 
 GET  /        the commands
-GET  /faults  the rules for API requests, and how often each has struck
+GET  /faults  the rules for API requests, and their hits
 POST /do      one command a line; the first that cannot be done ends it
 """
 
@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import Self
 
 from emulator.cluster import Cluster
-from emulator.control.commands import run, usage
-from emulator.control.values import CommandError
+from emulator.control.commands import CommandError, run, usage
 from emulator.http_server import Request, Response, Server
 
 _TEXT = ("Content-Type", "text/plain; charset=utf-8")
@@ -31,16 +30,13 @@ class Endpoint:
 
     @property
     def url(self) -> str:
-        """Return where it listens."""
         return self._server.url
 
     def start(self) -> Self:
-        """Listen."""
         self._server.start()
         return self
 
     def stop(self) -> None:
-        """Listen no more."""
         self._server.stop(drain_seconds=1.0)
 
     def write(self, path: Path) -> None:

@@ -1,14 +1,12 @@
-"""The controller of CustomResourceDefinitions: names, establishment, and the end of a whole
-resource.
+"""The CRD controller: accepts names, establishes a CRD, and finalizes it.
 
-Establishing is not left to the background thread: it happens right after the write that asks for
-it, so that whoever creates a definition can use it at once.
+A CRD is established synchronously, so that its creator can use it at once.
 """
 
 from __future__ import annotations
 
-from emulator.contracts import Caller, DeleteOptions, Json, ListOptions, Target
-from emulator.controllers.worklist import Worklist
+from emulator.contracts import Caller, DeleteOptions, Json, ListOptions, Target, new_condition
+from emulator.controllers.loop import WorkQueue
 from emulator.deletion import Deletion
 from emulator.kinds.custom import Custom
 from emulator.kinds.definitions import CLEANUP, terminate
@@ -27,12 +25,12 @@ _IN_PROGRESS = ("InstanceDeletionInProgress", "CustomResource deletion is in pro
 
 
 class DefinitionController:
-    """Controller of definitions."""
+    """Establishes and finalizes CRDs."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
         self._resource = state.registry.find(*_COLLECTION[:1], "v1", _COLLECTION[1]).resource
-        self.work = Worklist("definitions")
+        self.work = WorkQueue("definitions")
 
     def establish(self, name: str) -> None:
         """Accept or refuse a definition's names, say so in its status, and serve it."""
@@ -61,10 +59,10 @@ class DefinitionController:
 
         self._writes.modify(CONTROLLER, target, change)
         if conflict is None:
-            self._serve(name)
+            self.serve(name)
 
-    def _serve(self, name: str) -> None:
-        """Serve a definition as it stands, unless its end came first."""
+    def serve(self, name: str) -> None:
+        """Serve the stored CRD, if it still exists; a terminating one refuses creates."""
         with self._state.store.lock:
             definition = self._state.store.get(_COLLECTION, "", name)
             if definition is not None:
@@ -121,23 +119,11 @@ class DefinitionController:
             held = known.pop(type_, None)
             same = held is not None and held["status"] == status
             since = held["lastTransitionTime"] if held is not None and same else self._state.now()
-            conditions.append(
-                {
-                    "type": type_,
-                    "status": status,
-                    "lastTransitionTime": since,
-                    "reason": reason,
-                    "message": message,
-                }
-            )
+            conditions.append(new_condition(type_, status, reason, message, since))
         return [*conditions, *known.values()]
 
-    def refuse_new(self, name: str) -> None:
-        """Refuse new instances of a definition that is being deleted, from now on."""
-        self._serve(name)
-
-    def hear(self, change: Change) -> None:
-        """Note definitions that are being deleted, and instances of such that are gone."""
+    def on_change(self, change: Change) -> None:
+        """Enqueue terminating CRDs and the CRDs of deleted objects."""
         if change.collection == _COLLECTION:
             if change.type != "DELETED" and CLEANUP in change.object["metadata"].get(
                 "finalizers", ()
@@ -146,8 +132,8 @@ class DefinitionController:
         elif change.type == "DELETED":
             self.work.add(f"{change.collection[1]}.{change.collection[0]}")
 
-    def look(self, name: str) -> None:
-        """Delete the instances of a definition that goes, and let it go when none is left."""
+    def reconcile(self, name: str) -> None:
+        """Delete the objects of a terminating CRD, then remove its finalizer."""
         definition = self._state.store.get(_COLLECTION, "", name)
         if definition is not None and CLEANUP in definition["metadata"].get("finalizers", ()):
             self._clean(name, definition)

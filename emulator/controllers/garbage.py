@@ -1,19 +1,14 @@
-"""The garbage collector: dependents follow their owners, in the background, in the foreground, or
-not at all.
-
-It keeps a graph of who names whom as owner, by uid, and looks again at every object that a
-change could concern.
-"""
+"""The garbage collector: background, foreground and orphan deletion by owner references."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from emulator.contracts import Caller, DeleteOptions, Json, Target, WriteOptions
-from emulator.controllers.worklist import Worklist
+from emulator.controllers.loop import WorkQueue
 from emulator.deletion import FOREGROUND, ORPHAN, Deletion
-from emulator.kinds.kind import Kind
 from emulator.objects import Change
 from emulator.state import State, collection_of
 from emulator.writes import Writes
@@ -29,7 +24,7 @@ Place = tuple[tuple[str, str], str, str]  # collection, namespace, name
 
 @dataclass(frozen=True, slots=True)
 class _Owners:
-    """An object's owners, sorted: there and staying, gone, or waiting for this object to go."""
+    """An object's owners by state: existing, missing, or in foreground deletion."""
 
     solid: int
     dangling: tuple[str, ...]
@@ -38,16 +33,16 @@ class _Owners:
 
 
 class GarbageCollector:
-    """Controller of owner references."""
+    """Keeps the owner graph by uid and deletes dependents."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
         self._places: dict[str, Place] = {}  # uid -> where it is
         self._dependents: dict[str, set[str]] = {}  # owner's uid -> uids
-        self.work = Worklist("garbage")  # uids
+        self.work = WorkQueue("garbage")  # uids
 
-    def hear(self, change: Change) -> None:
-        """Keep the graph, and note whom the change concerns."""
+    def on_change(self, change: Change) -> None:
+        """Update the graph and enqueue the affected objects."""
         metadata = change.object["metadata"]
         uid: str = metadata["uid"]
         before = change.previous["metadata"].get("ownerReferences", ()) if change.previous else ()
@@ -55,9 +50,9 @@ class GarbageCollector:
             self._dependents.get(reference["uid"], set()).discard(uid)
         if change.type == "DELETED":
             self._places.pop(uid, None)
-            self.work.extend(sorted(self._dependents.get(uid, ())))
+            self.work.add(*sorted(self._dependents.get(uid, ())))
             # An owner that waits for its dependents has one less.
-            self.work.extend(reference["uid"] for reference in before)
+            self.work.add(*(reference["uid"] for reference in before))
             return
         self._places[uid] = (change.collection, metadata.get("namespace", ""), metadata["name"])
         owners = metadata.get("ownerReferences", ())
@@ -66,13 +61,12 @@ class GarbageCollector:
         if owners or metadata.get("deletionTimestamp"):
             self.work.add(uid)
         if metadata.get("deletionTimestamp") and FOREGROUND in metadata.get("finalizers", ()):
-            self.work.extend(sorted(self._dependents.get(uid, ())))
+            self.work.add(*sorted(self._dependents.get(uid, ())))
 
-    def look(self, uid: str) -> None:
-        """Judge one object by its owners, or by its dependents when it is being deleted."""
+    def reconcile(self, uid: str) -> None:
         found = self._object(uid)
         if found is not None:
-            self._judge(*found)
+            self._collect(*found)
 
     def _object(self, uid: str) -> tuple[Target, Json] | None:
         place = self._places.get(uid)
@@ -80,35 +74,34 @@ class GarbageCollector:
             return None
         (group, plural), namespace, name = place
         object_ = self._state.store.get((group, plural), namespace, name)
-        kind = self._kind_of(object_["apiVersion"], object_["kind"]) if object_ else None
-        if object_ is None or kind is None or object_["metadata"]["uid"] != uid:
+        if object_ is None or object_["metadata"]["uid"] != uid:
             return None
-        return Target(kind.resource, namespace, name), object_
+        kind = self._state.registry.find_kind(object_["apiVersion"], object_["kind"])
+        return (Target(kind.resource, namespace, name), object_) if kind else None
 
-    def _kind_of(self, api_version: str, kind: str) -> Kind | None:
-        return self._state.registry.find_kind(api_version, kind)
-
-    def _judge(self, target: Target, object_: Json) -> None:
+    def _collect(self, target: Target, object_: Json) -> None:
         metadata = object_["metadata"]
         if metadata.get("deletionTimestamp"):
             finalizers = metadata.get("finalizers", ())
             if ORPHAN in finalizers:
                 self._orphan(target, metadata)
             elif FOREGROUND in finalizers and not self._blocked(metadata["uid"]):
-                self._drop_finalizer(target, FOREGROUND)
+                self._remove(target, "finalizers", lambda one: one == FOREGROUND)
             return
         references = metadata.get("ownerReferences", [])
         if references:
-            self._follow(target, object_, self._sort(metadata.get("namespace", ""), references))
+            self._follow(
+                target, object_, self._classify_owners(metadata.get("namespace", ""), references)
+            )
 
-    def _sort(self, namespace: str, references: list[Json]) -> _Owners:
+    def _classify_owners(self, namespace: str, references: list[Json]) -> _Owners:
         solid = waiting = 0
         dangling: list[str] = []
         elsewhere: list[Json] = []
         for reference in references:
-            kind = self._kind_of(reference["apiVersion"], reference["kind"])
+            kind = self._state.registry.find_kind(reference["apiVersion"], reference["kind"])
             if kind is None:
-                solid += 1  # of an unknown kind nobody can say that it is gone
+                solid += 1  # an owner of an unknown kind may still exist
                 continue
             place = namespace if kind.resource.namespaced else ""
             owner = self._state.store.get(collection_of(kind.resource), place, reference["name"])
@@ -118,8 +111,8 @@ class GarbageCollector:
                     elsewhere.append(reference)
                 continue
             owner_metadata = owner["metadata"]
-            dying = owner_metadata.get("deletionTimestamp")
-            if dying and FOREGROUND in owner_metadata.get("finalizers", ()):
+            terminating = owner_metadata.get("deletionTimestamp")
+            if terminating and FOREGROUND in owner_metadata.get("finalizers", ()):
                 waiting += 1
             else:
                 solid += 1
@@ -129,13 +122,8 @@ class GarbageCollector:
         if not owners.dangling and not owners.waiting:
             return
         if owners.solid:
-            gone = set(owners.dangling)
-
-            def drop(held: Json) -> None:
-                _keep_owners(held, lambda reference: reference["uid"] not in gone)
-
-            if gone:
-                self._writes.modify(COLLECTOR, target, drop)
+            if owners.dangling:
+                self._remove(target, "ownerReferences", lambda one: one["uid"] in owners.dangling)
             return
         for reference in owners.elsewhere:
             self._report(target, object_, reference)
@@ -152,7 +140,7 @@ class GarbageCollector:
         self._deletion.delete(COLLECTOR, target, options)
 
     def _blocked(self, uid: str) -> bool:
-        """Say whether a dependent that blocks its owner's deletion is still there."""
+        """Return whether a dependent that blocks its owner's deletion is still there."""
         for dependent in self._dependents.get(uid, ()):
             found = self._object(dependent)
             references = found[1]["metadata"].get("ownerReferences", ()) if found else ()
@@ -165,25 +153,20 @@ class GarbageCollector:
         for dependent in sorted(self._dependents.get(uid, ())):
             found = self._object(dependent)
             if found is not None:
+                self._remove(found[0], "ownerReferences", lambda one: one["uid"] == uid)
+        self._remove(target, "finalizers", lambda one: one == ORPHAN)
 
-                def release(held: Json) -> None:
-                    _keep_owners(held, lambda reference: reference["uid"] != uid)
+    def _remove(self, target: Target, field: str, matches: Callable[[Any], bool]) -> None:
+        """Remove the matching items from a list in an object's metadata."""
 
-                self._writes.modify(COLLECTOR, found[0], release)
-        self._drop_finalizer(target, ORPHAN)
+        def change(object_: Json) -> None:
+            if left := [one for one in object_["metadata"].pop(field, ()) if not matches(one)]:
+                object_["metadata"][field] = left
 
-    def _drop_finalizer(self, target: Target, finalizer: str) -> None:
-        def drop(held: Json) -> None:
-            left = [one for one in held["metadata"].get("finalizers", ()) if one != finalizer]
-            if left:
-                held["metadata"]["finalizers"] = left
-            else:
-                held["metadata"].pop("finalizers", None)
-
-        self._writes.modify(COLLECTOR, target, drop)
+        self._writes.modify(COLLECTOR, target, change)
 
     def _report(self, target: Target, object_: Json, reference: Json) -> None:
-        """Write the event that tells why an object goes whose owner can be seen, elsewhere."""
+        """Record the OwnerRefInvalidNamespace event."""
         metadata, now = object_["metadata"], self._state.now()
         events = self._state.registry.find("", "v1", "events").resource
         owner = (
@@ -212,13 +195,3 @@ class GarbageCollector:
             "reportingComponent": "garbage-collector-controller",
         }
         self._writes.create(COLLECTOR, Target(events, target.namespace), body, WriteOptions())
-
-
-def _keep_owners(object_: Json, keep: Callable[[Json], bool]) -> None:
-    left = [
-        reference for reference in object_["metadata"].get("ownerReferences", ()) if keep(reference)
-    ]
-    if left:
-        object_["metadata"]["ownerReferences"] = left
-    else:
-        object_["metadata"].pop("ownerReferences", None)

@@ -1,37 +1,34 @@
-"""One thread that hears every change and lets the controllers act on it, in order.
-
-The controllers are plain objects that note what a change concerns, and look at it later. All of
-them run on this thread, so they need no locks and what they do happens in one order.
-"""
+"""Runs all controllers on one thread, so that they need no locks and act in a fixed order."""
 
 from __future__ import annotations
 
+import logging
 import threading
-from collections import deque
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from emulator.clock import wait_until
-from emulator.controllers.worklist import Worklist
+from emulator.errors import ApiError
 from emulator.objects import Change
 from emulator.state import State
 
 RETRY_SECONDS = 5.0
-_PATIENCE = 1024  # changes that may wait unheard until one comes that a controller acts on
+_MAX_PENDING = 1024  # irrelevant changes that may queue up before the thread is woken
 
 
 class Controller(Protocol):
     """Reacts to changes."""
 
     @property
-    def work(self) -> Worklist:
-        """Return what is to be looked at."""
+    def work(self) -> WorkQueue:
+        """Return the controller's work queue."""
 
-    def hear(self, change: Change) -> None:
-        """Note a change; called in order, for every change there is."""
+    def on_change(self, change: Change) -> None:
+        """Enqueue the keys that a change affects; called for every change, in order."""
 
-    def look(self, key: str) -> None:
-        """Do what one key of the work calls for. Raises ApiError, which puts it off."""
+    def reconcile(self, key: str) -> None:
+        """Reconcile one key. An ApiError schedules a retry."""
 
 
 class Loop:
@@ -46,10 +43,9 @@ class Loop:
         self._busy = False
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="emulator-controllers", daemon=True)
-        state.store.taps.append(self._tap)
+        state.store.observers.append(self._enqueue)
 
     def start(self) -> None:
-        """Begin to act."""
         self._thread.start()
 
     def close(self) -> None:
@@ -61,21 +57,21 @@ class Loop:
             self._thread.join()
 
     def idle(self) -> bool:
-        """Say whether every change that calls for something has been acted on."""
+        """Return whether all relevant changes have been reconciled."""
         with self._wake:
             return not self._due and not self._busy
 
     def settle(self) -> None:
-        """Wait until every change so far, and what came of it, has been acted on."""
+        """Wait until all changes, including the controllers' own, have been reconciled."""
         with self._wake:
             wait_until(
                 self._state.clock, self._wake, lambda: self._closed or not (self._due or self._busy)
             )
 
-    def _tap(self, change: Change) -> None:
+    def _enqueue(self, change: Change) -> None:
         with self._wake:
             self._changes.append(change)
-            if not self._due and (_matters(change) or len(self._changes) > _PATIENCE):
+            if not self._due and (_is_relevant(change) or len(self._changes) > _MAX_PENDING):
                 self._due = True
                 self._wake.notify_all()
 
@@ -90,25 +86,67 @@ class Loop:
                 self._due, self._busy = False, True
             for controller in self._controllers:
                 for change in batch:
-                    controller.hear(change)
+                    controller.on_change(change)
             for controller in self._controllers:
-                controller.work.drain(controller.look)
+                controller.work.drain(controller.reconcile)
             with self._wake:
                 self._busy = False
                 self._wake.notify_all()
 
     def _await_work(self) -> None:
-        """Wait for a change that matters, or until what was refused may be tried again."""
-        refused = [one.work for one in self._controllers if one.work.refused]
-        seconds = RETRY_SECONDS if refused else None
+        """Wait for a relevant change, or until failed keys are due for a retry."""
+        failed = [one.work for one in self._controllers if one.work.failed]
+        seconds = RETRY_SECONDS if failed else None
         wait_until(self._state.clock, self._wake, lambda: self._due or self._closed, seconds)
-        for work in refused:
-            work.revive()
+        for work in failed:
+            work.retry_failed()
 
 
-def _matters(change: Change) -> bool:
-    """Say whether a change can call for something: an end, or an owner."""
+def _is_relevant(change: Change) -> bool:
+    """Return whether a change involves a deletion or an owner reference."""
     metadata = change.object["metadata"]
     return (
         change.type == "DELETED" or "deletionTimestamp" in metadata or "ownerReferences" in metadata
     )
+
+
+_LOG = logging.getLogger(__name__)
+_RACES = 5  # lost in a row before a key has to wait
+
+
+class WorkQueue:
+    """An ordered set of keys; used on the controllers' thread alone."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._keys: dict[str, None] = {}
+        self._failed: dict[str, None] = {}
+
+    def add(self, *keys: str) -> None:
+        self._keys.update(dict.fromkeys(keys))
+
+    def drain(self, reconcile: Callable[[str], None]) -> None:
+        """Reconcile until the queue is empty; keep failed keys for a retry."""
+        races: Counter[str] = Counter()
+        while self._keys:
+            key = next(iter(self._keys))
+            del self._keys[key]
+            try:
+                reconcile(key)
+            except ApiError as error:
+                races[key] += 1
+                if error.code in (404, 409) and races[key] < _RACES:
+                    self._keys[key] = None  # lost a race: retry at once
+                    continue
+                _LOG.info("controller=%s key=%s refused=%s", self._name, key, error.message)
+                self._failed[key] = None
+
+    @property
+    def failed(self) -> bool:
+        """Return whether a key has failed, for example on an unreachable webhook."""
+        return bool(self._failed)
+
+    def retry_failed(self) -> None:
+        """Enqueue the failed keys again."""
+        self._keys.update(self._failed)
+        self._failed.clear()

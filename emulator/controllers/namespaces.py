@@ -1,14 +1,20 @@
-"""The namespace controller: what every namespace starts with, and how one is emptied before it
-goes.
-"""
+"""The namespace controller."""
 
 from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
 
-from emulator.contracts import Caller, DeleteOptions, Json, ListOptions, Target, WriteOptions
-from emulator.controllers.worklist import Worklist
+from emulator.contracts import (
+    Caller,
+    DeleteOptions,
+    Json,
+    ListOptions,
+    Target,
+    WriteOptions,
+    new_condition,
+)
+from emulator.controllers.loop import WorkQueue
 from emulator.deletion import Deletion
 from emulator.errors import ApiError
 from emulator.objects import Change
@@ -22,14 +28,12 @@ CONTROLLER = Caller(
 )
 _ROOT_CA_TEXT = (
     "Contains a CA bundle that can be used to verify the kube-apiserver when using internal "
-    "endpoints such as the "
-    "internal service IP or kubernetes.default.svc. No other usage is guaranteed across "
-    "distributions of Kubernetes "
-    "clusters."
+    "endpoints such as the internal service IP or kubernetes.default.svc. No other usage is "
+    "guaranteed across distributions of Kubernetes clusters."
 )
 
 
-_CALM = {
+_HEALTHY = {
     "NamespaceDeletionDiscoveryFailure": (
         "ResourcesDiscovered",
         "All resources successfully discovered",
@@ -52,14 +56,14 @@ _CALM = {
 
 
 class NamespaceController:
-    """Controller of namespaces."""
+    """Populates new namespaces and empties terminating ones."""
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
-        self.work = Worklist("namespaces")
+        self.work = WorkQueue("namespaces")
         self._resource = state.registry.find("", "v1", "namespaces").resource
 
-    def furnish(self, name: str, root_ca: str) -> None:
+    def populate(self, name: str, root_ca: str) -> None:
         """Give a new namespace its default ServiceAccount and the server's CA."""
         accounts = self._state.registry.find("", "v1", "serviceaccounts").resource
         body: Json = {"metadata": {"name": "default"}}
@@ -71,8 +75,8 @@ class NamespaceController:
             body = {"metadata": metadata, "data": {"ca.crt": root_ca}}
             self._writes.create(CONTROLLER, Target(maps, name), body, WriteOptions())
 
-    def hear(self, change: Change) -> None:
-        """Note namespaces that terminate, and what leaves them."""
+    def on_change(self, change: Change) -> None:
+        """Enqueue a terminating namespace when it or its content changes."""
         if change.collection == ("", "namespaces"):
             if change.type != "DELETED" and change.object["metadata"].get("deletionTimestamp"):
                 self.work.add(change.object["metadata"]["name"])
@@ -81,7 +85,7 @@ class NamespaceController:
             if holder is not None and holder["metadata"].get("deletionTimestamp"):
                 self.work.add(change.namespace)
 
-    def look(self, name: str) -> None:
+    def reconcile(self, name: str) -> None:
         """Empty a namespace that terminates, as far as finalizers allow."""
         if self._state.store.get(("", "namespaces"), "", name) is None:
             return
@@ -104,9 +108,9 @@ class NamespaceController:
             self._writes.modify(CONTROLLER, status, lambda held: _report(held, conditions))
 
     def _conditions(self, name: str) -> list[Json]:
-        """Return what the status says of a namespace that is being emptied."""
+        """Return the conditions of a terminating namespace."""
         left, held = self._left(name)
-        troubles = {
+        problems = {
             "NamespaceContentRemaining": (
                 "SomeResourcesRemain",
                 f"Some resources are remaining: {left}" if left else "",
@@ -117,21 +121,14 @@ class NamespaceController:
             ),
         }
         conditions = []
-        for type_, (calm_reason, calm) in _CALM.items():
-            reason, trouble = troubles.get(type_, ("", ""))
-            conditions.append(
-                {
-                    "type": type_,
-                    "status": "True" if trouble else "False",
-                    "lastTransitionTime": self._state.now(),
-                    "reason": reason if trouble else calm_reason,
-                    "message": trouble or calm,
-                }
-            )
+        for type_, (healthy_reason, healthy) in _HEALTHY.items():
+            reason, problem = problems.get(type_, ("", ""))
+            state = ("True", reason, problem) if problem else ("False", healthy_reason, healthy)
+            conditions.append(new_condition(type_, *state, self._state.now()))
         return conditions
 
     def _left(self, name: str) -> tuple[str, str]:
-        """Return what is left in a namespace, and which finalizers hold it, in words."""
+        """Describe the remaining resources and finalizers of a namespace."""
         remaining: dict[str, int] = {}
         finalizers: Counter[str] = Counter()
         # Events of both groups are one collection, and count once.
@@ -148,7 +145,7 @@ class NamespaceController:
 
 
 def _report(namespace: Json, conditions: list[Json]) -> None:
-    """Set the conditions; those that say what they said before keep their time."""
+    """Set the conditions; unchanged ones keep their lastTransitionTime."""
     before = {one["type"]: one for one in namespace["status"].get("conditions", ())}
     for condition in conditions:
         known = before.get(condition["type"])

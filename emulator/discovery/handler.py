@@ -1,16 +1,10 @@
-"""What is served, and by whom: discovery, version, health, OpenAPI and the token issuer's public
-side.
-
-`Discovery.handle` answers the paths outside the resources; `api_server` asks it after
-authentication and authorization of the path.
-"""
+"""Serves the non-resource paths: discovery, version, health, OpenAPI and OIDC."""
 
 from __future__ import annotations
 
 import hashlib
 import threading
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from email.utils import formatdate
 from urllib.parse import parse_qs
 
@@ -29,7 +23,7 @@ from emulator.openapi.documents import Documents
 
 _AGGREGATED = "application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList"
 _OPENAPI_V2_PROTOBUF = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
-# What older clients ask for, and kubectl: no media type may have an `@`, so none is answered.
+# kubectl and older clients send the form with `@`, which is not a valid Content-Type.
 _OPENAPI_V2_PROTOBUF_ASKED = {
     _OPENAPI_V2_PROTOBUF,
     "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
@@ -38,41 +32,32 @@ _TEXT = "text/plain; charset=utf-8"
 _HEALTH_CHECKS = ("ping", "log", "etcd")
 
 
-@dataclass(frozen=True, slots=True)
-class ServerInfo:
-    """How the server presents itself: the version it plays, and host:port where it is reached."""
-
-    kubernetes: str = "1.30"
-    address: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class _Media:
-    """What an Accept header asks for, in its order."""
-
-    types: list[str] = field(default_factory=list)
-
-    @classmethod
-    def of(cls, request: Request) -> _Media:
-        header = request.headers.get("Accept") or "*/*"
-        return cls([part.strip().replace(" ", "") for part in header.split(",")])
+def _accepted(request: Request) -> list[str]:
+    """Return the media types of the Accept header, in order."""
+    return (request.headers.get("Accept") or "*/*").replace(" ", "").split(",")
 
 
 class Discovery:
-    """Answers everything about the server itself. Thread-safe."""
+    """The handler of the non-resource paths. Thread-safe."""
 
     def __init__(
-        self, api: Api, info: ServerInfo, keys: Signer, aggregation: Aggregation | None = None
+        self,
+        api: Api,
+        kubernetes: str,
+        address: str,
+        keys: Signer,
+        aggregation: Aggregation | None = None,
     ) -> None:
-        """`aggregation` says what other servers serve, and how they describe it."""
-        self._api, self._info, self._keys, self._aggregation = api, info, keys, aggregation
-        self._documents = Documents(api, full_version(info.kubernetes))
+        """`address` is the server's host:port; `aggregation` adds the extension servers."""
+        self._api, self._keys, self._aggregation = api, keys, aggregation
+        self._kubernetes, self._address = kubernetes, address
+        self._documents = Documents(api, full_version(kubernetes))
         self._lock = threading.Lock()
         self._index = b""
         self._changed = 0
 
     def handle(self, request: Request) -> Response | None:
-        """Return the answer to a GET of a path that is about the server; None for any other."""
+        """Return the response, None for an unknown path."""
         if request.method not in {"GET", "HEAD"}:
             return None
         head, *rest = request.path.strip("/").split("/")
@@ -102,7 +87,7 @@ class Discovery:
     def _version(self, rest: Sequence[str], request: Request) -> Response | None:
         if rest:
             return None
-        minor = Features.of(self._info.kubernetes).minor
+        minor = Features.of(self._kubernetes).minor
         version: Json = {"major": "1", "minor": str(minor)}
         if minor >= 33:
             version |= {
@@ -112,7 +97,7 @@ class Discovery:
                 "minCompatibilityMinor": str(minor - 1),
             }
         version |= {
-            "gitVersion": full_version(self._info.kubernetes),
+            "gitVersion": full_version(self._kubernetes),
             "gitCommit": "0" * 40,
             "gitTreeState": "clean",
             "buildDate": "1970-01-01T00:00:00Z",
@@ -139,7 +124,7 @@ class Discovery:
         return _json(
             {
                 "issuer": self._keys.issuer,
-                "jwks_uri": f"https://{self._info.address}/openid/v1/jwks",
+                "jwks_uri": f"https://{self._address}/openid/v1/jwks",
                 "response_types_supported": ["id_token"],
                 "subject_types_supported": ["public"],
                 "id_token_signing_alg_values_supported": ["RS256"],
@@ -150,13 +135,13 @@ class Discovery:
         if rest != ["v1", "jwks"]:
             return None
         media_type = "application/jwk-set+json"
-        if not {media_type, "*/*", "application/*"} & set(_Media.of(request).types):
+        if not {media_type, "*/*", "application/*"} & set(_accepted(request)):
             raise _not_acceptable(media_type)
         return _json(self._keys.key_set(), media_type)
 
     def _openapi(self, rest: Sequence[str], request: Request) -> Response | None:
         if rest == ["v2"]:
-            if not _OPENAPI_V2_PROTOBUF_ASKED.isdisjoint(_Media.of(request).types):
+            if not _OPENAPI_V2_PROTOBUF_ASKED.isdisjoint(_accepted(request)):
                 return _cacheable(self._documents.swagger_protobuf(), _OPENAPI_V2_PROTOBUF, request)
             swagger = self._documents.swagger()
             if self._aggregation is not None:
@@ -178,7 +163,7 @@ class Discovery:
         return _cacheable(document.content, "application/json", request, document.hash)
 
     def _dated(self, content: bytes, request: Request) -> Response:
-        """Return content under the time of its last change, or 304 when the client has it."""
+        """Return content with Last-Modified, or 304."""
         with self._lock:
             if content != self._index:
                 # Two changes within a second are a second apart, so that no client misses one.
@@ -196,7 +181,7 @@ class Discovery:
             aggregated = _aggregated(request, [Group("", [Version("v1", core)])])
             if aggregated is not None:
                 return aggregated
-            address = {"clientCIDR": "0.0.0.0/0", "serverAddress": self._info.address}
+            address = {"clientCIDR": "0.0.0.0/0", "serverAddress": self._address}
             return _json(
                 {"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": [address]}
             )
@@ -244,7 +229,7 @@ def _json(content: Json, media_type: str = "application/json") -> Response:
 
 
 def _cacheable(content: bytes, media_type: str, request: Request, etag: str = "") -> Response:
-    """Return content under an ETag, or 304 when the client has it already."""
+    """Return content with an ETag, or 304."""
     tag = f'"{etag or hashlib.sha512(content).hexdigest().upper()}"'
     headers = [("Cache-Control", "public"), ("Etag", tag), ("Vary", "Accept")]
     if request.headers.get("If-None-Match") == tag:
@@ -259,7 +244,7 @@ def _not_acceptable(media_type: str) -> ApiError:
 
 def _aggregated(request: Request, groups: Sequence[Group]) -> Response | None:
     """Return aggregated discovery when the client asks for it before anything else."""
-    for asked in _Media.of(request).types:
+    for asked in _accepted(request):
         for version in ("v2", "v2beta1"):
             media_type = _AGGREGATED.format(version=version)
             if asked == media_type:

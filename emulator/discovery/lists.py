@@ -55,7 +55,7 @@ _CUSTOM_VERBS = (
     "watch",
 )
 _STORED_AS = {
-    # What a kind was first stored as, where that is not what it is served as.
+    # The storage version of kinds where it differs from the served one.
     ("events.k8s.io", "Event"): "/v1/Event",
     ("apiextensions.k8s.io", "CustomResourceDefinition"): (
         "apiextensions.k8s.io/v1beta1/CustomResourceDefinition"
@@ -64,7 +64,7 @@ _STORED_AS = {
 
 
 def version_rank(version: str) -> tuple[int, int, int, str]:
-    """Return what versions are ordered by: stable before beta before alpha, newer before older.
+    """Return a version's sort key: stable before beta before alpha, newer before older.
 
     A version that is not of the form v1, v1beta1 comes after all that are, by name.
     """
@@ -73,10 +73,6 @@ def version_rank(version: str) -> tuple[int, int, int, str]:
         return (3, 0, 0, version)
     major, stage, minor = found.groups()
     return ({"": 0, "beta": 1, "alpha": 2}[stage or ""], -int(major), -int(minor or 0), "")
-
-
-def _ordered(resources: Sequence[Resource]) -> list[Resource]:
-    return sorted(resources, key=lambda resource: resource.plural)
 
 
 def _subresources(resource: Resource) -> list[tuple[str, tuple[str, str, str], tuple[str, ...]]]:
@@ -99,7 +95,7 @@ def _subresources(resource: Resource) -> list[tuple[str, tuple[str, str, str], t
 
 def resource_list(resources: Sequence[Resource]) -> list[Json]:
     listed: list[Json] = []
-    for resource in _ordered(resources):
+    for resource in sorted(resources, key=lambda one: one.plural):
         entry: Json = {
             "name": resource.plural,
             "singularName": resource.singular or resource.kind.lower(),

@@ -1,4 +1,4 @@
-"""The network between two programs, as a TCP relay that can be cut, held up, and mended.
+"""A TCP relay that can be cut, paused and restored.
 
     with Relay(("127.0.0.1", peer.port)) as relay:
         ...                      # give relay.address to the client in the peer's place
@@ -22,9 +22,9 @@ _RESET = struct.pack("ii", 1, 0)
 
 
 class Relay:
-    """Passes connections on to one address, from `start` to `stop`. Thread-safe.
+    """Forwards connections to one address. Thread-safe.
 
-    `connections` counts those that came, `passed_bytes` what went to clients.
+    `connections` counts accepted connections, `passed_bytes` the bytes sent to clients.
     """
 
     def __init__(self, target: tuple[str, int], *, host: str = "127.0.0.1", port: int = 0) -> None:
@@ -39,12 +39,11 @@ class Relay:
         self._allowance: int | None = None
         self._stopped = True
         self._listener: socket.socket | None = None
-        self._lines: dict[_RelayedConnection, threading.Thread] = {}
+        self._threads: dict[_RelayedConnection, threading.Thread] = {}
         self._acceptor: threading.Thread | None = None
 
     @property
     def address(self) -> tuple[str, int]:
-        """Return where clients connect to."""
         return self._host, self._port
 
     def start(self) -> Self:
@@ -58,7 +57,7 @@ class Relay:
         return self
 
     def stop(self) -> None:
-        """Break every connection and listen no more."""
+        """Reset all connections and stop listening."""
         with self._changed:
             self._stopped = True
             self._changed.notify_all()
@@ -68,7 +67,7 @@ class Relay:
             self._listener.close()
         if self._acceptor is not None:
             self._acceptor.join()
-        self._break_lines()
+        self._reset_all()
 
     def cut(self, after_bytes: int = 0) -> None:
         """Reset every connection, and every new one, after so many more bytes to clients."""
@@ -76,19 +75,21 @@ class Relay:
             self._allowance = after_bytes or None
             self._down = not after_bytes
         if not after_bytes:
-            self._break_lines()
+            self._reset_all()
 
     def hold(self) -> None:
-        """Let nothing through, while connections stay open: packets are lost."""
+        """Forward nothing while connections stay open, as if packets were lost."""
         with self._changed:
             self._held = True
 
-    def mend(self) -> None:
-        """Let everything through again; what was held up goes on."""
+    def restore(self) -> None:
+        """Undo a cut or a hold."""
         with self._changed:
             self._down = self._held = False
             self._allowance = None
             self._changed.notify_all()
+
+    mend = restore  # its name in the first release
 
     def __enter__(self) -> Self:
         return self.start()
@@ -108,35 +109,35 @@ class Relay:
             if refused:
                 _reset(client)
                 continue
-            line = _RelayedConnection(client)
-            thread = threading.Thread(target=self._carry, args=(line,), name="relay-line")
+            connection = _RelayedConnection(client)
+            thread = threading.Thread(target=self._forward, args=(connection,), name="relay-line")
             with self._changed:
-                self._lines[line] = thread
+                self._threads[connection] = thread
             thread.start()
 
-    def _carry(self, line: _RelayedConnection) -> None:
+    def _forward(self, connection: _RelayedConnection) -> None:
         try:
-            line.connect(self.target)
-            while (piece := line.receive()) is not None:
-                if not self._may_pass(line, piece):
-                    line.broken = True
+            connection.connect(self.target)
+            while (piece := connection.receive()) is not None:
+                if not self._may_pass(connection, piece):
+                    connection.broken = True
                     return
-                line.send(piece)
+                connection.send(piece)
         except OSError:
-            line.broken = True  # either side has gone
+            connection.broken = True  # either side has gone
         finally:
-            line.close()
+            connection.close()
             with self._changed:
-                self._lines.pop(line, None)
+                self._threads.pop(connection, None)
 
-    def _may_pass(self, line: _RelayedConnection, piece: tuple[socket.socket, bytes]) -> bool:
-        """Wait while the network is held up; say whether the piece passes whole."""
+    def _may_pass(self, connection: _RelayedConnection, piece: tuple[socket.socket, bytes]) -> bool:
+        """Block while the relay is held; return whether the whole piece may be sent."""
         with self._changed:
-            while self._held and not self._stopped and not line.broken:
+            while self._held and not self._stopped and not connection.broken:
                 self._changed.wait()
-            if self._stopped or self._down or line.broken:
+            if self._stopped or self._down or connection.broken:
                 return False
-            if piece[0] is not line.client:
+            if piece[0] is not connection.client:
                 return True
             size = len(piece[1])
             if self._allowance is not None:
@@ -145,26 +146,26 @@ class Relay:
                 self._down = self._allowance == 0
                 if passing < size:
                     self.passed_bytes += passing
-                    line.send((line.client, piece[1][:passing]))
+                    connection.send((connection.client, piece[1][:passing]))
                     return False
             self.passed_bytes += size
             return True
 
-    def _break_lines(self) -> None:
+    def _reset_all(self) -> None:
         with self._changed:
-            lines = dict(self._lines)
+            connections = dict(self._threads)
             self._changed.notify_all()
-        for line in lines:
-            line.stop()
+        for connection in connections:
+            connection.stop()
         with self._changed:
             self._changed.notify_all()
-        for thread in lines.values():
+        for thread in connections.values():
             if thread is not threading.current_thread():
                 thread.join()
 
 
 class _RelayedConnection:
-    """One connection through the relay: both its ends."""
+    """The two sockets of one relayed connection."""
 
     def __init__(self, client: socket.socket) -> None:
         self.client = client
@@ -173,10 +174,9 @@ class _RelayedConnection:
         self._wake, self._woken = socket.socketpair()
 
     def connect(self, target: tuple[str, int]) -> None:
-        """Connect to the other end. Raises OSError."""
         self._server = socket.create_connection(target, _CONNECT_SECONDS)
         self._server.settimeout(None)
-        for end in (self.client, self._server):  # what came in goes out, without delay
+        for end in (self.client, self._server):
             end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def receive(self) -> tuple[socket.socket, bytes] | None:
@@ -189,14 +189,14 @@ class _RelayedConnection:
         return (server if source is self.client else self.client, data) if data else None
 
     def send(self, piece: tuple[socket.socket, bytes]) -> None:
-        """Send a piece on, as far as the line holds. Raises OSError."""
+        """Send a piece unless the connection is stopped. Raises OSError."""
         end, left = piece[0], memoryview(piece[1])
         while left and self._ready((end, select.POLLOUT)) is not None:
             with suppress(BlockingIOError):
                 left = left[end.send(left, socket.MSG_DONTWAIT) :]
 
     def _ready(self, *wanted: tuple[socket.socket, int]) -> socket.socket | None:
-        """Wait for one of the ends; return it, or None when the line is broken."""
+        """Wait for a socket and return it; None if the connection is stopped."""
         poll = select.poll()
         poll.register(self._woken, select.POLLIN)
         for end, event in wanted:
@@ -214,18 +214,15 @@ class _RelayedConnection:
             self._wake.send(b"x")
 
     def close(self) -> None:
-        """Close both ends, with a reset when the line broke."""
+        """Close both sockets; a broken connection is reset."""
         with ExitStack() as stack:
             for end in (self._wake, self._woken, self._server, self.client):
                 if end is not None:
-                    stack.callback(_reset if self.broken and end is self.client else _end, end)
+                    reset = self.broken and end is self.client
+                    stack.callback(_reset if reset else socket.socket.close, end)
 
 
 def _reset(end: socket.socket) -> None:
     with suppress(OSError):
         end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
-    end.close()
-
-
-def _end(end: socket.socket) -> None:
     end.close()

@@ -1,10 +1,10 @@
-"""Which requests to the API server go wrong, how often, and what becomes of open watches.
+"""Rules that inject faults into API requests, and control of open watches.
 
     rule = cluster.faults.add(Conflict(), verb="update", resource="nodemodelstores/status", times=3)
     ...
     assert rule.hits == 3
 
-The first rule that matches decides. Only requests over HTTP are struck: kubelets, the scheduler and
+The first matching rule wins. Only requests over HTTP are affected: kubelets, the scheduler and
 `cluster.client` talk to the API in this process, and stay reliable.
 """
 
@@ -28,7 +28,7 @@ WRITES = frozenset(("create", "update", "patch", "delete", "deletecollection"))
 
 @dataclass(eq=False)
 class RequestRule(CountedRule):
-    """A fault and the requests it strikes.
+    """A fault and the requests that it applies to.
 
     `verb` is an API verb, `write` for any that writes, or `*`; the others are patterns. A resource
     is a plural, with its subresource after a slash.
@@ -41,8 +41,7 @@ class RequestRule(CountedRule):
     name: str = "*"
     user: str = "*"
 
-    def fits(self, route: Route, who: Callable[[], str]) -> bool:
-        """Say whether the rule is about a request."""
+    def matches(self, route: Route, user_of: Callable[[], str]) -> bool:
         if self.verb not in {"*", route.verb, "write"}:
             return False
         if self.verb == "write" and route.verb not in WRITES:
@@ -52,63 +51,60 @@ class RequestRule(CountedRule):
             fnmatch.fnmatchcase(resource, self.resource)
             and fnmatch.fnmatchcase(route.namespace, self.namespace)
             and fnmatch.fnmatchcase(route.name, self.name)
-            and (self.user == "*" or fnmatch.fnmatchcase(who(), self.user))
+            and (self.user == "*" or fnmatch.fnmatchcase(user_of(), self.user))
         )
 
 
 class RequestFaults(FaultRules[RequestRule]):
     """The rules of one API server, and its open watches. Thread-safe."""
 
-    def __init__(self, clock: Clock, who: Callable[[Request], str]) -> None:
-        """`who` returns the name of the user that sent a request, "" for one that has no right."""
+    def __init__(self, clock: Clock, user_of: Callable[[Request], str]) -> None:
+        """`user_of` returns the name of a request's user, "" if authentication fails."""
         super().__init__(clock)
-        self._who = who
-        self._watches: weakref.WeakSet[_Watched] = weakref.WeakSet()
+        self._user_of = user_of
+        self._watches: weakref.WeakSet[_TrackedWatch] = weakref.WeakSet()
 
     def add(self, effect: Effect, **selection: Any) -> RequestRule:
-        """Let requests go wrong; see `RequestRule` for what selects them. Returns the rule."""
+        """Add and return a rule; `selection` sets the fields of `RequestRule`."""
         return self.append(RequestRule(effect, **selection))
 
     def clear(self) -> None:
-        """Take all rules away, and let go what they hold up; silenced watches end."""
+        """Remove all rules, release blocked requests and end silenced watches."""
         super().clear()
         for watch in self._open("*"):
             if watch.silenced:
                 watch.end()
 
     def drop_watches(self, resource: str = "*", *, reset: bool = False) -> int:
-        """End the open watches on a resource, with reset by breaking their connections."""
+        """End the open watches on a resource, cleanly or with a connection reset."""
         dropped = self._open(resource)
         for watch in dropped:
             watch.end(reset=reset)
         return len(dropped)
 
     def silence_watches(self, resource: str = "*") -> int:
-        """Let the open watches on a resource tell nothing more, though they stay open.
-
-        That is what a client sees of a connection that died without a word.
-        """
+        """Stop the events of the open watches on a resource, like a silently dead connection."""
         silenced = self._open(resource)
         for watch in silenced:
             watch.silenced = True
         return len(silenced)
 
     def respond(self, request: Request, handle: Callable[[Request], Response]) -> Response:
-        """Return the answer to a request: spoiled by the first rule that fits, or as it is."""
+        """Handle a request, applying the first matching rule."""
         if not self._rules:  # the usual case costs nothing
             response = handle(request)
-            return self._kept(response, _route(request)) if response.live else response
+            return self._track(response, _route(request)) if response.live else response
         route = _route(request)
-        rule = self.pick(lambda rule: rule.fits(route, lambda: self._who(request)))
+        rule = self.pick(lambda rule: rule.matches(route, lambda: self._user_of(request)))
         if rule is None:
             response = handle(request)
         else:
             response = rule.effect.strike(route, lambda: handle(request), self.gate)
-        return self._kept(response, route) if response.live else response
+        return self._track(response, route) if response.live else response
 
-    def _kept(self, response: Response, route: Route) -> Response:
-        """Put a watch under control."""
-        watched = _Watched(response.body, route.plural, self.gate)
+    def _track(self, response: Response, route: Route) -> Response:
+        """Track a watch, so that it can be silenced or dropped."""
+        watched = _TrackedWatch(response.body, route.plural, self.gate)
         with self._lock:
             self._watches.add(watched)
         response.body = watched
@@ -118,7 +114,7 @@ class RequestFaults(FaultRules[RequestRule]):
         """Return how many watches are open, by resource."""
         return Counter(watch.resource for watch in self._open("*"))
 
-    def _open(self, resource: str) -> list[_Watched]:
+    def _open(self, resource: str) -> list[_TrackedWatch]:
         with self._lock:
             watches = list(self._watches)
         fitting = [one for one in watches if fnmatch.fnmatchcase(one.resource, resource)]
@@ -129,7 +125,7 @@ def _route(request: Request) -> Route:
     return parse(request.method, request.path, request.query)
 
 
-class _Watched:
+class _TrackedWatch:
     """The body of a watch, which can be silenced and ended from outside."""
 
     def __init__(self, body: Any, resource: str, gate: Gate) -> None:
@@ -149,7 +145,7 @@ class _Watched:
             while self.silenced:
                 line = next(self._body)
         except StopIteration:
-            if self.silenced:  # not even its end is heard of
+            if self.silenced:  # hide the end of the stream, too
                 self._gate.wait(None, lambda: self.closed)
             if self._reset:
                 raise ConnectionResetError from None
@@ -162,7 +158,7 @@ class _Watched:
         self.close()
 
     def close(self) -> None:
-        """End the watch; safe from any thread, and twice."""
+        """End the watch. Thread-safe and idempotent."""
         self.closed = True
         self._body.close()
         self._gate.wake()

@@ -1,23 +1,16 @@
-"""Model hubs that serve any folder as a repository, and misbehave when told to.
-
-`huggingface` and `modelscope` are the hubs; `faults`, `wrong_answers` and `broken_bodies` make
-them go wrong, `request_log` tells what they were asked, `proxy` is a forward proxy to put between.
-"""
+"""Model hubs that serve any folder as a repository, with fault injection and a forward proxy."""
 
 from emulator.hubs.broken_bodies import BrokenChunks, Close, Flip, Hangup, Overrun, Reset, Stall
 from emulator.hubs.content import Bytes, DiskFile, GeneratedFile
 from emulator.hubs.errors import HubError
 from emulator.hubs.faults import FaultRule, Faults
 from emulator.hubs.huggingface import HuggingFaceHub
-from emulator.hubs.huggingface_api import Options
-from emulator.hubs.modelscope import ModelScopeHub
-from emulator.hubs.modelscope_api import ModelScopeQuirks
+from emulator.hubs.modelscope_api import ModelScopeHub, ModelScopeQuirks
 from emulator.hubs.proxy import Proxy
 from emulator.hubs.repository import LfsRule, Repository
 from emulator.hubs.request_log import LoggedRequest, RequestLog
 from emulator.hubs.wrong_answers import (
     EXPIRED_URL,
-    After,
     Delay,
     Gzip,
     HtmlPage,
@@ -34,7 +27,6 @@ from emulator.hubs.wrong_answers import (
 
 __all__ = [
     "EXPIRED_URL",
-    "After",
     "BrokenChunks",
     "Bytes",
     "Close",
@@ -55,7 +47,6 @@ __all__ = [
     "ModelScopeHub",
     "ModelScopeQuirks",
     "NextLink",
-    "Options",
     "Overrun",
     "Proxy",
     "Redirect",
@@ -67,6 +58,10 @@ __all__ = [
     "Stall",
     "Status",
     "Unmeasured",
+    "Virtual",
     "WrongRange",
     "mask_digests",
 ]
+
+
+Virtual = GeneratedFile  # its name in the first release

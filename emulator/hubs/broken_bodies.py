@@ -13,20 +13,18 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from emulator.http_server import Request, Response
-from emulator.hubs.faults import Strike
 from emulator.hubs.gate import Gate
 from emulator.hubs.replies import HubReply
-from emulator.hubs.wrong_answers import AnyAnswer
+from emulator.hubs.wrong_answers import UnconditionalFault
 
 
 @dataclass(frozen=True)
-class Within:
-    """A fault at one byte of a file; it strikes only answers that carry this byte."""
+class FaultAtOffset:
+    """A fault at one byte of a file; it applies only to responses that contain this byte."""
 
     offset: int = 0
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether the answer's body holds the byte."""
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
         holds = reply.start <= self.offset < reply.start + reply.length
         return holds and request.method == "GET" and reply.status in {200, 206}
 
@@ -41,28 +39,25 @@ class Within:
 
 
 @dataclass(frozen=True)
-class _Spoiled(Within, ABC):
-    """An answer as long as it should be, with something else for a body."""
+class _DamagedBody(FaultAtOffset, ABC):
+    """A response with the correct Content-Length and a damaged body."""
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the answer with its length, and what `body` yields as its body."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [*reply.headers, ("Content-Length", str(reply.length))]
         return Response(reply.status, headers, self.body(reply))
 
     @abstractmethod
     def body(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield the spoiled body."""
+        """Yield the damaged body."""
 
 
 @dataclass(frozen=True)
-class Flip(_Spoiled):
+class Flip(_DamagedBody):
     """One byte with some of its bits flipped."""
 
     mask: int = 0xFF
 
     def body(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield everything, one byte of it wrong."""
         yield from self.before(reply)
         rest = self.after(reply)
         piece = next(rest)
@@ -70,26 +65,24 @@ class Flip(_Spoiled):
         yield from rest
 
 
-class Reset(_Spoiled):
+class Reset(_DamagedBody):
     """The connection is reset in front of the byte."""
 
     def body(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield the beginning, then break."""
         yield from self.before(reply)
         raise ConnectionResetError
 
 
-class Close(_Spoiled):
-    """The connection is closed in front of the byte, though the length promised more."""
+class Close(_DamagedBody):
+    """The connection is closed before the byte, short of the Content-Length."""
 
     def body(self, reply: HubReply) -> Iterator[bytes]:
-        """Yield the beginning, then end the connection."""
         yield from self.before(reply)
         raise ConnectionAbortedError
 
 
 @dataclass(frozen=True)
-class Stall(Within):
+class Stall(FaultAtOffset):
     """Nothing more from the byte on, the connection staying open.
 
     Args:
@@ -99,16 +92,14 @@ class Stall(Within):
 
     seconds: float | None = None
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return an answer that stops in its middle."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [*reply.headers, ("Content-Length", str(reply.length))]
-        body = _Stalled(self, reply, strike.gate)
+        body = _Stalled(self, reply, gate)
         return Response(reply.status, headers, body, live=True)
 
 
 class _Stalled:
-    """A body that waits at a gate on its way; closing it from another thread ends the wait."""
+    """A body that blocks at the gate; `close` from another thread unblocks it."""
 
     def __init__(self, stall: Stall, reply: HubReply, gate: Gate) -> None:
         self._gate = gate
@@ -135,14 +126,12 @@ class _Stalled:
 
 
 @dataclass(frozen=True)
-class Overrun(AnyAnswer):
+class Overrun(UnconditionalFault):
     """More bytes than the Content-Length says; they look like the next answer's beginning."""
 
     extra: bytes = b"overrun"
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the answer with bytes behind its end."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
 
         def send(sock: socket.socket) -> None:
             sock.sendall(_head(reply, ("Content-Length", str(reply.length))))
@@ -153,12 +142,10 @@ class Overrun(AnyAnswer):
         return Response(reply.status, body=send)
 
 
-class BrokenChunks(Within):
+class BrokenChunks(FaultAtOffset):
     """A body in chunks, in which garbage takes the place of a chunk's size."""
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the answer in chunks that break off."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
 
         def send(sock: socket.socket) -> None:
             sock.sendall(_head(reply, ("Transfer-Encoding", "chunked")))
@@ -169,15 +156,14 @@ class BrokenChunks(Within):
         return Response(reply.status, body=send)
 
 
-class Hangup(AnyAnswer):
-    """The connection is closed without a word."""
+class Hangup(UnconditionalFault):
+    """The connection is closed without a response."""
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return a takeover that says nothing."""
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         return Response(body=lambda _: None)
 
 
 def _head(reply: HubReply, framing: tuple[str, str]) -> bytes:
-    lines = [f"HTTP/1.1 {reply.status} Spoiled"]
+    lines = [f"HTTP/1.1 {reply.status} OK"]
     lines += [f"{name}: {value}" for name, value in (*reply.headers, framing)]
     return ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1")

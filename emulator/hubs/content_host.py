@@ -1,8 +1,6 @@
-"""The second host: where a hub sends clients for large files.
+"""The hub's CDN, which serves large files by signed URL.
 
-It knows nothing of repositories, tokens or users. Whoever holds a signed URL gets the bytes until
-the signature's time is up, and a credential that a client carries over here is a credential
-leaked: the request log shows it.
+It needs no token. A client that sends one here leaks it, and the request log shows that.
 """
 
 from __future__ import annotations
@@ -21,37 +19,30 @@ from emulator.hubs.replies import HubReply, Subject, content_reply, text_reply
 from emulator.hubs.repository import CommittedFile
 
 _PREFIX = "/lfs/"
+_URL_LIFETIME_SECONDS = 3600.0
+_RANGE_FROM_BYTES = 50_000_000_000  # as on real CDNs, a larger file is only served in ranges
 
 
 class ContentHost:
-    """Serves contents by signed URL.
+    """Serves contents by signed URL."""
 
-    Args:
-        lifetime_seconds: how long a signed URL works, on the clock.
-        range_from_bytes: files larger than this are only given out in ranges; a request for all
-            of one is answered 400, as large content networks do.
-    """
-
-    def __init__(self, clock: Clock, *, lifetime_seconds: float, range_from_bytes: int) -> None:
+    def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._lifetime_seconds = lifetime_seconds
-        self._range_from_bytes = range_from_bytes
         self._key = secrets.token_bytes(32)
         self._lock = threading.Lock()
         self._contents: dict[str, Content] = {}
 
     def offer(self, file: CommittedFile) -> str:
-        """Return the signed path and query, without a host, that a file is fetched from now."""
+        """Return a freshly signed path and query for a file."""
         digest = file.content.sha256
         with self._lock:
             self._contents[digest] = file.content
         path = f"{_PREFIX}{digest}/{quote(file.path)}"
-        expires = int(self._clock.now() + self._lifetime_seconds)
+        expires = int(self._clock.now() + _URL_LIFETIME_SECONDS)
         signature = self._signature(path, expires)
         return f"{path}?Expires={expires}&Signature={signature}&Key-Pair-Id=EMULATOR"
 
     def answer(self, request: Request) -> tuple[HubReply, Subject]:
-        """Answer a request."""
         digest, _, name = request.path.removeprefix(_PREFIX).partition("/")
         subject = Subject(frozenset({"cdn", "bytes"}), unquote(name, errors="replace"))
         return self._reply(request, digest), subject
@@ -59,19 +50,19 @@ class ContentHost:
     def _reply(self, request: Request, digest: str) -> HubReply:
         if request.method not in {"GET", "HEAD"}:
             return _refusal(405, "MethodNotAllowed", "Only GET and HEAD are served here")
-        if objection := self._objection(request):
+        if objection := self._signature_error(request):
             return _refusal(403, *objection)
         with self._lock:
             content = self._contents.get(digest)
         if content is None:
             return _refusal(404, "NoSuchKey", "The specified key does not exist")
         whole = request.method == "GET" and "Range" not in request.headers
-        if whole and content.size_bytes > self._range_from_bytes:
+        if whole and content.size_bytes > _RANGE_FROM_BYTES:
             return _refusal(400, "InvalidRequest", "A file this large is given out in ranges only")
         return content_reply(content, digest, request)
 
-    def _objection(self, request: Request) -> tuple[str, str] | None:
-        """Return code and message of what is wrong with a URL's signature."""
+    def _signature_error(self, request: Request) -> tuple[str, str] | None:
+        """Return the error code and message for an invalid or expired signature."""
         query = parse_qs(request.query)
         expires, signature = query.get("Expires", [""])[0], query.get("Signature", [""])[0]
         if not re.fullmatch(r"[0-9]{1,12}", expires):

@@ -1,12 +1,12 @@
-"""Which requests go wrong, and how often.
+"""Rules that inject faults into hub responses.
 
     hub.faults.add(Status(503), at="resolve", path="*.safetensors", times=2)
     hub.faults.add(Flip(offset=70_000_000), path="model-00001*")
     hub.faults.add(Status(500), at="tree", skip=2, times=1)          # the third page fails
 
-A rule strikes the requests that are about its place and path; the first rule that matches
-decides. A fault with an offset strikes only answers that carry that byte of the file, so it does
-not matter how a client cuts a file into ranges. The ways of going wrong are in `wrong_answers`
+A rule selects requests by endpoint (`at`), path and method, and the first matching rule
+wins. A fault with an offset applies only to responses with that byte of the file, so it does
+not matter how a client cuts a file into ranges. The faults are in `wrong_answers`
 and `broken_bodies`.
 """
 
@@ -21,41 +21,31 @@ from emulator.hubs.gate import CountedRule, FaultRules, Gate
 from emulator.hubs.replies import HubReply, Subject
 
 
-@dataclass(frozen=True, slots=True)
-class Strike:
-    """One request that a fault strikes."""
-
-    request: Request
-    reply: HubReply
-    gate: Gate
-
-
 class Fault(Protocol):
-    """A way of going wrong."""
+    """A fault of one response."""
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether this answer can go wrong this way."""
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
+        """Return whether the fault can apply to this response."""
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return what is sent instead."""
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+        """Return the faulty response."""
 
 
 @dataclass(eq=False)
 class FaultRule(CountedRule):
-    """A fault and the requests it strikes."""
+    """A fault and the requests that it applies to."""
 
     fault: Fault
     at: str
     path: str
     method: str
 
-    def fits(self, request: Request, subject: Subject, reply: HubReply) -> bool:
-        """Say whether the rule is about a request."""
+    def matches(self, request: Request, subject: Subject, reply: HubReply) -> bool:
         return (
             (self.at == "any" or self.at in subject.places)
             and fnmatch.fnmatchcase(subject.path, self.path)
             and fnmatch.fnmatchcase(request.method, self.method)
-            and self.fault.strikes(request, reply)
+            and self.fault.applies_to(request, reply)
         )
 
 
@@ -77,14 +67,14 @@ class Faults(FaultRules[FaultRule]):
         Args:
             at: a place that `replies.Subject` names, or `any`.
             path: a pattern for the file's path within its repository.
-            times: how many requests it strikes; None for all.
+            times: how many requests it applies to; None for all.
             skip: how many matching requests it lets pass first.
         """
         return self.append(FaultRule(fault, at, path, method, times=times, skip=skip))
 
     def respond(self, request: Request, subject: Subject, reply: HubReply) -> Response:
-        """Return a reply as it is sent: spoiled by the first rule that strikes, or as it is."""
-        rule = self.pick(lambda rule: rule.fits(request, subject, reply))
+        """Return the response, applying the first matching rule."""
+        rule = self.pick(lambda rule: rule.matches(request, subject, reply))
         if rule is None:
             return reply.response()
-        return rule.fault.spoil(Strike(request, reply, self.gate))
+        return rule.fault.apply(request, reply, self.gate)

@@ -1,7 +1,4 @@
-"""Faults of whole answers: another status, another page, another range than was asked for.
-
-All of them are honest HTTP, and that makes them dangerous: a client has to look at what it got.
-"""
+"""Faults that are valid HTTP: a wrong status, page, range or length."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ from email.utils import format_datetime
 from typing import Any
 
 from emulator.http_server import Request, Response
-from emulator.hubs.faults import Strike
+from emulator.hubs.gate import Gate
 from emulator.hubs.replies import HubReply
 
 _PAGE = (
@@ -23,16 +20,15 @@ _PAGE = (
 ).ljust(627) + "</html>\n"
 
 
-class AnyAnswer:
-    """A fault that every answer can have."""
+class UnconditionalFault:
+    """A fault that applies to every response."""
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether this answer can go wrong this way: always."""
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
         return True
 
 
 @dataclass(frozen=True)
-class Status(AnyAnswer):
+class Status(UnconditionalFault):
     """A status instead of the answer.
 
     Args:
@@ -45,8 +41,7 @@ class Status(AnyAnswer):
     retry_after: int | str | datetime | None = None
     headers: Sequence[tuple[str, str]] = ()
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the status."""
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [("Content-Type", "text/plain; charset=utf-8"), *self.headers]
         if isinstance(self.retry_after, datetime):
             headers.append(("Retry-After", format_datetime(self.retry_after, usegmt=True)))
@@ -56,64 +51,46 @@ class Status(AnyAnswer):
 
 
 @dataclass(frozen=True)
-class HtmlPage(AnyAnswer):
+class HtmlPage(UnconditionalFault):
     """A proxy's or captive portal's page where something else was expected."""
 
     status: int = 200
     body: str = _PAGE
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the page."""
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         headers = [("Content-Type", "text/html; charset=utf-8")]
         return Response(self.status, headers, self.body.encode())
 
 
 @dataclass(frozen=True)
-class Redirect(AnyAnswer):
-    """A redirect to any place; to itself when none is given, and so in circles."""
+class Redirect(UnconditionalFault):
+    """A redirect; without a location, a redirect loop."""
 
     location: str = ""
     status: int = 302
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the redirect."""
-        return Response(self.status, [("Location", self.location or strike.request.target)])
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+        return Response(self.status, [("Location", self.location or request.target)])
 
 
 @dataclass(frozen=True)
-class Delay(AnyAnswer):
-    """The right answer, later; without seconds: until `release`."""
+class Delay(UnconditionalFault):
+    """The response is delayed; without seconds, until `release`."""
 
     seconds: float | None = None
 
-    def spoil(self, strike: Strike) -> Response:
-        """Wait, then return the answer."""
-        strike.gate.wait(self.seconds)
-        return strike.reply.response()
-
-
-@dataclass(frozen=True)
-class After(AnyAnswer):
-    """The right answer, after something has happened: a branch moved, a token withdrawn."""
-
-    action: Callable[[], object]
-
-    def spoil(self, strike: Strike) -> Response:
-        """Let it happen, then return the answer, which was made before."""
-        self.action()
-        return strike.reply.response()
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
+        gate.wait(self.seconds)
+        return reply.response()
 
 
 class IgnoreRange:
     """200 and the whole file, whatever range was asked for."""
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether the answer is a range."""
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
         return reply.status == 206
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the whole file."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         reply.status, reply.start, reply.length = 200, 0, reply.content.size_bytes
         reply.set_header("Content-Range", "")
         return reply.response()
@@ -121,7 +98,7 @@ class IgnoreRange:
 
 @dataclass(frozen=True)
 class WrongRange(IgnoreRange):
-    """The bytes that were asked for under a Content-Range that tells other numbers.
+    """The requested bytes with a wrong Content-Range.
 
     Args:
         start_by: added to both ends of the range.
@@ -131,82 +108,70 @@ class WrongRange(IgnoreRange):
     start_by: int = 0
     total_by: int = 0
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the answer with other numbers."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         start, total = reply.start + self.start_by, reply.content.size_bytes + self.total_by
         reply.set_header("Content-Range", f"bytes {start}-{start + reply.length - 1}/{total}")
         return reply.response()
 
 
 @dataclass(frozen=True)
-class Resize(AnyAnswer):
-    """A body that is whole HTTP but longer or shorter than it should be; JSON ends midway."""
+class Resize(UnconditionalFault):
+    """A correctly framed body that is padded with zeros or truncated."""
 
     by: int
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the answer with zeros added, or bytes missing, at its end."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         data = b"".join(reply.content.pieces(reply.start, reply.length))
         data = data + bytes(self.by) if self.by > 0 else data[: max(len(data) + self.by, 0)]
         return Response(reply.status, list(reply.headers), data)
 
 
-class Gzip(AnyAnswer):
-    """The answer compressed, though nobody asked for that."""
+class Gzip(UnconditionalFault):
+    """The response is gzip-encoded although the client did not accept that."""
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the answer with Content-Encoding gzip."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         data = b"".join(reply.content.pieces(reply.start, reply.length))
         headers = [*reply.headers, ("Content-Encoding", "gzip")]
         return Response(reply.status, headers, gzip.compress(data, mtime=0))
 
 
-class Unmeasured(AnyAnswer):
-    """The answer in chunks, its length not named."""
+class Unmeasured(UnconditionalFault):
+    """The response is chunked, without Content-Length."""
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the answer in chunks."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         pieces = reply.content.pieces(reply.start, reply.length)
         return Response(reply.status, list(reply.headers), pieces)
 
 
 @dataclass(frozen=True)
-class Rewrite(AnyAnswer):
-    """A JSON answer that says something else: what `change` makes of the value."""
+class Rewrite(UnconditionalFault):
+    """A JSON response transformed by `change`."""
 
     change: Callable[[Any], Any]
 
-    def strikes(self, request: Request, reply: HubReply) -> bool:
-        """Say whether the answer is JSON."""
+    def applies_to(self, request: Request, reply: HubReply) -> bool:
         return reply.header("Content-Type").startswith("application/json")
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the changed value."""
-        reply = strike.reply
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         value = json.loads(b"".join(reply.content.pieces(0, reply.content.size_bytes)))
         data = json.dumps(self.change(value)).encode()
         return Response(reply.status, list(reply.headers), data)
 
 
 @dataclass(frozen=True)
-class NextLink(AnyAnswer):
+class NextLink(UnconditionalFault):
     """A page whose `Link` names another next page; the header as given when it holds a `<`."""
 
     url: str
 
-    def spoil(self, strike: Strike) -> Response:
-        """Return the page with the other link."""
+    def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:
         link = self.url if "<" in self.url else f'<{self.url}>; rel="next"'
-        strike.reply.set_header("Link", link)
-        return strike.reply.response()
+        reply.set_header("Link", link)
+        return reply.response()
 
 
 def mask_digests(entries: Any) -> Any:
-    """Return a tree page as a gated repository shows it to strangers: LFS digests starred out."""
+    """Mask the LFS digests of a tree page, as a gated repository does without access."""
     return [
         entry | {"lfs": entry["lfs"] | {"oid": "*" * 64}} if "lfs" in entry else entry
         for entry in entries

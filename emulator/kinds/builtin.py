@@ -1,8 +1,4 @@
-"""What all built-in kinds have in common: a class of the type table, a profile, and little else.
-
-A kind with rules of its own is a subclass in the module of its subject (`pods`, `core`,
-`storage`, ...).
-"""
+"""The base class of built-in kinds, driven by the type table and a `Profile`."""
 
 from __future__ import annotations
 
@@ -18,15 +14,14 @@ from emulator.kinds.kind import Kind, PrinterColumn
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """How one built-in kind differs from the plainest."""
+    """The options of one built-in kind."""
 
     generation: bool = False
     unconditional_update: bool = True
     returns_deleted: bool = False
-    namer: Callable[[str], list[str]] = metadata.subdomain_faults
-    fields: Mapping[str, str] = field(
-        default_factory=dict
-    )  # selectable field -> dotted path; "?" ends a boolean
+    name_validator: Callable[[str], list[str]] = metadata.subdomain_errors
+    # Selectable field -> dotted path; a final "?" marks a boolean.
+    fields: Mapping[str, str] = field(default_factory=dict)
     status: Json | None = None  # status at creation, where the kind has one
 
 
@@ -48,9 +43,8 @@ class Builtin(Kind):
         self._columns = columns
 
     @property
-    def namer(self) -> Callable[[str], list[str]]:
-        """Return the check of names."""
-        return self.profile.namer
+    def name_validator(self) -> Callable[[str], list[str]]:
+        return self.profile.name_validator
 
     def decode(self, body: Json) -> tuple[Json, list[str]]:
         """Return a cleaned copy of a body. Raises ApiError 400 in the decoder's words."""
@@ -59,11 +53,10 @@ class Builtin(Kind):
         if given != (self.resource.api_version, kind):
             raise bad_request(
                 f'{given[1]} in version "{given[0].rpartition("/")[2]}" cannot be handled as a '
-                f"{kind}: "
-                f"no kind {given[1]} is registered at this path"
+                f"{kind}: no kind {given[1]} is registered at this path"
             )
         try:
-            cleaned, complaints = typed.decode(self.class_name, body)
+            cleaned, field_errors = typed.decode(self.class_name, body)
         except typed.UndecodableError as error:
             raise bad_request(
                 f'{kind} in version "{version}" cannot be handled as a {kind}: {error}'
@@ -78,29 +71,24 @@ class Builtin(Kind):
             "apiVersion": self.resource.api_version,
             "metadata": cleaned.get("metadata", {}),
         }
-        return {**head, **rest}, complaints
+        return {**head, **rest}, field_errors
 
-    def fill(self, object_: Json) -> None:
-        """Apply the defaults of the kind's class and of everything in it."""
+    def set_defaults(self, object_: Json) -> None:
         defaults.apply(self.class_name, object_)
 
-    def begin(self, object_: Json) -> None:
-        """Reset status to what the profile says, and begin to count generations."""
-        super().begin(object_)
+    def prepare_for_create(self, object_: Json) -> None:
+        super().prepare_for_create(object_)
         if self.profile.status is not None:
             object_["status"] = dict(self.profile.status)
 
     def selectable(self, object_: Json) -> Mapping[str, str]:
-        """Return the selectable fields and their values."""
         return {name: _text(object_, path) for name, path in self.profile.fields.items()}
 
     @property
     def selectable_names(self) -> frozenset[str]:
-        """Return the names of the selectable fields."""
         return frozenset(self.profile.fields)
 
     def columns(self) -> Sequence[PrinterColumn]:
-        """Return the printer columns."""
         return self._columns
 
 
@@ -117,63 +105,24 @@ def _text(object_: Json, path: str) -> str:
 _TEMPLATES = "deprecated.daemonset.template.generation"
 
 
-class Workload(Builtin):
-    """A kind with a Pod template and a selector over it."""
+class DaemonSets(Builtin):
+    """DaemonSets count template changes in a deprecated annotation."""
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield a missing or unfitting selector, a changed selector, and an empty template."""
-        spec = object_.get("spec", {})
-        selector = spec.get("selector")
-        labels = spec.get("template", {}).get("metadata", {}).get("labels", {})
-        if not selector:
-            yield required("spec.selector")
-        elif any(
-            labels.get(key) != value for key, value in selector.get("matchLabels", {}).items()
-        ):
-            yield invalid_value(
-                "spec.template.metadata.labels",
-                labels,
-                "`selector` does not match template `labels`",
-            )
-        if old is not None and old["spec"].get("selector") != selector:
-            yield invalid_value("spec.selector", selector, "field is immutable")
-        if not spec.get("template", {}).get("spec", {}).get("containers"):
-            yield required("spec.template.spec.containers")
-
-
-class DaemonSets(Workload):
-    """DaemonSets carry the counter of an older time in an annotation."""
-
-    def fill(self, object_: Json) -> None:
-        """Begin to count templates."""
-        super().fill(object_)
+    def set_defaults(self, object_: Json) -> None:
+        super().set_defaults(object_)
         object_["metadata"].setdefault("annotations", {}).setdefault(_TEMPLATES, "1")
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
-        """Count a changed template."""
-        super().carry(object_, old, subresource)
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
+        super().prepare_for_update(object_, old, subresource)
         count = int(old["metadata"].get("annotations", {}).get(_TEMPLATES, "1"))
         changed = object_["spec"].get("template") != old["spec"].get("template")
         object_["metadata"]["annotations"][_TEMPLATES] = str(count + 1 if changed else count)
 
 
-class RoleBindings(Builtin):
-    """A binding's role is for life."""
-
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield a missing, or changed, role reference."""
-        reference = object_.get("roleRef", {})
-        if not reference.get("name"):
-            yield required("roleRef.name")
-        if old is not None and old.get("roleRef") != reference:
-            yield invalid_value("roleRef", reference, "cannot change roleRef")
-
-
 class WebhookConfigurations(Builtin):
     """The configurations of admission webhooks."""
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield what the server insists on for every webhook."""
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         for index, webhook in enumerate(object_.get("webhooks", [])):
             field_ = f"webhooks[{index}]"
             if not webhook.get("admissionReviewVersions"):
@@ -193,7 +142,7 @@ class WebhookConfigurations(Builtin):
 
 
 def immutable_data(object_: Json, old: Json | None) -> Iterator[Cause]:
-    """Yield bad keys, too much data, and changes after the seal."""
+    """Validate the keys, size and immutability of a ConfigMap or Secret."""
     for part in ("data", "binaryData"):
         for key in object_.get(part, {}):
             if (

@@ -1,7 +1,4 @@
-"""Every built-in kind that is served, and where its rules are.
-
-A row is one resource; `R` is only a shorter way to write it.
-"""
+"""The table of built-in resources."""
 
 from __future__ import annotations
 
@@ -15,9 +12,7 @@ from emulator.kinds.builtin import (
     Builtin,
     DaemonSets,
     Profile,
-    RoleBindings,
     WebhookConfigurations,
-    Workload,
 )
 from emulator.kinds.core import ConfigMaps, Namespaces, Nodes, Secrets, Services
 from emulator.kinds.definitions import Definitions
@@ -58,7 +53,7 @@ _USUAL = "create delete deletecollection get list patch update watch"
 
 @dataclass(frozen=True, slots=True)
 class R:
-    """One resource: plural and kind, then what is not usual about it."""
+    """One resource and its non-default options."""
 
     plural: str
     kind: str
@@ -74,7 +69,7 @@ class R:
 
 _SPEC = Profile(generation=True)
 _STRICT = Profile(unconditional_update=False)
-_RBAC = Profile(namer=metadata.path_segment_faults)
+_RBAC = Profile(name_validator=metadata.path_segment_errors)
 _RETURNS = Profile(returns_deleted=True)
 
 
@@ -95,7 +90,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("namespaces", "Namespace", "ns", namespaced=False, subresources="status finalize",
           verbs=_USUAL.replace("deletecollection ", ""),
           columns=columns.NAMESPACES, rules=Namespaces,
-          profile=Profile(returns_deleted=True, namer=metadata.label_faults,
+          profile=Profile(returns_deleted=True, name_validator=metadata.label_errors,
                           fields={"status.phase": "status.phase"})),
         R("nodes", "Node", "no", namespaced=False, subresources="status", columns=columns.NODES,
           rules=Nodes, profile=Profile(fields={"spec.unschedulable": "spec.unschedulable?"})),
@@ -107,23 +102,22 @@ GROUPS: dict[str, tuple[R, ...]] = {
           rules=Pods, profile=Profile(generation=True, returns_deleted=True, fields=_POD_FIELDS)),
         R("secrets", "Secret", columns=columns.SECRETS, rules=Secrets,
           profile=Profile(fields={"type": "type"})),
-        R("serviceaccounts", "ServiceAccount", "sa", columns=columns.ACCOUNTS, profile=_RETURNS),
+        R("serviceaccounts", "ServiceAccount", "sa", profile=_RETURNS),
         R("services", "Service", "svc", subresources="status", categories="all", rules=Services,
-          columns=columns.SERVICES,
-          profile=Profile(returns_deleted=True, namer=metadata.dns1035_faults,
+          profile=Profile(returns_deleted=True, name_validator=metadata.dns1035_errors,
                           status={"loadBalancer": {}},
                           fields={"spec.clusterIP": "spec.clusterIP", "spec.type": "spec.type"})),
     ),
     "apps/v1": (
         R("controllerrevisions", "ControllerRevision"),
         R("daemonsets", "DaemonSet", "ds", subresources="status", categories="all",
-          columns=columns.DAEMON_SETS, profile=_workload(_DAEMONS), rules=DaemonSets),
+          profile=_workload(_DAEMONS), rules=DaemonSets),
         R("deployments", "Deployment", "deploy", subresources="scale status", categories="all",
-          columns=columns.DEPLOYMENTS, profile=_workload(), rules=Workload),
+          profile=_workload()),
         R("replicasets", "ReplicaSet", "rs", subresources="scale status", categories="all",
-          profile=_workload({"replicas": 0}), rules=Workload),
+          profile=_workload({"replicas": 0})),
         R("statefulsets", "StatefulSet", "sts", subresources="scale status", categories="all",
-          profile=_workload({"replicas": 0, "availableReplicas": 0}), rules=Workload),
+          profile=_workload({"replicas": 0, "availableReplicas": 0})),
     ),
     "batch/v1": (
         R("cronjobs", "CronJob", "cj", subresources="status", categories="all",
@@ -131,7 +125,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("jobs", "Job", subresources="status", categories="all", profile=_workload()),
     ),
     "storage.k8s.io/v1": (
-        R("csidrivers", "CSIDriver", namespaced=False, columns=columns.CSI_DRIVERS,
+        R("csidrivers", "CSIDriver", namespaced=False,
           profile=_RETURNS, rules=CsiDrivers),
         R("csinodes", "CSINode", namespaced=False, columns=columns.CSI_NODES, profile=_RETURNS,
           rules=CsiNodes),
@@ -143,12 +137,10 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("leases", "Lease", columns=columns.LEASES, profile=_STRICT, rules=Leases),
     ),
     "rbac.authorization.k8s.io/v1": (
-        R("clusterrolebindings", "ClusterRoleBinding", namespaced=False, profile=_RBAC,
-          columns=columns.BINDINGS, rules=RoleBindings),
-        R("clusterroles", "ClusterRole", namespaced=False, profile=_RBAC, columns=columns.ROLES),
-        R("rolebindings", "RoleBinding", profile=_RBAC, columns=columns.BINDINGS,
-          rules=RoleBindings),
-        R("roles", "Role", profile=_RBAC, columns=columns.ROLES),
+        R("clusterrolebindings", "ClusterRoleBinding", namespaced=False, profile=_RBAC),
+        R("clusterroles", "ClusterRole", namespaced=False, profile=_RBAC),
+        R("rolebindings", "RoleBinding", profile=_RBAC),
+        R("roles", "Role", profile=_RBAC),
     ),
     "apiextensions.k8s.io/v1": (
         R("customresourcedefinitions", "CustomResourceDefinition", "crd crds", namespaced=False,
@@ -159,11 +151,11 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("apiservices", "APIService", namespaced=False, subresources="status",
           categories="api-extensions", columns=api_services.COLUMNS, rules=ApiServices,
           profile=Profile(unconditional_update=False, status={},
-                          namer=metadata.path_segment_faults)),
+                          name_validator=metadata.path_segment_errors)),
     ),
     "admissionregistration.k8s.io/v1": (
         R("mutatingwebhookconfigurations", "MutatingWebhookConfiguration", namespaced=False,
-          categories="api-extensions", columns=columns.WEBHOOKS,
+          categories="api-extensions",
           profile=Profile(generation=True, unconditional_update=False),
           rules=WebhookConfigurations),
         R("validatingadmissionpolicies", "ValidatingAdmissionPolicy", namespaced=False,
@@ -172,7 +164,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("validatingadmissionpolicybindings", "ValidatingAdmissionPolicyBinding", namespaced=False,
           categories="api-extensions", profile=_SPEC),
         R("validatingwebhookconfigurations", "ValidatingWebhookConfiguration", namespaced=False,
-          categories="api-extensions", columns=columns.WEBHOOKS,
+          categories="api-extensions",
           profile=Profile(generation=True, unconditional_update=False),
           rules=WebhookConfigurations),
     ),

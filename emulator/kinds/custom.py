@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from emulator.contracts import Json, Resource, copied
@@ -18,9 +19,9 @@ from emulator.errors import (
     shown,
 )
 from emulator.kinds import metadata, structural, typed, validation
-from emulator.kinds.columns import CREATED_TEXT, NAME, age
+from emulator.kinds.columns import AGE, NAME, age
 from emulator.kinds.jsonpath import Path
-from emulator.kinds.kind import Admitting, Kind, PrinterColumn
+from emulator.kinds.kind import AdmissionContext, Kind, PrinterColumn
 from emulator.kinds.rules import Rules
 
 _BLOCKING = frozenset(
@@ -77,7 +78,6 @@ class Custom(Kind):
 
     @property
     def schema(self) -> Json | None:
-        """Return the schema of this version."""
         return self._schema
 
     def decode(self, body: Json) -> tuple[Json, list[str]]:
@@ -86,7 +86,9 @@ class Custom(Kind):
         self._check_type(body)
         head: Json = {"apiVersion": body["apiVersion"], "kind": body["kind"]}
         try:
-            head["metadata"], complaints = typed.decode("V1ObjectMeta", body.get("metadata") or {})
+            head["metadata"], field_errors = typed.decode(
+                "V1ObjectMeta", body.get("metadata") or {}
+            )
         except typed.UndecodableError as error:
             raise bad_request(
                 f'{resource.kind} in version "{resource.version}" cannot be handled as a '
@@ -95,7 +97,7 @@ class Custom(Kind):
         object_ = {**head, **{name: part for name, part in body.items() if name not in head}}
         dropped = structural.prune(self._schema, object_)
         return object_, [
-            *(complaint.replace('field "', 'field "metadata.') for complaint in complaints),
+            *(type_error.replace('field "', 'field "metadata.') for type_error in field_errors),
             *(f'unknown field "{path}"' for path in dropped),
         ]
 
@@ -107,8 +109,7 @@ class Custom(Kind):
         if body.get("apiVersion") != resource.api_version:
             error = bad_request(
                 f"the API version in the data ({body.get('apiVersion', '')}) does not match the "
-                f"expected API version "
-                f"({resource.api_version})"
+                f"expected API version ({resource.api_version})"
             )
             unknown = sorted(body.keys() - {"apiVersion", "kind", "metadata"})
             raise ApiError(error.status, warnings=[f'unknown field "{name}"' for name in unknown])
@@ -117,17 +118,16 @@ class Custom(Kind):
             name = (body.get("metadata") or {}).get("name", "")
             raise invalid(resource.group, body["kind"], name, [cause])
 
-    def fill(self, object_: Json) -> None:
-        """Apply the schema's defaults."""
+    def set_defaults(self, object_: Json) -> None:
         structural.default(self._schema, object_)
 
-    def admit(self, object_: Json, given: Admitting) -> None:
+    def admit(self, object_: Json, given: AdmissionContext) -> None:
         """Refuse new objects of a kind that is being deleted. Raises ApiError 403."""
         if self._terminating:
             text = "create not allowed while custom resource definition is terminating"
             raise forbidden(self.resource, object_["metadata"].get("name", ""), text)
 
-    def carry_to_status(self, object_: Json, old: Json) -> None:
+    def prepare_for_status_update(self, object_: Json, old: Json) -> None:
         """Keep all of the stored object but status; metadata only serves the version check."""
         status = object_.get("status")
         given = object_["metadata"]
@@ -147,9 +147,9 @@ class Custom(Kind):
             name: part for name, part in old.items() if name not in apart
         }
 
-    def faults(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
-        """Return what is wrong, with the server's habit to say faults of metadata twice."""
-        found = super().faults(object_, old, subresource)
+    def validate(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
+        """Validate; like the real server, report errors of a metadata update twice."""
+        found = super().validate(object_, old, subresource)
         if old is not None:
             found += metadata.update(object_["metadata"], old["metadata"])
         if not self._rules:
@@ -161,8 +161,7 @@ class Custom(Kind):
             ]
         return [*found, *self._rules.broken(object_, old)]
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield what the schema and the scale subresource find."""
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         if subresource == "status":
             declared = self._schema.get("properties", {}).get("status")
             if declared is not None and "status" in object_:
@@ -171,7 +170,7 @@ class Custom(Kind):
         yield from validation.validate(self._schema, object_)
         path = self.scale_paths.get("specReplicasPath")
         if path:
-            yield from _scale_faults(object_, path)
+            yield from _scale_errors(object_, path)
 
     def reread(self, object_: Json) -> Json:
         """Return a stored object as this schema shows it: pruned, and with its defaults."""
@@ -181,16 +180,13 @@ class Custom(Kind):
         return object_ if shown == object_ else shown
 
     def selectable(self, object_: Json) -> Mapping[str, str]:
-        """Return the CRD's selectable fields and their values."""
         return {name: _selected(path.first(object_)) for name, path in self._fields.items()}
 
     @property
     def selectable_names(self) -> frozenset[str]:
-        """Return the names of the CRD's selectable fields."""
         return frozenset(self._fields)
 
     def columns(self) -> Sequence[PrinterColumn]:
-        """Return the CRD's printer columns after the name."""
         return self._columns
 
     def convert(self, object_: Json) -> Json:
@@ -210,9 +206,8 @@ def missing_kind(resource: Resource, text: str) -> str:
     """Return what the server says of a body without a kind, whose raw text is given."""
     short = f"{text[:30]} ..." if len(text) > 30 else text
     return (
-        f"the object provided is unrecognized (must be of type {resource.kind}): Object 'Kind' "
-        f"is missing in "
-        f"'{text}' ({short})"
+        f"the object provided is unrecognized (must be of type {resource.kind}): Object 'Kind' is "
+        f"missing in '{text}' ({short})"
     )
 
 
@@ -222,7 +217,7 @@ def _selected(value: Any) -> str:
     return "" if value is None else str(value)
 
 
-def _scale_faults(object_: Json, path: tuple[str, ...]) -> Iterator[Cause]:
+def _scale_errors(object_: Json, path: tuple[str, ...]) -> Iterator[Cause]:
     field = "." + ".".join(path)
     held: Any = object_
     for part in path:
@@ -243,14 +238,7 @@ def _scale_faults(object_: Json, path: tuple[str, ...]) -> Iterator[Cause]:
 
 def _columns(declared: list[Json] | None) -> tuple[PrinterColumn, ...]:
     if not declared:
-        created = PrinterColumn(
-            "Age",
-            "date",
-            lambda one, now: age(one["metadata"].get("creationTimestamp"), now),
-            "",
-            CREATED_TEXT,
-        )
-        return (NAME, created)
+        return (NAME, replace(AGE, type="date"))
     return (NAME, *map(_column, declared))
 
 

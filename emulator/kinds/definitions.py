@@ -1,7 +1,6 @@
-"""CustomResourceDefinitions as objects: what the server accepts as a CRD, and what its status says.
+"""Validation and status of CustomResourceDefinitions.
 
-What this emulator cannot honour in a CRD is refused here, by name: conversion webhooks, formats
-without a check, JSONPaths and rules outside the emulated part.
+Conversion webhooks and unsupported formats, JSONPaths and CEL rules are rejected by name.
 """
 
 from __future__ import annotations
@@ -10,12 +9,12 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from emulator.contracts import Json, copied
+from emulator.contracts import Json, copied, new_condition
 from emulator.errors import Cause, invalid_value, required
 from emulator.kinds import structural, validation
 from emulator.kinds.builtin import Builtin
 from emulator.kinds.jsonpath import Path, UnsupportedPathError
-from emulator.kinds.rules import compile_faults
+from emulator.kinds.rules import compile_errors
 
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 _APPROVAL = "api-approved.kubernetes.io"
@@ -24,21 +23,18 @@ _PROTECTED = re.compile(r"(^|\.)(k8s\.io|kubernetes\.io)$")
 
 
 class Definitions(Builtin):
-    """CustomResourceDefinitions."""
-
     marks_grace = False
 
-    def fill(self, object_: Json) -> None:
-        """Derive singular and list kind from the kind."""
-        super().fill(object_)
+    def set_defaults(self, object_: Json) -> None:
+        super().set_defaults(object_)
         names = object_.setdefault("spec", {}).setdefault("names", {})
         kind = str(names.get("kind", ""))
         names.setdefault("singular", kind.lower())
         names.setdefault("listKind", f"{kind}List")
 
-    def begin(self, object_: Json) -> None:
+    def prepare_for_create(self, object_: Json) -> None:
         """Start with nothing accepted and the storage version stored."""
-        super().begin(object_)
+        super().prepare_for_create(object_)
         versions = object_.get("spec", {}).get("versions", [])
         stored = [one["name"] for one in versions if one.get("storage")]
         object_["status"] = {
@@ -47,23 +43,23 @@ class Definitions(Builtin):
             "storedVersions": stored or None,
         }
 
-    def die(self, object_: Json, now: str) -> bool:
-        """Keep the definition until every instance is gone, and say so."""
+    def prepare_for_delete(self, object_: Json, now: str) -> bool:
+        """Add the cleanup finalizer and the Terminating condition."""
         finalizers = object_["metadata"].setdefault("finalizers", [])
         if CLEANUP not in finalizers:
             finalizers.append(CLEANUP)
             terminate(object_, now, "InstanceDeletionPending", _BEGINS)
         return True
 
-    def own_faults(
+    def validate_fields(
         self, object_: Json, old: Json | None, subresource: str
     ) -> Iterator[Cause] | Sequence[Cause]:
-        """Yield what is wrong with a definition; a status update is not judged again."""
-        return () if subresource == "status" else _faults(object_)
+        """Validate a CRD, except on status updates."""
+        return () if subresource == "status" else _errors(object_)
 
 
 def terminate(object_: Json, now: str, reason: str, message: str) -> None:
-    """Set the Terminating condition of a definition, in place; one that says the same stays."""
+    """Set a CRD's Terminating condition in place, unless its reason is unchanged."""
     status = object_.setdefault("status", {})
     conditions = [one for one in status.get("conditions") or [] if one["type"] != "Terminating"]
     if (
@@ -71,19 +67,11 @@ def terminate(object_: Json, now: str, reason: str, message: str) -> None:
         and status["conditions"][-1]["reason"] == reason
     ):
         return
-    conditions.append(
-        {
-            "type": "Terminating",
-            "status": "True",
-            "lastTransitionTime": now,
-            "reason": reason,
-            "message": message,
-        }
-    )
+    conditions.append(new_condition("Terminating", "True", reason, message, now))
     status["conditions"] = conditions
 
 
-def _faults(object_: Json) -> Iterator[Cause]:
+def _errors(object_: Json) -> Iterator[Cause]:
     spec, name = object_.get("spec", {}), object_["metadata"].get("name", "")
     names, versions = spec.get("names", {}), spec.get("versions", [])
     if name != f"{names.get('plural')}.{spec.get('group')}":
@@ -107,7 +95,7 @@ def _faults(object_: Json) -> Iterator[Cause]:
         )
         yield invalid_value("status.storedVersions", None, "must have at least one stored version")
     for index, version in enumerate(versions):
-        yield from _version_faults(version, f"spec.versions[{index}]", single=len(versions) == 1)
+        yield from _version_errors(version, f"spec.versions[{index}]", single=len(versions) == 1)
 
 
 def _version_in_go(version: Json) -> Json:
@@ -125,18 +113,18 @@ def _version_in_go(version: Json) -> Json:
     }
 
 
-def _version_faults(version: Json, field: str, *, single: bool) -> Iterator[Cause]:
+def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Cause]:
     schema = (version.get("schema") or {}).get("openAPIV3Schema")
     if schema is None:
         yield required(f"{field}.schema.openAPIV3Schema")
         return
     # One version's schema counts as the schema of the whole CRD, and is named so.
     root = f"{'spec.validation' if single else field + '.schema'}.openAPIV3Schema"
-    faults = [*_structural_faults(schema, root)]
-    yield from faults
-    if not faults:
-        yield from _default_faults(schema, root)
-        yield from compile_faults(schema, root)
+    errors = [*_structural_errors(schema, root)]
+    yield from errors
+    if not errors:
+        yield from _default_errors(schema, root)
+        yield from compile_errors(schema, root)
     paths = [
         *(("additionalPrinterColumns", one) for one in version.get("additionalPrinterColumns", ())),
         *(("selectableFields", one) for one in version.get("selectableFields", ())),
@@ -148,7 +136,7 @@ def _version_faults(version: Json, field: str, *, single: bool) -> Iterator[Caus
             yield invalid_value(f"{field}.{part}", declared.get("jsonPath", ""), str(error))
 
 
-def _structural_faults(schema: Json, field: str, *, inside: str = "") -> Iterator[Cause]:
+def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterator[Cause]:
     free = schema.get("x-kubernetes-preserve-unknown-fields") or schema.get(
         "x-kubernetes-int-or-string"
     )
@@ -171,10 +159,10 @@ def _structural_faults(schema: Json, field: str, *, inside: str = "") -> Iterato
     for name, below in schema.get("properties", {}).items():
         # The server itself checks apiVersion, kind and metadata; at the root they may stay untyped.
         if inside or name not in ("apiVersion", "kind", "metadata"):
-            yield from _structural_faults(below, f"{field}.properties[{name}]", inside="properties")
+            yield from _structural_errors(below, f"{field}.properties[{name}]", inside="properties")
     for part in ("items", "additionalProperties"):
         if isinstance(below := schema.get(part), dict):
-            yield from _structural_faults(below, f"{field}.{part}", inside=part)
+            yield from _structural_errors(below, f"{field}.{part}", inside=part)
     if schema.get("x-kubernetes-list-type") == "map" and not schema.get(
         "x-kubernetes-list-map-keys"
     ):
@@ -182,14 +170,14 @@ def _structural_faults(schema: Json, field: str, *, inside: str = "") -> Iterato
         yield required(f"{field}.x-kubernetes-list-map-keys", text)
 
 
-def _default_faults(schema: Json, field: str) -> Iterator[Cause]:
+def _default_errors(schema: Json, field: str) -> Iterator[Cause]:
     if "default" in schema:
         value: Any = copied(schema["default"])
         structural.default(schema, value)
         for cause in validation.validate(schema, value):
             yield Cause(f"{field}.default", cause.reason, cause.message)
     for name, below in schema.get("properties", {}).items():
-        yield from _default_faults(below, f"{field}.properties[{name}]")
+        yield from _default_errors(below, f"{field}.properties[{name}]")
     for part in ("items", "additionalProperties"):
         if isinstance(below := schema.get(part), dict):
-            yield from _default_faults(below, f"{field}.{part}")
+            yield from _default_errors(below, f"{field}.{part}")

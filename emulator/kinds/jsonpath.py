@@ -12,7 +12,7 @@ from typing import Any
 
 Step = Callable[[Any], Iterator[Any]]
 _TOKEN = re.compile(
-    r"\.(?P<field>[A-Za-z_$][\w$-]*)"
+    r"\.(?P<field>[A-Za-z_$][\w$/\x00-]*)"
     r"|\[(?P<index>-?\d+)\]"
     r"|(?P<all>\.\*|\[\*\])"
     r"|\['(?P<quoted>[^']*)'\]"
@@ -21,17 +21,14 @@ _TOKEN = re.compile(
 
 
 class UnsupportedPathError(ValueError):
-    """A path outside the part that is read here."""
+    """A JSONPath outside the supported subset."""
 
 
 class Path:
-    """A compiled path."""
-
     def __init__(self, text: str) -> None:
-        self.text = text
         self._steps: list[Step] = []
         position = 0
-        escaped = text.replace("\\.", "\0")
+        escaped = text.replace("\\.", "\0")  # NUL stands for an escaped dot
         while position < len(escaped):
             found = _TOKEN.match(escaped, position)
             if found is None:
@@ -41,16 +38,11 @@ class Path:
             self._steps.append(_step(found))
             position = found.end()
 
-    def find(self, value: Any) -> list[Any]:
-        """Return everything the path finds in a value, in order."""
+    def first(self, value: Any) -> Any:
+        """Return the first thing the path finds, None when it finds nothing."""
         found = [value]
         for step in self._steps:
             found = [below for one in found for below in step(one)]
-        return found
-
-    def first(self, value: Any) -> Any:
-        """Return the first thing the path finds, None when it finds nothing."""
-        found = self.find(value)
         return found[0] if found else None
 
 
@@ -58,7 +50,7 @@ def _step(found: re.Match[str]) -> Step:
     if found["field"] is not None:
         return _field(found["field"])
     if found["quoted"] is not None:
-        return _field(found["quoted"].replace("\0", "."))
+        return _field(found["quoted"])
     if found["index"] is not None:
         return _index(int(found["index"]))
     if found["all"] is not None:

@@ -8,18 +8,17 @@ from emulator.contracts import Json
 from emulator.errors import Cause, duplicate, invalid_value, not_supported, required
 from emulator.kinds.builtin import Builtin
 
-_SEAL = "field is immutable"
+_IMMUTABLE = "field is immutable"
 
 
 class CsiDrivers(Builtin):
-    """What a CSI driver can do; only some of it may change."""
+    """CSIDrivers, whose attachRequired and volumeLifecycleModes are immutable."""
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
         """Count the changes that kubelets must notice; there is no generation before the first."""
         return bool(object_["spec"] != old["spec"])
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield modes and policies that do not exist, and changes of what is for life."""
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         spec = object_["spec"]
         for mode in spec.get("volumeLifecycleModes", []):
             if mode not in ("Persistent", "Ephemeral"):
@@ -36,10 +35,10 @@ class CsiDrivers(Builtin):
         if old is None:
             return
         if spec.get("attachRequired") != old["spec"].get("attachRequired"):
-            yield invalid_value("spec.attachedRequired", spec.get("attachRequired"), _SEAL)
+            yield invalid_value("spec.attachedRequired", spec.get("attachRequired"), _IMMUTABLE)
         if spec.get("volumeLifecycleModes") != old["spec"].get("volumeLifecycleModes"):
             yield invalid_value(
-                "spec.volumeLifecycleModes", spec.get("volumeLifecycleModes"), _SEAL
+                "spec.volumeLifecycleModes", spec.get("volumeLifecycleModes"), _IMMUTABLE
             )
 
     def warnings(self, object_: Json) -> list[str]:
@@ -49,32 +48,29 @@ class CsiDrivers(Builtin):
             return []
         return [
             "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to "
-            "true to prevent "
-            "possible logging of tokens in volume attributes"
+            "true to prevent possible logging of tokens in volume attributes"
         ]
 
 
 class CsiNodes(Builtin):
-    """Which CSI drivers a node has; an entry can come and go, and not change."""
+    """CSINodes, whose driver entries can be added and removed but not changed."""
 
-    def fill(self, object_: Json) -> None:
-        """There is always a list of drivers."""
-        super().fill(object_)
+    def set_defaults(self, object_: Json) -> None:
+        super().set_defaults(object_)
         spec = object_.setdefault("spec", {})
         spec["drivers"] = spec.get("drivers") or []
 
-    def begin(self, object_: Json) -> None:
+    def prepare_for_create(self, object_: Json) -> None:
         """Write no drivers as null, as the server does."""
-        super().begin(object_)
+        super().prepare_for_create(object_)
         object_["spec"]["drivers"] = object_["spec"]["drivers"] or None
 
-    def carry(self, object_: Json, old: Json, subresource: str) -> None:
+    def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
         """Write no drivers as null, as the server does."""
-        super().carry(object_, old, subresource)
+        super().prepare_for_update(object_, old, subresource)
         object_["spec"]["drivers"] = object_["spec"]["drivers"] or None
 
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield entries without a name or node id, repeated ones, and changed ones."""
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         names: set[str] = set()
         before = (
             {driver["name"]: driver for driver in old["spec"].get("drivers") or ()}
@@ -92,7 +88,7 @@ class CsiNodes(Builtin):
             names.add(driver.get("name", ""))
             stored = before.get(driver.get("name", ""))
             if stored is not None and _identity(stored) != _identity(driver):
-                yield invalid_value("spec.drivers", _go_form(driver), _SEAL)
+                yield invalid_value("spec.drivers", _go_form(driver), _IMMUTABLE)
 
 
 def _identity(driver: Json) -> tuple[object, ...]:
@@ -109,10 +105,7 @@ def _go_form(driver: Json) -> Json:
 
 
 class Leases(Builtin):
-    """Leases: locks and heartbeats."""
-
-    def own_faults(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        """Yield a duration or a count that cannot be."""
+    def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         spec = object_.get("spec", {})
         if spec.get("leaseDurationSeconds", 1) <= 0:
             yield invalid_value(

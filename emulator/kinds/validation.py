@@ -1,6 +1,4 @@
-"""Structural schemas as judges: everything that is wrong with an object, in the server's own
-sentences.
-"""
+"""Validates objects against structural schemas, with the real server's messages."""
 
 from __future__ import annotations
 
@@ -16,13 +14,11 @@ from emulator.contracts import Json
 from emulator.errors import Cause, duplicate, invalid_value, not_supported, required, type_invalid
 from emulator.kinds.typed import UndecodableError, moment
 
-Path = tuple[
-    str, str
-]  # the field as causes name it, and as sentences name it: relative to what is validated
+Path = tuple[str, str]  # the field of a cause, and the relative one in its message
 
 
 def validate(schema: Json, value: Any, field: str = "") -> list[Cause]:
-    """Return what is wrong; `field` prefixes causes, but not their sentences."""
+    """Return the errors; `field` prefixes their fields but not their messages."""
     return list(_value(schema, value, (field, "")))
 
 

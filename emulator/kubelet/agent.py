@@ -1,8 +1,7 @@
-"""The kubelet of one node: what starts with it, and what stays when it ends.
+"""The kubelet of one node.
 
-It keeps the Node, its Lease and its CSINode, watches the Pods bound to the node, and gives each a
-worker. Ending it is sudden, as a crash: calls under way are cut, Pods and mounts stay as they are,
-and the next one finds them again, on disk and in the runtime.
+It maintains the Node, Lease and CSINode and runs a worker for each Pod of the node. `stop` acts
+like a crash: calls are cancelled, Pods and mounts stay, and the next kubelet recovers them.
 """
 
 from __future__ import annotations
@@ -12,9 +11,7 @@ import threading
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
-from emulator import predicates
 from emulator.client import Client
 from emulator.clock import wait_until
 from emulator.contracts import Clock, Json
@@ -22,9 +19,8 @@ from emulator.errors import ApiError
 from emulator.events import Recorder
 from emulator.follow import Follower
 from emulator.kubelet.calls import Deadlines, PluginCalls
-from emulator.kubelet.configz import configuration
 from emulator.kubelet.node_objects import NodeDescription, NodeObjects
-from emulator.kubelet.pod_volumes import ObjectVolumes, PodVolumes
+from emulator.kubelet.pod_volumes import PodVolumes
 from emulator.kubelet.pods import PodContext, PodWorker, Runtime
 from emulator.kubelet.publishing import Publisher, volumes_on_disk
 from emulator.kubelet.registration import Plugins
@@ -37,106 +33,98 @@ _REPORT_EVERY = 30
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """What outlives a kubelet: the node's folder, mounts, containers, and how kubelet is set up."""
+    """The node state that survives a kubelet restart."""
 
     kubelet_dir: Path
     mounts: MountTable | NodeKernelMounts
     runtime: Runtime
     pod_network: str  # the first three numbers of its Pods' addresses
     minor: int
-    configuration: dict[str, Any] = field(default_factory=dict)
     deadlines: Deadlines = field(default_factory=Deadlines)
 
 
 class Kubelet:
-    """One life of one node's kubelet."""
+    """One run of a node's kubelet."""
 
     def __init__(
-        self, client: Client, clock: Clock, facts: NodeDescription, machine: Machine
+        self, client: Client, clock: Clock, description: NodeDescription, machine: Machine
     ) -> None:
-        """Prepare; `start` begins."""
         self._client = client
         self._clock = clock
-        self._facts = facts
+        self._description = description
         self._machine = machine
-        self._line = PluginCalls(clock, machine.deadlines)
-        self._objects = NodeObjects(client, facts, clock)
+        self._calls = PluginCalls(clock, machine.deadlines)
+        self._objects = NodeObjects(client, description, clock)
         registry = machine.kubelet_dir / "plugins_registry"
         registry.mkdir(parents=True, exist_ok=True)
         (machine.kubelet_dir / "plugins").mkdir(exist_ok=True)
         (machine.kubelet_dir / "pods").mkdir(exist_ok=True)
-        self._plugins = Plugins(registry, self._line, self._objects, clock)
+        self._plugins = Plugins(registry, self._calls, self._objects, clock)
         self._publisher = Publisher(
-            client, lambda: self._plugins.drivers, machine.mounts, facts.name
+            client, lambda: self._plugins.drivers, machine.mounts, description.name
         )
         self._condition = threading.Condition()
         self._stopped = False
         self._workers: dict[str, PodWorker] = {}
         self._orphans: dict[str, PodVolumes] = {}
-        self._around = PodContext(
+        self._context = PodContext(
             client=client,
             clock=clock,
-            recorder=Recorder(client, clock, "kubelet", facts.name),
+            recorder=Recorder(client, clock, "kubelet", description.name),
             runtime=machine.runtime,
-            node=lambda: client.get("v1", "Node", facts.name),
-            pods_there=self._pods_there,
-            address=facts.address,
+            address=description.address,
             minor=machine.minor,
         )
         self._follower = Follower(
             client,
             ("v1", "Pod"),
             self._seen,
-            fields=f"spec.nodeName={facts.name}",
-            name=f"pods:{facts.name}",
+            fields=f"spec.nodeName={description.name}",
+            name=f"pods:{description.name}",
         )
-        self._heart = threading.Thread(target=self._beat, name=f"lease:{facts.name}", daemon=True)
+        self._heartbeat = threading.Thread(
+            target=self._beat, name=f"lease:{description.name}", daemon=True
+        )
 
     def start(self) -> None:
-        """Register the node and its plugins, take over what is there, and begin to watch."""
+        """Register the node and its plugins, recover existing volumes and watch Pods."""
         self._objects.register()
         self._plugins.start()
-        self._heart.start()
-        self._follower.start(self._take_over)
+        self._heartbeat.start()
+        self._follower.start(self._recover)
 
     def stop(self) -> None:
-        """End at once; what runs and what is mounted stays."""
+        """Stop at once, leaving containers and mounts in place."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()
-        self._line.close()
+        self._calls.close()
         self._plugins.stop()
         self._follower.stop()
         for worker in list(self._workers.values()):
             worker.stop()
         for volumes in self._orphans.values():
             volumes.stop()
-        self._heart.join()
+        self._heartbeat.join()
 
     @property
     def drivers(self) -> frozenset[str]:
-        """Return the names of the CSI drivers that are registered now."""
         return frozenset(self._plugins.drivers)
 
     def flicker(self) -> None:
-        """Take every driver out of CSINode and register each again at once."""
         self._plugins.flicker()
 
-    def configz(self) -> dict[str, Any]:
-        """Return the configuration as the configz endpoint shows it."""
-        return configuration(self._machine.configuration)
-
-    def _take_over(self, pods: Mapping[str, Json]) -> None:
-        """Before the first Pod is looked at: wait for the plugins, take down what nobody owns."""
-        self._plugins.wait_for_first_look()
+    def _recover(self, pods: Mapping[str, Json]) -> None:
+        """Wait for the plugins and tear down orphaned volumes, before any Pod is handled."""
+        self._plugins.wait_for_first_scan()
         for place in volumes_on_disk(self._machine.kubelet_dir):
             uid = place.pod_uid
             if uid not in pods and uid not in self._orphans:
                 self._orphans[uid] = self._pod_volumes(uid)
-                self._orphans[uid].clear_away()
+                self._orphans[uid].clean_up_orphan()
 
     def _seen(self, kind: str, pod: Json) -> None:
-        """Tell a Pod's worker what happened to it; give a new Pod a worker."""
+        """Pass an event to the Pod's worker, starting one for a new Pod."""
         uid = pod["metadata"]["uid"]
         with self._condition:
             worker = self._workers.get(uid)
@@ -144,7 +132,7 @@ class Kubelet:
                 return
             if worker is None:
                 self._give_address(uid)
-                worker = PodWorker(self._around, pod, self._pod_volumes(uid), self._forget)
+                worker = PodWorker(self._context, pod, self._pod_volumes(uid), self._forget)
                 self._workers[uid] = worker
                 worker.start()
         if kind == "DELETED":
@@ -154,9 +142,9 @@ class Kubelet:
             worker.seen(pod)
 
     def _forget(self, uid: str) -> None:
-        """Let go of a Pod whose object is gone and of which nothing is left on the node.
+        """Drop a worker once its Pod is both deleted and cleaned up.
 
-        Not before both: its last states may still come by the watch when its work is done.
+        Dropping it earlier would let a late watch event start a new worker.
         """
         with self._condition:
             worker = self._workers.get(uid)
@@ -165,19 +153,14 @@ class Kubelet:
                 self._machine.runtime.addresses.pop(uid, None)
 
     def _pod_volumes(self, uid: str) -> PodVolumes:
-        objects = ObjectVolumes(self._client)
-        return PodVolumes(self._publisher, objects, self._clock, self._machine.kubelet_dir, uid)
-
-    def _pods_there(self) -> list[Json]:
-        pods = self._client.list("v1", "Pod", fields=f"spec.nodeName={self._facts.name}")
-        return [pod for pod in pods if not predicates.finished(pod)]
+        return PodVolumes(self._publisher, self._clock, self._machine.kubelet_dir, uid)
 
     def _give_address(self, uid: str) -> None:
         """Give a Pod the lowest address that none of the node's others has."""
         taken = set(self._machine.runtime.addresses.values())
         network = self._machine.pod_network
         free = (f"{network}.{number}" for number in range(2, 255))
-        address = next((a for a in free if a not in taken), self._facts.address)
+        address = next((a for a in free if a not in taken), self._description.address)
         self._machine.runtime.addresses.setdefault(uid, address)
 
     def _beat(self) -> None:
@@ -198,4 +181,4 @@ class Kubelet:
                     self._objects.heartbeat()
             except ApiError as error:
                 # A deleted node stays deleted until kubelet starts again, as in a real cluster.
-                _log.info("node not reported node=%s error=%s", self._facts.name, error)
+                _log.info("node not reported node=%s error=%s", self._description.name, error)

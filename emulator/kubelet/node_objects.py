@@ -1,4 +1,4 @@
-"""What kubelet writes about its node: Node, CSINode and Lease.
+"""The objects that kubelet writes for its node: Node, CSINode and Lease.
 
 The Node is made at the first start and made again when somebody deleted it; drivers that register
 appear in CSINode.spec.drivers, in the Node's annotation and, for their topology, in its labels.
@@ -7,7 +7,7 @@ appear in CSINode.spec.drivers, in the Node's annotation and, for their topology
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -40,7 +40,7 @@ _HEALTHY = (
 
 @dataclass(frozen=True, slots=True)
 class NodeDescription:
-    """What a node tells of itself."""
+    """The properties that a kubelet reports."""
 
     name: str
     address: str
@@ -52,16 +52,14 @@ class NodeDescription:
 class NodeObjects:
     """The API objects of one node, written as its kubelet."""
 
-    def __init__(self, client: Client, facts: NodeDescription, clock: Clock) -> None:
-        """Write nothing yet."""
+    def __init__(self, client: Client, description: NodeDescription, clock: Clock) -> None:
         self._client = client
-        self._facts = facts
+        self._description = description
         self._clock = clock
 
     @property
     def name(self) -> str:
-        """Return the node's name."""
-        return self._facts.name
+        return self._description.name
 
     def register(self) -> str:
         """Make the Node and CSINode if they are not there, report ready; return the Node's uid."""
@@ -88,7 +86,7 @@ class NodeObjects:
         return self._client.modify("v1", "Node", self.name, beat, subresource="status")
 
     def renew_lease(self) -> None:
-        """Say that kubelet lives; make the Lease if it is not there."""
+        """Renew the Lease, creating it if needed."""
         now = micro_time(self._clock.now())
 
         def renew(lease: Json) -> None:
@@ -139,8 +137,8 @@ class NodeObjects:
             drivers = [d for d in csinode["spec"].get("drivers") or () if d["name"] != driver]
             csinode["spec"]["drivers"] = [*drivers, entry]
 
-        self._change("v1", "Node", annotate)
-        self._change("storage.k8s.io/v1", "CSINode", enter)
+        self._client.modify("v1", "Node", self.name, annotate)
+        self._client.modify("storage.k8s.io/v1", "CSINode", self.name, enter)
 
     def remove_driver(self, driver: str) -> None:
         """Take a driver off the CSINode and the Node's annotation; its labels stay."""
@@ -152,11 +150,8 @@ class NodeObjects:
         def forget(node: Json) -> None:
             _set_node_id(node["metadata"], driver, "")
 
-        self._change("storage.k8s.io/v1", "CSINode", leave)
-        self._change("v1", "Node", forget)
-
-    def _change(self, api_version: str, kind: str, edit: Callable[[Json], None]) -> None:
-        self._client.modify(api_version, kind, self.name, edit)
+        self._client.modify("storage.k8s.io/v1", "CSINode", self.name, leave)
+        self._client.modify("v1", "Node", self.name, forget)
 
     def _new_node(self) -> Json:
         name = self.name
@@ -198,7 +193,7 @@ class NodeObjects:
             for c in before
             if (c["type"], c["status"]) in _STATES
         }
-        resources = dict(self._facts.allocatable)
+        resources = dict(self._description.allocatable)
         return {
             "capacity": resources,
             "allocatable": resources,
@@ -214,15 +209,14 @@ class NodeObjects:
                 for kind, status, reason, message in _HEALTHY
             ],
             "addresses": [
-                {"type": "InternalIP", "address": self._facts.address},
+                {"type": "InternalIP", "address": self._description.address},
                 {"type": "Hostname", "address": self.name},
             ],
-            "daemonEndpoints": {"kubeletEndpoint": {"Port": self._facts.kubelet_port}},
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": self._description.kubelet_port}},
             "nodeInfo": {
-                "machineID": "", "systemUUID": "", "bootID": "", "kernelVersion": "",
-                "kubeProxyVersion": "", "operatingSystem": "linux", "architecture": "amd64",
+                 "operatingSystem": "linux", "architecture": "amd64",
                 "osImage": "gpustack-delivery emulator", "containerRuntimeVersion": "emulated://1.0.0",
-                "kubeletVersion": self._facts.version,
+                "kubeletVersion": self._description.version,
             },
         }  # fmt: skip
 

@@ -1,8 +1,4 @@
-"""What a Pod's status says at each stage of its life, as kubelet writes it.
-
-Pure: the Pod, what its containers are doing, and the time go in; a status comes out. A condition
-keeps the time of its last change. What newer Kubernetes versions add is left out for older ones.
-"""
+"""Pure functions that compute a Pod's status like the kubelet of a given version."""
 
 from __future__ import annotations
 
@@ -15,22 +11,20 @@ from emulator.timestamps import time
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
-    """What became of a Pod's containers: when they started, when and how they ended."""
+class ContainerTimes:
+    """When a Pod's containers started and finished."""
 
     started: float | None = None
     finished: float | None = None
-    exit_code: int = 0
 
     @property
     def running(self) -> bool:
-        """Say whether the containers run now."""
         return self.started is not None and self.finished is None
 
 
 @dataclass(frozen=True, slots=True)
-class Circumstances:
-    """What a status depends on besides the Pod and its containers."""
+class StatusContext:
+    """The inputs of a status besides the Pod and its containers."""
 
     address: str  # of the node
     pod_address: str
@@ -38,67 +32,53 @@ class Circumstances:
     volumes_ready: bool = False
 
 
-def status(pod: Json, ran: Ran, context: Circumstances, now: float) -> Json:
-    """Return the status of a Pod that its node has taken in."""
+def status(pod: Json, times: ContainerTimes, context: StatusContext, now: float) -> Json:
+    """Return a Pod's status."""
     before = pod.get("status", {})
-    phase = _phase(ran)
+    phase = _phase(times)
     observed = _observed(pod, context)
     address = context.address if pod["spec"].get("hostNetwork") else context.pod_address
     result: Json = {
         **observed,
         "phase": phase,
-        "conditions": _conditions(pod, ran, context, now),
+        "conditions": _conditions(pod, times, context, now),
         "hostIP": context.address,
         "hostIPs": [{"ip": context.address}],
         "startTime": before.get("startTime") or time(now),
-        "containerStatuses": [_container(pod, c, ran, context) for c in pod["spec"]["containers"]],
+        "containerStatuses": [
+            _container(pod, c, times, context) for c in pod["spec"]["containers"]
+        ],
         "qosClass": before.get("qosClass", "BestEffort"),
     }
-    if pod["spec"].get("initContainers"):
-        result["initContainerStatuses"] = [
-            _init_container(c, ran) for c in pod["spec"]["initContainers"]
-        ]
-    if ran.started is not None or pod["spec"].get("hostNetwork"):
+    if times.started is not None or pod["spec"].get("hostNetwork"):
         result |= {"podIP": address, "podIPs": [{"ip": address}]}
     return result
 
 
-def rejected(pod: Json, reason: str, message: str, now: float) -> Json:
-    """Return the status of a Pod that kubelet does not take in."""
-    before = pod.get("status", {})
-    return {
-        "phase": "Failed",
-        "reason": reason,
-        "message": f"Pod was rejected: {message}",
-        "startTime": before.get("startTime") or time(now),
-        "qosClass": before.get("qosClass", "BestEffort"),
-    }
+def _phase(times: ContainerTimes) -> str:
+    if times.finished is not None:
+        return "Succeeded"
+    return "Pending" if times.started is None else "Running"
 
 
-def _phase(ran: Ran) -> str:
-    if ran.finished is not None:
-        return "Failed" if ran.exit_code else "Succeeded"
-    return "Pending" if ran.started is None else "Running"
-
-
-def _observed(pod: Json, context: Circumstances) -> Json:
+def _observed(pod: Json, context: StatusContext) -> Json:
     """Return the generation that a status is about, from Kubernetes 1.34 on."""
     generation = pod["metadata"].get("generation")
     return {"observedGeneration": generation} if context.minor >= 34 and generation else {}
 
 
-def _conditions(pod: Json, ran: Ran, context: Circumstances, now: float) -> list[Json]:
-    ended = ran.finished is not None
-    sandbox = not ended and (ran.running or context.volumes_ready)
-    ready: Json = {"status": "True" if ran.running else "False"}
+def _conditions(pod: Json, times: ContainerTimes, context: StatusContext, now: float) -> list[Json]:
+    ended = times.finished is not None
+    sandbox = not ended and (times.running or context.volumes_ready)
+    ready: Json = {"status": "True" if times.running else "False"}
     if ended:
-        ready["reason"] = "PodCompleted" if not ran.exit_code else "PodFailed"
-    elif not ran.running:
+        ready["reason"] = "PodCompleted"
+    elif not times.running:
         names = " ".join(container["name"] for container in pod["spec"]["containers"])
         ready["reason"] = "ContainersNotReady"
         ready["message"] = f"containers with unready status: [{names}]"
     initialized: Json = {"status": "True"}
-    if ended and not ran.exit_code:
+    if ended:
         initialized["reason"] = "PodCompleted"
     wanted = {
         "PodReadyToStartContainers": {"status": "True" if sandbox else "False"},
@@ -111,7 +91,7 @@ def _conditions(pod: Json, ran: Ran, context: Circumstances, now: float) -> list
     return [_condition(pod, kind, content, context, now) for kind, content in wanted.items()] + kept
 
 
-def _condition(pod: Json, kind: str, content: Json, context: Circumstances, now: float) -> Json:
+def _condition(pod: Json, kind: str, content: Json, context: StatusContext, now: float) -> Json:
     before: Sequence[Json] = pod.get("status", {}).get("conditions") or ()
     same = next((c for c in before if c["type"] == kind and c["status"] == content["status"]), None)
     since = same["lastTransitionTime"] if same and same.get("lastTransitionTime") else time(now)
@@ -124,18 +104,18 @@ def _condition(pod: Json, kind: str, content: Json, context: Circumstances, now:
     }
 
 
-def _container(pod: Json, container: Json, ran: Ran, context: Circumstances) -> Json:
+def _container(pod: Json, container: Json, times: ContainerTimes, context: StatusContext) -> Json:
     result: Json = {
         "name": container["name"],
-        "state": _state(pod, container, ran),
+        "state": _state(pod, container, times),
         "lastState": {},
-        "ready": ran.running,
+        "ready": times.running,
         "restartCount": 0,
         "image": container["image"],
         "imageID": "",
-        "started": ran.running,
+        "started": times.running,
     }
-    if ran.started is not None:
+    if times.started is not None:
         result["imageID"] = "sha256:" + hashlib.sha256(container["image"].encode()).hexdigest()
         result["containerID"] = _container_id(pod, container)
     if context.minor >= 31 and container.get("volumeMounts"):
@@ -143,37 +123,19 @@ def _container(pod: Json, container: Json, ran: Ran, context: Circumstances) -> 
     return result
 
 
-def _state(pod: Json, container: Json, ran: Ran) -> Json:
-    if ran.started is None:
-        waiting = "PodInitializing" if pod["spec"].get("initContainers") else "ContainerCreating"
-        return {"waiting": {"reason": waiting}}
-    if ran.finished is None:
-        return {"running": {"startedAt": time(ran.started)}}
+def _state(pod: Json, container: Json, times: ContainerTimes) -> Json:
+    if times.started is None:
+        return {"waiting": {"reason": "ContainerCreating"}}
+    if times.finished is None:
+        return {"running": {"startedAt": time(times.started)}}
     return {
         "terminated": {
-            "exitCode": ran.exit_code,
-            "reason": "Error" if ran.exit_code else "Completed",
-            "startedAt": time(ran.started),
-            "finishedAt": time(ran.finished),
+            "exitCode": 0,
+            "reason": "Completed",
+            "startedAt": time(times.started),
+            "finishedAt": time(times.finished),
             "containerID": _container_id(pod, container),
         }
-    }
-
-
-def _init_container(container: Json, ran: Ran) -> Json:
-    """Return the status of an init container: waiting like the others, or done before them."""
-    done = ran.started is not None
-    at = time(ran.started or 0)
-    completed = {"exitCode": 0, "reason": "Completed", "startedAt": at, "finishedAt": at}
-    return {
-        "name": container["name"],
-        "state": {"terminated": completed} if done else {"waiting": {"reason": "PodInitializing"}},
-        "lastState": {},
-        "ready": done,
-        "restartCount": 0,
-        "image": container["image"],
-        "imageID": "",
-        "started": False,
     }
 
 

@@ -1,9 +1,7 @@
-"""All volumes of one Pod, of every kind.
+"""The volumes of one Pod.
 
-CSI volumes are published by their drivers. A secret or a config map counts as there once its object
-exists; projected and downward-API volumes, empty folders and paths of the host are there from the
-start: nothing is copied, since no container reads it. Any other kind is refused by an event that
-says so. A volume that no container mounts is left alone.
+CSI volumes are published by their drivers. The types in `_ALWAYS_READY` are ready at once, since no
+container reads them; any other type fails with an event. Unmounted volumes are skipped.
 """
 
 from __future__ import annotations
@@ -13,49 +11,11 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from emulator.client import Client
 from emulator.contracts import Clock, Json
-from emulator.errors import ApiError
-from emulator.kubelet.publishing import Publisher, VolumeFailure, VolumePath
-from emulator.kubelet.volumes import Volume, VolumeSource, VolumeState
+from emulator.kubelet.publishing import Publisher, VolumePath
+from emulator.kubelet.volumes import Volume, VolumeState
 
-_ALWAYS_THERE = {"downwardAPI", "emptyDir", "hostPath", "projected"}
-_OBJECTS = {"configMap": ("ConfigMap", "name"), "secret": ("Secret", "secretName")}
-
-
-class ObjectVolumes:
-    """Volumes that show a secret or a config map: there when the object is."""
-
-    def __init__(self, client: Client) -> None:
-        """Look objects up as a client may."""
-        self._client = client
-
-    def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
-        """Look the object up; refuse a kind of volume that the emulator does not have."""
-        source = next(key for key in volume if key != "name")
-        if source not in _OBJECTS:
-            raise VolumeFailure(
-                f"the emulator has no {source} volumes: use csi, secret or configMap"
-            )
-        kind, field = _OBJECTS[source]
-        name = volume[source][field]
-        if volume[source].get("optional"):
-            return
-        try:
-            self._client.get("v1", kind, name, namespace=pod["metadata"]["namespace"])
-        except ApiError as error:
-            raise VolumeFailure(f'{kind.lower()} "{name}" not found') from error
-
-    def tear_down(self, place: VolumePath) -> None:
-        """Have nothing to take away."""
-
-    def republishes(self, volume: Json) -> bool:
-        """Never ask for a volume twice."""
-        return False
-
-
-def _nobody() -> None:
-    """Hear of a change and do nothing."""
+_ALWAYS_READY = {"configMap", "downwardAPI", "emptyDir", "hostPath", "projected", "secret"}
 
 
 class PodVolumes:
@@ -64,61 +24,52 @@ class PodVolumes:
     def __init__(
         self,
         publisher: Publisher,
-        objects: ObjectVolumes,
         clock: Clock,
         kubelet_dir: Path,
         uid: str,
     ) -> None:
-        """Find what an earlier kubelet left of the Pod's volumes: it may be mounted."""
-        self.changed: Callable[[], None] = _nobody
+        """Recover the volumes that an earlier kubelet left on disk, as uncertain."""
+        self.changed: Callable[[], None] = lambda: None
         self._publisher = publisher
-        self._objects = objects
         self._clock = clock
         self._kubelet_dir = kubelet_dir
         self._uid = uid
         self._volumes: dict[str, Volume] = {}
         left = kubelet_dir / "pods" / uid / "volumes" / "kubernetes.io~csi"
         for data in sorted(left.glob("*/vol_data.json")):
-            self._volume(data.parent.name, publisher, VolumeState.UNCERTAIN)
+            self._volume(data.parent.name, VolumeState.UNCERTAIN)
 
     @property
     def published(self) -> bool:
-        """Say whether every volume is there."""
         return all(volume.state is VolumeState.PUBLISHED for volume in self._volumes.values())
 
     @property
     def absent(self) -> bool:
-        """Say whether no volume is there, for certain."""
+        """Return whether all volumes are certainly torn down."""
         return all(volume.absent for volume in self._volumes.values())
 
     def publish(self, pod: Json, failed: Callable[[str, str], None]) -> None:
-        """Have every volume published that a container mounts.
-
-        Args:
-            failed: hears the volume's name and a text, for each attempt that fails.
-        """
+        """Set up the mounted volumes; `failed` gets the name and error of each failed attempt."""
         spec = pod["spec"]
         containers = [*spec["containers"], *(spec.get("initContainers") or ())]
         used = {m["name"] for c in containers for m in c.get("volumeMounts") or ()}
         for volume in spec.get("volumes") or ():
             name = volume["name"]
-            if name in used and not _ALWAYS_THERE & volume.keys():
-                source: VolumeSource = self._publisher if "csi" in volume else self._objects
-                found = self._volumes.get(name) or self._volume(name, source, VolumeState.ABSENT)
+            if name in used and not _ALWAYS_READY & volume.keys():
+                found = self._volumes.get(name) or self._volume(name, VolumeState.ABSENT)
                 found.want(pod, volume, partial(failed, name))
 
     def release(self) -> None:
-        """Have every volume taken down."""
         for volume in self._volumes.values():
             volume.release()
 
-    def clear_away(self) -> None:
-        """Have every volume of a Pod that is gone taken down, and then its folder removed."""
+    def clean_up_orphan(self) -> None:
+        """Tear down an orphaned Pod's volumes, then remove its folder."""
         self.changed = lambda: self.remove_folder() if self.absent else None
         self.release()
 
     def stop(self) -> None:
-        """Leave every volume as it is."""
+        """Stop the threads and leave the volumes in place."""
         for volume in self._volumes.values():
             volume.stop()
 
@@ -126,11 +77,11 @@ class PodVolumes:
         """Remove the Pod's folder; there is no volume in it any more."""
         shutil.rmtree(self._kubelet_dir / "pods" / self._uid, ignore_errors=True)
 
-    def _tell_change(self) -> None:
+    def _notify(self) -> None:
         self.changed()
 
-    def _volume(self, name: str, source: VolumeSource, state: VolumeState) -> Volume:
+    def _volume(self, name: str, state: VolumeState) -> Volume:
         place = VolumePath(self._kubelet_dir, self._uid, name)
-        volume = Volume(source, place, self._clock, self._tell_change, state=state)
+        volume = Volume(self._publisher, place, self._clock, self._notify, state=state)
         self._volumes[name] = volume
         return volume

@@ -1,9 +1,7 @@
-"""One Pod on one node, from the moment kubelet sees it until nothing of it is left.
+"""The Pod worker: volume setup, containers, teardown and final deletion.
 
-The life of a Pod reads top to bottom in `PodWorker._live`: judged, its volumes published, its
-containers run, stopped, its volumes taken down, its object deleted. There are no images: containers
-whose Pod restarts them run until it is deleted, the others end by themselves as soon as they run.
-Two annotations say otherwise: `emulator/run-seconds` and `emulator/exit-code`.
+No images run. With restartPolicy Always containers run until the Pod is deleted; otherwise they
+succeed at once.
 """
 
 from __future__ import annotations
@@ -20,13 +18,11 @@ from emulator.contracts import Clock, DeleteOptions, Json
 from emulator.errors import ApiError, failure
 from emulator.events import Recorder
 from emulator.kubelet import pod_status
-from emulator.kubelet.pod_status import Circumstances, Ran
+from emulator.kubelet.pod_status import ContainerTimes, StatusContext
 from emulator.kubelet.pod_volumes import PodVolumes
 
 _log = logging.getLogger(__name__)
 
-RUN_SECONDS = "emulator/run-seconds"
-EXIT_CODE = "emulator/exit-code"
 _RETRY_SECONDS = 1.0
 
 
@@ -36,22 +32,20 @@ class _Stopped(Exception):
 
 @dataclass(slots=True)
 class Runtime:
-    """What a container runtime knows of a node's Pods, by uid. It outlives a kubelet."""
+    """The container runtime's state, by Pod uid. It survives a kubelet restart."""
 
-    ran: dict[str, Ran] = field(default_factory=dict)
+    times: dict[str, ContainerTimes] = field(default_factory=dict)
     addresses: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class PodContext:
-    """What every Pod of a node is dealt with by."""
+    """The dependencies that the Pod workers of one node share."""
 
     client: Client
     clock: Clock
     recorder: Recorder
     runtime: Runtime
-    node: Callable[[], Json]
-    pods_there: Callable[[], list[Json]]
     address: str
     minor: int
 
@@ -62,7 +56,6 @@ class PodWorker:
     def __init__(
         self, context: PodContext, pod: Json, volumes: PodVolumes, ended: Callable[[str], None]
     ) -> None:
-        """Take charge of a Pod; `start` begins."""
         self.uid = str(pod["metadata"]["uid"])
         self._context = context
         self._clock = context.clock
@@ -80,28 +73,25 @@ class PodWorker:
 
     @property
     def over(self) -> bool:
-        """Say whether the object is gone and nothing of the Pod is left here."""
+        """Return whether the object is gone and nothing of the Pod is left here."""
         with self._condition:
             return self._gone and self._done
 
     def start(self) -> None:
-        """Begin the Pod's life here."""
         self._thread.start()
 
     def seen(self, pod: Json) -> None:
-        """Take note of a newer state of the object."""
         with self._condition:
             self._pod = pod
             self._condition.notify_all()
 
     def deleted(self) -> None:
-        """Take note that the object is gone from the API, whoever deleted it."""
         with self._condition:
             self._gone = True
             self._condition.notify_all()
 
     def stop(self) -> None:
-        """End the thread where it stands, as with a kubelet that ends."""
+        """Stop the thread without cleaning up."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()
@@ -114,7 +104,7 @@ class PodWorker:
 
     def _run(self) -> None:
         try:
-            while not self._lived():
+            while not self._try_sync():
                 self._until(lambda: False, _RETRY_SECONDS)
         except _Stopped:
             return
@@ -122,102 +112,84 @@ class PodWorker:
             self._done = True
         self._ended(self.uid)
 
-    def _lived(self) -> bool:
-        """Go through the Pod's life from where it stands; False when the API did not let us."""
+    def _try_sync(self) -> bool:
+        """Sync the Pod from its current state; return False after an API error."""
         try:
-            self._live()
+            self._sync()
         except ApiError as error:
             _log.warning("pod held up uid=%s error=%s", self.uid, error)
             return False
         return True
 
-    def _live(self) -> None:
-        if predicates.finished(self._first):
-            pass  # it ended under an earlier kubelet
-        elif not self._ran.started and (fault := self._judge()):
-            self._write(lambda pod: pod_status.rejected(pod, *fault, self._clock.now()))
-        elif self._ran.finished is None:
+    def _sync(self) -> None:
+        if not predicates.finished(self._first) and self._times.finished is None:
             self._volumes.publish(self._first, self._report_failed_mount)
             self._write_status()
-            if not self._ran.started:
-                self._until(lambda: self._leaving or self._volumes.published)
-            if not self._leaving:
+            if not self._times.started:
+                self._until(lambda: self._terminating or self._volumes.published)
+            if not self._terminating:
                 self._run_containers()
             self._stop_containers()
         self._volumes.release()
         self._until(lambda: self._volumes.absent)
-        self._until(lambda: self._leaving)
+        self._until(lambda: self._terminating)
         self._volumes.remove_folder()
         self._delete_object()
-        self._context.runtime.ran.pop(self.uid, None)
+        self._context.runtime.times.pop(self.uid, None)
 
     @property
-    def _ran(self) -> Ran:
-        return self._context.runtime.ran.get(self.uid, Ran())
+    def _times(self) -> ContainerTimes:
+        return self._context.runtime.times.get(self.uid, ContainerTimes())
 
     @property
-    def _leaving(self) -> bool:
+    def _terminating(self) -> bool:
         return self._gone or "deletionTimestamp" in self._pod["metadata"]
 
     def _until(self, predicate: Callable[[], bool], seconds: float | None = None) -> None:
-        """Wait until something holds or time is over. Raises _Stopped when kubelet ends."""
+        """Wait for a predicate or a timeout. Raises _Stopped when kubelet stops."""
         with self._condition:
             wait_until(self._clock, self._condition, lambda: self._stopped or predicate(), seconds)
             if self._stopped:
                 raise _Stopped
 
-    def _judge(self) -> tuple[str, str] | None:
-        """Return reason and message when this node cannot take the Pod in."""
-        node = self._context.node()
-        if not predicates.selected(self._pod, node):
-            return "NodeAffinity", "Predicate NodeAffinity failed"
-        others = [p for p in self._context.pods_there() if p["metadata"]["uid"] != self.uid]
-        for reason in predicates.why_not({**self._pod, **_tolerating_all(self._pod)}, node, others):
-            resource = reason.removeprefix("Insufficient ")
-            return f"OutOf{resource}", f"Node didn't have enough resource: {resource}"
-        return None
-
     def _run_containers(self) -> None:
-        """Start the containers and wait until they end or the Pod is to go."""
-        if not self._ran.started:
+        """Start the containers and wait until they finish or the Pod is deleted."""
+        if not self._times.started:
             self._write_status()  # the sandbox is ready
             for container in self._pod["spec"]["containers"]:
-                self._tell_start(container)
-            self._context.runtime.ran[self.uid] = Ran(started=self._clock.now())
+                self._record_start(container)
+            self._context.runtime.times[self.uid] = ContainerTimes(started=self._clock.now())
             self._write_status()
         if self._pod["spec"].get("restartPolicy", "Always") == "Always":
-            self._until(lambda: self._leaving)
-            return
-        annotations = self._pod["metadata"].get("annotations") or {}
-        self._until(lambda: self._leaving, float(annotations.get(RUN_SECONDS, 0)))
-        if not self._leaving:
-            self._finish(int(annotations.get(EXIT_CODE, 0)))
+            self._until(lambda: self._terminating)
+        elif not self._terminating:
+            self._finish()
 
     def _stop_containers(self) -> None:
-        """Stop what still runs, because the Pod is to go."""
-        if self._ran.running:
+        """Stop the running containers of a deleted Pod."""
+        if self._times.running:
             self._write_status()  # the deletion has been seen
             for container in self._pod["spec"]["containers"]:
                 text = f"Stopping container {container['name']}"
                 self._context.recorder.normal(self._first, "Killing", text, _path(container))
-            self._finish(0)
+            self._finish()
 
-    def _finish(self, exit_code: int) -> None:
+    def _finish(self) -> None:
         now = self._clock.now()
-        self._context.runtime.ran[self.uid] = replace(self._ran, finished=now, exit_code=exit_code)
+        self._context.runtime.times[self.uid] = replace(self._times, finished=now)
         self._write_status()
 
-    def _tell_start(self, container: Json) -> None:
-        """Record the three events of a container that starts, in the words of the version."""
-        new_words = self._context.minor >= 35
+    def _record_start(self, container: Json) -> None:
+        """Record the Pulled, Created and Started events."""
+        new_wording = self._context.minor >= 35
         image, name = container["image"], container["name"]
         pulled = f'Container image "{image}" already present on machine'
-        told = {
-            "Pulled": pulled + (" and can be accessed by the pod" if new_words else ""),
-            "Created": "Container created" if new_words else f"Created container {name}",
-            "Started": "Container started" if new_words else f"Started container {name}",
+        messages = {
+            "Pulled": pulled + (" and can be accessed by the pod" if new_wording else ""),
+            "Created": "Container created" if new_wording else f"Created container {name}",
+            "Started": "Container started" if new_wording else f"Started container {name}",
         }
-        for reason, message in told.items():
+        for reason, message in messages.items():
             self._context.recorder.normal(self._first, reason, message, _path(container))
 
     def _report_failed_mount(self, volume: str, message: str) -> None:
@@ -226,19 +198,15 @@ class PodWorker:
 
     def _write_status(self) -> None:
         address = self._context.runtime.addresses.get(self.uid, self._context.address)
-        context = Circumstances(
+        context = StatusContext(
             self._context.address, address, self._context.minor, self._volumes.published
         )
-        self._write(lambda pod: pod_status.status(pod, self._ran, context, self._clock.now()))
-
-    def _write(self, make: Callable[[Json], Json]) -> None:
-        """Write a status over the newest state of the object; nothing when it is gone."""
         metadata = self._first["metadata"]
 
         def change(pod: Json) -> None:
             if self._gone or pod["metadata"]["uid"] != self.uid:
                 raise failure(404, "NotFound", "another Pod has the name")
-            pod["status"] = make(pod)
+            pod["status"] = pod_status.status(pod, self._times, context, self._clock.now())
 
         try:
             self._context.client.modify(
@@ -269,11 +237,6 @@ class PodWorker:
         except ApiError as error:
             if error.code not in {403, 404, 409}:
                 raise
-
-
-def _tolerating_all(pod: Json) -> Json:
-    """Return what makes a Pod pass every taint: kubelet judges resources, not taints."""
-    return {"spec": {**pod["spec"], "tolerations": [{"operator": "Exists"}]}}
 
 
 def _path(container: Json) -> str:

@@ -1,4 +1,4 @@
-"""Sets CSI ephemeral volumes up and takes them down, in the order and words of kubelet.
+"""Sets up and tears down CSI ephemeral volumes, with kubelet's order and messages.
 
 On disk, below the node's kubelet folder: `pods/<uid>/volumes/kubernetes.io~csi/<volume>/` (0750)
 holds `vol_data.json`, from which alone the volume can be taken down again, and `mount`, which the
@@ -30,27 +30,26 @@ _TOKEN_SECONDS = 3600
 
 
 class StateAfterFailure(Enum):
-    """What a failure leaves: nothing changed, nothing there, or nobody knows."""
+    """A volume's state after a failed operation."""
 
     UNCHANGED = "unchanged"
     NOTHING = "nothing"
     UNCERTAIN = "uncertain"
 
 
-class VolumeFailure(Exception):
+class VolumeError(Exception):
     """A volume was not set up or taken down; the text goes into the Pod's event."""
 
     def __init__(
         self, message: str, after: StateAfterFailure = StateAfterFailure.UNCHANGED
     ) -> None:
-        """Say what went wrong and what it leaves."""
         super().__init__(message)
         self.after = after
 
 
 @dataclass(frozen=True, slots=True)
 class VolumePath:
-    """Where one volume of one Pod lies on a node."""
+    """The paths of one volume of one Pod."""
 
     kubelet_dir: Path
     pod_uid: str
@@ -58,19 +57,17 @@ class VolumePath:
 
     @property
     def folder(self) -> Path:
-        """Return the folder that kubelet keeps for the volume."""
         return (
             self.kubelet_dir / "pods" / self.pod_uid / "volumes" / "kubernetes.io~csi" / self.volume
         )
 
     @property
     def target(self) -> Path:
-        """Return the path that the driver mounts at."""
         return self.folder / "mount"
 
     @property
     def data(self) -> Path:
-        """Return the file that says whose volume this is."""
+        """The file that names the volume's driver and handle."""
         return self.folder / "vol_data.json"
 
     @property
@@ -84,7 +81,7 @@ class VolumePath:
             folder.mkdir(mode=0o750, exist_ok=True)
 
     def remove(self) -> None:
-        """Remove what is left of the volume. Raises OSError when something lies there."""
+        """Remove the volume's folder. Raises OSError if it is not empty."""
         if self.target.exists():
             self.target.rmdir()
         self.data.unlink(missing_ok=True)
@@ -102,18 +99,16 @@ class Publisher:
         mounts: MountTable | NodeKernelMounts,
         node_name: str,
     ) -> None:
-        """Ask `drivers` for what is registered at the time of each call."""
         self._client = client
         self._drivers = drivers
         self._mounts = mounts
         self._node_name = node_name
 
     def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
-        """Call NodePublishVolume for an inline volume; `mounted` says that it was published before.
-
-        Raises:
-            VolumeFailure: with kubelet's text and what the failure leaves.
-        """
+        """Call NodePublishVolume; `mounted` marks a republish. Raises VolumeError."""
+        if "csi" not in volume:
+            kind = next(key for key in volume if key != "name")
+            raise VolumeError(f"the emulator has no {kind} volumes: use csi, secret or configMap")
         source = volume["csi"]
         driver = self._driver(source["driver"], "mounter.SetUpAt")
         spec = self._ephemeral_spec(source["driver"])
@@ -126,37 +121,37 @@ class Publisher:
             self._save(place, driver.name)
         except OSError as error:
             text = f"mounter.SetUpAt failed to create dir {place.folder}: {error.strerror}"
-            raise VolumeFailure(f"kubernetes.io/csi: {text}") from error
+            raise VolumeError(f"kubernetes.io/csi: {text}") from error
         try:
             driver.publish(request)
         except CallError as error:
             if not error.final:
-                raise VolumeFailure(str(error), StateAfterFailure.UNCERTAIN) from error
+                raise VolumeError(str(error), StateAfterFailure.UNCERTAIN) from error
             if not mounted and self._mounts.seen_at(place.target) is None:
                 with suppress(OSError):  # what the driver left there does not hide its error
                     place.remove()
-            raise VolumeFailure(str(error), StateAfterFailure.NOTHING) from error
+            raise VolumeError(str(error), StateAfterFailure.NOTHING) from error
 
     def tear_down(self, place: VolumePath) -> None:
         """Call NodeUnpublishVolume and remove the volume's folder.
 
         Raises:
-            VolumeFailure: the volume is still there, perhaps mounted.
+            VolumeError: the volume is still there, perhaps mounted.
         """
         try:
             data = json.loads(place.data.read_bytes())
             driver = self._driver(data["driverName"], "Unmounter.TearDownAt")
             driver.unpublish(data["volumeHandle"], place.target)
             if self._mounts.seen_at(place.target) is not None:
-                raise VolumeFailure(f"{place.target} is still mounted after NodeUnpublishVolume")
+                raise VolumeError(f"{place.target} is still mounted after NodeUnpublishVolume")
             place.remove()
         except (CallError, OSError, ValueError, KeyError) as error:
-            raise VolumeFailure(
+            raise VolumeError(
                 f"UnmountVolume.TearDown failed for volume {place.volume!r}: {error}"
             ) from error
 
     def republishes(self, volume: Json) -> bool:
-        """Say whether the volume's driver wants to be called again and again."""
+        """Return whether the volume's CSIDriver sets requiresRepublish."""
         try:
             driver = self._client.get("storage.k8s.io/v1", "CSIDriver", volume["csi"]["driver"])
         except ApiError:
@@ -166,7 +161,7 @@ class Publisher:
     def _driver(self, name: str, where: str) -> Driver:
         driver = self._drivers().get(name)
         if driver is None:
-            raise VolumeFailure(
+            raise VolumeError(
                 f"kubernetes.io/csi: {where} failed to get CSI client: driver name {name} "
                 "not found in the list of registered CSI drivers"
             )
@@ -178,7 +173,7 @@ class Publisher:
             spec: Json = self._client.get("storage.k8s.io/v1", "CSIDriver", name)["spec"]
         except ApiError as error:
             if error.code != 404:
-                raise VolumeFailure(str(error)) from error
+                raise VolumeError(str(error)) from error
             modes = None
         else:
             modes = spec.get("volumeLifecycleModes") or ["Persistent"]
@@ -186,7 +181,7 @@ class Publisher:
                 return spec
         listed = " ".join(f'"{mode}"' for mode in modes or ())
         why = "no CSIDriver object" if modes is None else f"only supports [{listed}]"
-        raise VolumeFailure(
+        raise VolumeError(
             "kubernetes.io/csi: mounter.SetupAt failed to check volume lifecycle mode: "
             f'volume mode "Ephemeral" not supported by driver {name} ({why})'
         )
@@ -200,7 +195,7 @@ class Publisher:
             data = self._client.get("v1", "Secret", name, namespace=namespace).get("data") or {}
             return {key: base64.b64decode(value).decode() for key, value in data.items()}
         except (ApiError, ValueError) as error:
-            raise VolumeFailure(
+            raise VolumeError(
                 f"fetching NodePublishSecretRef {namespace}/{name} failed: kubernetes.io/csi: "
                 f"failed to find the secret {name} in the namespace {namespace} with error: {error}"
             ) from error
@@ -227,7 +222,7 @@ class Publisher:
             takes_group = driver.takes_group()
             driver.takes_group()  # does it tell single-node writers apart? moot for these volumes
         except CallError as error:
-            raise VolumeFailure(
+            raise VolumeError(
                 "kubernetes.io/csi: mounter.SetUpAt failed to determine if the node service has "
                 f"VOLUME_MOUNT_GROUP capability: {error}"
             ) from error
@@ -235,14 +230,14 @@ class Publisher:
         if group is not None and takes_group:
             mount.volume_mount_group = str(group)
         elif group is not None and spec.get("fsGroupPolicy") == "File" and not request.readonly:
-            raise VolumeFailure(
+            raise VolumeError(
                 "the emulator does not change the owner of a volume: set fsGroupPolicy None on "
                 f"CSIDriver {driver.name}, or take fsGroup out of the Pod"
             )
         return request
 
     def _add_tokens(self, request: Any, pod: Json, spec: Json) -> None:
-        """Put the service account tokens that the driver asks for where it wants them."""
+        """Add the tokens for the CSIDriver's tokenRequests."""
         wanted = spec.get("tokenRequests") or ()
         if not wanted:
             return
@@ -272,7 +267,7 @@ class Publisher:
             target = Target(accounts, metadata["namespace"], account, "token")
             answer = self._client.post(target, body)
         except ApiError as error:
-            raise VolumeFailure(
+            raise VolumeError(
                 "kubernetes.io/csi: mounter.SetUpAt failed to get service account token "
                 f"attributes: {error}"
             ) from error

@@ -1,9 +1,8 @@
-"""One CSI volume of one Pod: wanted or not, there or not, and who works on the difference.
+"""Reconciles the desired and actual state of one volume, on a thread while there is work.
 
-Each volume has a thread while there is something to do for it. It sets the volume up until that
-works or nobody wants it any more, and takes it down until that works. What one failed operation
-makes it wait for does not hold back the other. A volume whose last call may or may not have done
-something counts as uncertain: it is taken down although it never was reported as published.
+Setup and teardown are retried until they succeed; the backoff of one does not delay the other.
+After a call with an unknown outcome the volume is uncertain, and is torn down although it was never
+published.
 """
 
 from __future__ import annotations
@@ -11,12 +10,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from enum import Enum
-from typing import Protocol
 
 from emulator.contracts import Clock, Json
-from emulator.kubelet.calls import HungUp
-from emulator.kubelet.publishing import StateAfterFailure, VolumeFailure, VolumePath
-from emulator.kubelet.retries import Retries
+from emulator.kubelet.backoff import Backoff
+from emulator.kubelet.calls import CallCancelled
+from emulator.kubelet.publishing import Publisher, StateAfterFailure, VolumeError, VolumePath
 
 _TICK_SECONDS = 0.1
 _REPUBLISH_SECONDS = (0.7, 0.9, 62.3, 70.1)
@@ -24,47 +22,33 @@ _REPUBLISH_SECONDS = (0.7, 0.9, 62.3, 70.1)
 
 
 class VolumeState(Enum):
-    """What is known of a volume on the node."""
+    """The actual state of a volume."""
 
     ABSENT = "absent"
     UNCERTAIN = "uncertain"
     PUBLISHED = "published"
 
 
-class VolumeSource(Protocol):
-    """What a volume comes from."""
-
-    def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
-        """Make a volume of a Pod ready, also when it is already. Raises VolumeFailure."""
-
-    def tear_down(self, place: VolumePath) -> None:
-        """Take a volume away, also when it is not there. Raises VolumeFailure."""
-
-    def republishes(self, volume: Json) -> bool:
-        """Say whether the volume is to be made ready again from time to time."""
-
-
 class Volume:
-    """A volume and its thread. `changed` is called, without any lock, when its state has."""
+    """A volume and its thread. `changed` is called after each attempt, without a lock."""
 
     def __init__(
         self,
-        source: VolumeSource,
+        publisher: Publisher,
         place: VolumePath,
         clock: Clock,
         changed: Callable[[], None],
         *,
         state: VolumeState = VolumeState.ABSENT,
     ) -> None:
-        """Take charge of a volume; nothing happens before `want` or `release`."""
         self.place = place
-        self._source = source
+        self._publisher = publisher
         self._clock = clock
         self._notify = changed
         self._condition = threading.Condition()
         self._state = state
         self._wanted: tuple[Json, Json, Callable[[str], None]] | None = None
-        self._retries = Retries(_TICK_SECONDS, clock.monotonic())
+        self._backoff = Backoff(_TICK_SECONDS, clock.monotonic())
         self._republish_at: float | None = None
         self._republished = 0
         self._calling = False
@@ -73,30 +57,28 @@ class Volume:
 
     @property
     def state(self) -> VolumeState:
-        """Return what is known of the volume."""
         with self._condition:
             return self._state
 
     @property
     def absent(self) -> bool:
-        """Say whether the volume is not there, and no call that could still bring it."""
+        """Return whether the volume is absent and no call is in flight."""
         with self._condition:
             return self._state is VolumeState.ABSENT and not self._calling
 
     def want(self, pod: Json, volume: Json, failed: Callable[[str], None]) -> None:
-        """Have the volume published for a Pod; `failed` hears of each attempt that fails."""
+        """Request setup; `failed` gets the error of each failed attempt."""
         with self._condition:
             self._wanted = (pod, volume, failed)
             self._work()
 
     def release(self) -> None:
-        """Have the volume taken down."""
         with self._condition:
             self._wanted = None
             self._work()
 
     def stop(self) -> None:
-        """End the thread where it stands, as with a kubelet that ends."""
+        """Stop the thread without cleaning up."""
         with self._condition:
             self._stopped = True
             self._condition.notify_all()
@@ -116,11 +98,11 @@ class Volume:
         try:
             while operation := self._next():
                 self._attempt(operation)
-        except HungUp:
+        except CallCancelled:
             return
 
     def _next(self) -> str:
-        """Wait for the next thing to do; an empty text ends the thread."""
+        """Wait for the next operation; "" ends the thread."""
         with self._condition:
             while not self._stopped:
                 operation, seconds = self._due()
@@ -134,10 +116,10 @@ class Volume:
             return ""
 
     def _due(self) -> tuple[str, float]:
-        """Return what is to be done, and in how many seconds; nothing to do is an empty text."""
+        """Return the next operation ("" for none) and the seconds until it is due."""
         now = self._clock.monotonic()
         operation = "set up" if self._wanted is not None else "take down"
-        wait = self._retries.seconds_left(operation, now)
+        wait = self._backoff.seconds_left(operation, now)
         if self._wanted is None:
             return ("", 0.0) if self._state is VolumeState.ABSENT else (operation, wait)
         if self._state is not VolumeState.PUBLISHED:
@@ -149,27 +131,27 @@ class Volume:
     def _attempt(self, operation: str) -> None:
         with self._condition:
             wanted, before = self._wanted, self._state
-        failure: VolumeFailure | None = None
+        failure: VolumeError | None = None
         try:
             if operation == "take down":
-                self._source.tear_down(self.place)
+                self._publisher.tear_down(self.place)
             elif wanted is not None:
                 mounted = before is VolumeState.PUBLISHED
-                self._source.set_up(wanted[0], wanted[1], self.place, mounted=mounted)
-        except VolumeFailure as error:
+                self._publisher.set_up(wanted[0], wanted[1], self.place, mounted=mounted)
+        except VolumeError as error:
             failure = error
         if failure is not None and operation == "set up" and wanted is not None:
             wanted[2](str(failure))
         with self._condition:
-            self._conclude(operation, failure)
+            self._record_result(operation, failure)
         self._notify()
 
-    def _conclude(self, operation: str, failure: VolumeFailure | None) -> None:
-        """Note what an attempt has led to. The condition is held."""
+    def _record_result(self, operation: str, failure: VolumeError | None) -> None:
+        """Record an attempt's result. The condition is held."""
         self._calling = False
         now = self._clock.monotonic()
         if failure is not None:
-            self._retries.failed(operation, now)
+            self._backoff.failed(operation, now)
             if failure.after is StateAfterFailure.UNCERTAIN and self._state is VolumeState.ABSENT:
                 self._state = VolumeState.UNCERTAIN
             elif (
@@ -177,10 +159,10 @@ class Volume:
             ):
                 self._state = VolumeState.ABSENT
             return
-        self._retries.succeeded()
+        self._backoff.succeeded()
         self._state = VolumeState.PUBLISHED if operation == "set up" else VolumeState.ABSENT
         self._republish_at = None
-        if self._wanted is not None and self._source.republishes(self._wanted[1]):
+        if self._wanted is not None and self._publisher.republishes(self._wanted[1]):
             gap = _REPUBLISH_SECONDS[min(self._republished, len(_REPUBLISH_SECONDS) - 1)]
             self._republish_at = now + gap
             self._republished += 1

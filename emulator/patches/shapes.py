@@ -1,8 +1,6 @@
-"""How values merge: as one leaf, member by member, or item by item.
+"""Merge shapes: whether a value is atomic, a map, a keyed list or a set.
 
-`MergeShape` is asked about one value; `root_shape` gives the shape of a whole object, from the
-schema of a custom resource or, for a built-in kind, from the table of its fields and the names in
-`builtin`.
+`root_shape` derives them from a CRD's schema or from the tables of built-in kinds.
 """
 
 from __future__ import annotations
@@ -16,11 +14,10 @@ from emulator.patches import builtin
 LEAF, MAP, KEYED, SET = "leaf", "map", "keyed", "set"
 
 
-class Named:
-    """A place in a built-in kind, or in any object's metadata.
+class BuiltinShape:
+    """The shape of a field of a built-in kind, or of metadata.
 
-    Its members and types come from the table of built-in kinds, how its lists merge from its name
-    and its parent's. `kind` is the place's type as the table writes it, "" where it is not known.
+    `kind` is its type in the type table, "" if unknown. Its name and its parent's select list keys.
     """
 
     __slots__ = ("_kind", "_name", "_parent")
@@ -41,11 +38,11 @@ class Named:
     def member(self, name: str) -> MergeShape | None:
         """Return the shape of a map's member; None when the schema has no such member."""
         if self._kind.startswith("map:"):
-            return Named(name, self._name, self._kind.removeprefix("map:"))
+            return BuiltinShape(name, self._name, self._kind.removeprefix("map:"))
         if not self._is_class():
-            return Named(name, self._name)
+            return BuiltinShape(name, self._name)
         kind = typed.fields(self._kind).get(name)
-        return None if kind is None else Named(name, self._name, kind)
+        return None if kind is None else BuiltinShape(name, self._name, kind)
 
     def declares(self, name: str) -> bool:
         """Return whether a member is a declared field, rather than a key that the writer chose."""
@@ -53,7 +50,7 @@ class Named:
 
     def element(self) -> MergeShape:
         """Return the shape of a list's items."""
-        return Named(self._name, self._parent, self._kind.removeprefix("list:"))
+        return BuiltinShape(self._name, self._parent, self._kind.removeprefix("list:"))
 
     def keys(self) -> tuple[str, ...]:
         """Return the keys of a KEYED list."""
@@ -63,8 +60,8 @@ class Named:
         """Return what a key is when an item leaves it out."""
         return builtin.KEY_DEFAULTS.get(name)
 
-    def complaint(self, value: Any) -> str:
-        """Return why a value cannot stand here, or ""."""
+    def type_error(self, value: Any) -> str:
+        """Return the type error of a value, or ""."""
         form = self._kind.partition(":")[0]
         fallback = "object" if self._is_class() else ""
         return _mismatch(_JSON_TYPES.get(form, fallback), value)
@@ -73,33 +70,29 @@ class Named:
         return self._kind[:1].isupper()
 
 
-class Deduced(Named):
-    """A place that a schema leaves open: maps merge by member, everything else is one leaf."""
+class SchemalessShape(BuiltinShape):
+    """The shape of a schemaless field: maps merge by member, everything else is atomic."""
 
     __slots__ = ()
 
     def form(self, value: Any) -> str:
-        """See `Named`."""
         return MAP if isinstance(value, dict) else LEAF
 
     def member(self, name: str) -> MergeShape | None:
-        """See `Named`."""
         return self
 
     def declares(self, name: str) -> bool:
-        """See `Named`."""
         return False
 
     def element(self) -> MergeShape:
-        """See `Named`."""
         return self
 
 
-MergeShape: TypeAlias = "Named | Declared"
-"""What is known about the values that stand at one place."""
+MergeShape: TypeAlias = "BuiltinShape | SchemaShape"
+"""How the values of one field merge."""
 
-_DEDUCED = Deduced()
-_METADATA = Named("metadata", "", "V1ObjectMeta")
+_DEDUCED = SchemalessShape()
+_METADATA = BuiltinShape("metadata", "", "V1ObjectMeta")
 _JSON_TYPES = {
     "bool": "boolean",
     "float": "number",
@@ -124,8 +117,8 @@ _GO_TYPES: dict[type, str] = {
 }
 
 
-class Declared:
-    """A place that a structural schema describes."""
+class SchemaShape:
+    """The shape of a field with a structural schema."""
 
     __slots__ = ("_members", "_object", "_schema")
 
@@ -136,7 +129,6 @@ class Declared:
         self._members: dict[str, MergeShape | None] = {}
 
     def form(self, value: Any) -> str:
-        """See `Named`."""
         schema = self._schema
         if isinstance(value, dict):
             return LEAF if schema.get("x-kubernetes-map-type") == "atomic" else MAP
@@ -145,7 +137,6 @@ class Declared:
         return LEAF
 
     def member(self, name: str) -> MergeShape | None:
-        """See `Named`."""
         if name not in self._members:
             self._members[name] = self._member(name)
         return self._members[name]
@@ -155,33 +146,30 @@ class Declared:
             return _METADATA if name == "metadata" else _DEDUCED
         properties = self._schema.get("properties") or {}
         if name in properties:
-            return Declared(properties[name])
+            return SchemaShape(properties[name])
         additional = self._schema.get("additionalProperties")
         if isinstance(additional, dict):
-            return Declared(additional)
+            return SchemaShape(additional)
         if additional or self._schema.get("x-kubernetes-preserve-unknown-fields"):
             return _DEDUCED
         return None
 
     def declares(self, name: str) -> bool:
-        """See `Named`."""
         return self._object or name in (self._schema.get("properties") or {})
 
     def element(self) -> MergeShape:
-        """See `Named`."""
-        return Declared(self._schema.get("items") or {"x-kubernetes-preserve-unknown-fields": True})
+        return SchemaShape(
+            self._schema.get("items") or {"x-kubernetes-preserve-unknown-fields": True}
+        )
 
     def keys(self) -> tuple[str, ...]:
-        """See `Named`."""
         return tuple(self._schema.get("x-kubernetes-list-map-keys") or ())
 
     def key_default(self, name: str) -> Any:
-        """See `Named`."""
         item = self._schema.get("items") or {}
         return ((item.get("properties") or {}).get(name) or {}).get("default")
 
-    def complaint(self, value: Any) -> str:
-        """See `Named`."""
+    def type_error(self, value: Any) -> str:
         if self._schema.get("x-kubernetes-int-or-string"):
             return ""
         return _mismatch(self._schema.get("type") or "", value)
@@ -207,5 +195,5 @@ def _mismatch(kind: str, value: Any) -> str:
 def root_shape(schema: Json | None, api_version: str, kind: str) -> MergeShape:
     """Return the shape of a whole object: from its schema, or from the table of built-in kinds."""
     if schema is not None:
-        return Declared(schema, is_object=True)
-    return Named(kind=typed.class_of(api_version, kind) or "")
+        return SchemaShape(schema, is_object=True)
+    return BuiltinShape(kind=typed.class_of(api_version, kind) or "")

@@ -1,8 +1,7 @@
-"""One eventful hour of a cluster on the manual clock, written down as a log that runs can compare.
+"""Runs a scenario on the manual clock and logs its writes, so that runs can be compared.
 
-What different threads do at one and the same moment has no order on a manual clock either. So the
-log says what each moment left behind: every object that was written then, in its last state, or
-gone. Resource versions, which count writes, are left out.
+Writes of different threads at the same clock time are unordered. So for each time the log has
+only the final state of every written object, without its resourceVersion.
 
     python -m tests.emulator.determinism [RUNS]
 
@@ -22,37 +21,36 @@ from typing import Any
 
 from emulator import Cluster
 from emulator.clock import ManualClock
-from emulator.contracts import DeleteOptions
+from emulator.contracts import DeleteOptions, Json
 from emulator.objects import Change
 from tests.emulator.csi_plugin import NAME, Plugin, Script, refuse_in_turn
 
-Json = dict[str, Any]
 _PASSING = frozenset(("ca.crt", "resourceVersion", "managedFields"))
 _NOW = DeleteOptions(grace_period_seconds=0)
 
 
 def event_log(seed: int) -> list[str]:
-    """Play the hour; return a line for each object that a moment changed, with a digest of it."""
+    """Run the scenario; return a line with a digest for each changed object and time."""
     clock = ManualClock()
     log: dict[str, str] = {}
     with Cluster(kubernetes="1.36", clock=clock, seed=seed) as cluster:
         folder = str(cluster.folder)
 
         def note(change: Change) -> None:
-            # What another process or another start of the server makes anew is not of the seed.
+            # The cluster's folder differs between runs.
             text = json.dumps(_stable(change.object), sort_keys=True).replace(folder, "")
             digest = hashlib.sha256(text.encode()).hexdigest()[:12]
             place = "/".join((*change.collection, _named(change)))
             gone = change.type == "DELETED"
             log[f"{clock.monotonic():09.3f} {place}"] = "gone" if gone else digest
 
-        cluster.api.store.taps.append(note)
+        cluster.api.store.observers.append(note)
         with _played(cluster, clock):
             return sorted(f"{place} {state}" for place, state in log.items())
 
 
 def _named(change: Change) -> str:
-    """Return what names an object; an event's own name tells which of several was faster."""
+    """Return an object's key; the generated name of an Event depends on thread order."""
     if change.collection != ("", "events"):
         return change.key
     about, event = change.object["involvedObject"], change.object
@@ -80,27 +78,27 @@ def _played(cluster: Cluster, clock: ManualClock) -> Iterator[None]:
     try:
         for plugin in plugins:
             plugin.start()
-            clock.rest()
+            clock.wait_idle()
         cluster.apply(_objects())
-        clock.rest()
+        clock.wait_idle()
         for number in range(4):
             cluster.client.create(_pod(f"p-{number}", "node-a" if number % 2 else "node-b"))
-            clock.rest()
+            clock.wait_idle()
         clock.advance(30)
         nodes[0].flicker_drivers()
         clock.advance(30)
         cluster.client.delete("v1", "Pod", "p-0", namespace="n1", options=_NOW)
-        clock.rest()
+        clock.wait_idle()
         nodes[1].restart_kubelet()
-        clock.rest()
+        clock.wait_idle()
         clock.advance(60)
         nodes[1].stop_kubelet()
         clock.advance(400)
         nodes[1].start_kubelet()
-        clock.rest()
+        clock.wait_idle()
         clock.advance(120)
         cluster.client.delete("v1", "Namespace", "n1")
-        clock.advance(3600 - clock.monotonic())
+        clock.advance(60)
         yield
     finally:
         for plugin in plugins:
@@ -142,7 +140,7 @@ def _pod(name: str, node: str) -> Json:
 
 
 def difference(first: list[str], other: list[str]) -> str:
-    """Return where two logs part, "" when they are the same."""
+    """Return the first difference of two logs, or ""."""
     for number, (left, right) in enumerate(zip(first, other, strict=False)):
         if left != right:
             return f"line {number}:\n  {left}\n  {right}"
@@ -150,7 +148,7 @@ def difference(first: list[str], other: list[str]) -> str:
 
 
 def main(runs: int) -> int:
-    """Compare so many runs; say how it went."""
+    """Compare the logs of several runs and print the result."""
     first = event_log(7)
     for number in range(2, runs + 1):
         parted = difference(first, event_log(7))

@@ -1,23 +1,15 @@
-"""Plays recorded exchanges of a real server against the emulated one, and says where they differ.
+"""Replays the recorded exchanges of a real API server against the emulator.
 
-A recording is one session: exchanges in order, on one server. `Session.play` sends each request
-(substituting uids, versions and continue tokens by our own, bound as answers come in) and compares
-status, headers, body or watch events. What a recording does not show (objects made beforehand, what
-somebody else did while a watch was open) comes in as hooks by exchange name.
-
-    RESULTS = results("02-crud", hooks)          # once a module, in a fixture
-    @pytest.mark.parametrize("name", names("02-crud"))
-    def test_exchange(name, played): played.check(name)
-
-An exchange that is known to differ stands in `deviations.yaml` with its reason, and is expected to
-fail, strictly.
+`Session.play` sends each request with our uids, versions and continue tokens, and compares status,
+headers and body or watch events. Hooks, by exchange name, supply the setup and the concurrent
+writes that a recording omits. Exchanges in `deviations.yaml` are strict expected failures.
 """
 
 from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -28,12 +20,12 @@ import yaml
 
 from emulator.api import Api
 from emulator.api_server import ApiServer
+from emulator.contracts import Json
 from emulator.http_server import Headers, Request, Response
 from tests.emulator.comparison import Bindings, differences
 
 FOLDER = Path(__file__).parent
 NOW = 1_767_225_600.0
-Json = dict[str, Any]
 
 
 class SteppingClock:
@@ -43,7 +35,6 @@ class SteppingClock:
         self._monotonic = 0.0
 
     def now(self) -> float:
-        """Return the one moment of this clock."""
         return NOW
 
     def monotonic(self) -> float:
@@ -60,7 +51,7 @@ class SteppingClock:
 
 @dataclass(frozen=True, slots=True)
 class Hook:
-    """What happens around one exchange.
+    """Callbacks around one exchange.
 
     `before` runs before its request, `during` while its watch is open, and `observe` answers for an
     exchange that recorded no request: it returns what is to be compared.
@@ -75,7 +66,6 @@ _NOTHING = Hook()
 
 
 def exchanges(recording: str) -> list[Json]:
-    """Return the exchanges of a recording."""
     text = (FOLDER / "golden" / f"{recording}.json").read_text("utf-8")
     found: list[Json] = json.loads(text)["exchanges"]
     return found
@@ -104,6 +94,15 @@ def cases(recording: str) -> list[Any]:
     return parameters
 
 
+def all_cases(recordings: Iterable[str]) -> list[Any]:
+    """Return the `cases` of several recordings as (recording, name) parameters."""
+    return [
+        pytest.param(recording, *case.values, marks=case.marks, id=f"{recording} {case.id}")
+        for recording in recordings
+        for case in cases(recording)
+    ]
+
+
 @dataclass
 class Session:
     """One recording being played on one server."""
@@ -111,9 +110,7 @@ class Session:
     api: Api
     server: ApiServer
     bindings: Bindings = field(default_factory=lambda: Bindings(NOW))
-    callers: Mapping[str, Mapping[str, str]] = field(
-        default_factory=dict
-    )  # recorded name -> headers
+    callers: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # name -> headers
     found: dict[str, list[str]] = field(default_factory=dict)
 
     def send(
@@ -121,15 +118,9 @@ class Session:
     ) -> Response:
         """Send one request of our own, as the recording's clients do."""
         path, _, query = path.partition("?")
-        raw = (
-            b""
-            if body is None
-            else body
-            if isinstance(body, bytes)
-            else body.encode()
-            if isinstance(body, str)
-            else json.dumps(body).encode()
-        )
+        if not isinstance(body, bytes | str | None):
+            body = json.dumps(body)
+        raw = body.encode() if isinstance(body, str) else body or b""
         sent = dict(headers or {})
         if raw:
             sent.setdefault("Content-Type", "application/json")
@@ -139,9 +130,9 @@ class Session:
         )
 
     def make(self, method: str, path: str, body: Any = None, content_type: str = "") -> Json:
-        """Send one request that has to succeed, and return its body."""
+        """Send one request as the admin, assert success, and return its body."""
         headers = {"Content-Type": content_type} if content_type else {}
-        response = self.send(method, path, body, headers)
+        response = self.send(method, path, body, {**self.callers.get("", {}), **headers})
         assert isinstance(response.body, bytes)
         assert response.status < 300, response.body
         found: Json = json.loads(response.body)

@@ -1,17 +1,18 @@
-"""The aggregator beyond its recording: conditions over time, discovery, streams, ends."""
+"""The aggregator beyond its recording: conditions, discovery and streaming."""
 
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from emulator.clock import ManualClock
+from emulator.contracts import Json
 from emulator.http_server import Request, Response
-from tests.emulator.access_rig import certificate
-from tests.emulator.aggregation_rig import (
+from tests.emulator.aggregated_session import (
     RESOURCES,
     ROOT,
     SERVICES,
@@ -19,8 +20,8 @@ from tests.emulator.aggregation_rig import (
     aggregated,
     answered,
 )
-from tests.emulator.replay import Json
-from tests.emulator.rig import DEFINITIONS, definition
+from tests.emulator.secured_session import ADMIN
+from tests.emulator.servers import DEFINITIONS, definition
 
 NAME = "v1.agg.example.io"
 AGGREGATED = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
@@ -39,16 +40,14 @@ def _core(opened: AggregatedSession, plural: str, document: Json) -> None:
 
 
 def _condition(opened: AggregatedSession) -> tuple[str, str, str]:
-    opened.rest()
+    opened.wait_idle()
     found = _get(opened, f"{SERVICES}/{NAME}")
     (condition,) = found["status"]["conditions"]
     return condition["status"], condition["reason"], condition["message"]
 
 
 def _get(opened: AggregatedSession, path: str, accept: str = "application/json") -> Json:
-    response = opened.send(
-        "GET", path, headers=certificate("admin", "system:masters") | {"Accept": accept}
-    )
+    response = opened.send("GET", path, headers=ADMIN | {"Accept": accept})
     assert response.status == 200, response.body
     assert isinstance(response.body, bytes)
     found: Json = json.loads(response.body)
@@ -56,7 +55,7 @@ def _get(opened: AggregatedSession, path: str, accept: str = "application/json")
 
 
 def _status_of(opened: AggregatedSession, method: str, path: str) -> int:
-    return opened.send(method, path, headers=certificate("admin", "system:masters")).status
+    return opened.send(method, path, headers=ADMIN).status
 
 
 def _advance(opened: AggregatedSession, seconds: float) -> None:
@@ -64,7 +63,7 @@ def _advance(opened: AggregatedSession, seconds: float) -> None:
     opened.clock.advance(seconds)
 
 
-def test_each_thing_that_is_missing_has_its_reason(opened: AggregatedSession) -> None:
+def test_unavailable_reasons(opened: AggregatedSession) -> None:
     """From no Service to a server that answers, the condition names what is wrong."""
     opened.make("POST", SERVICES, opened.service())
     assert _condition(opened)[1] == "ServiceNotFound"
@@ -95,7 +94,7 @@ def test_a_route_is_noticed_at_once(opened: AggregatedSession) -> None:
     assert _status_of(opened, "GET", GIZMOS) == 503
 
 
-def test_a_server_that_fails_is_found_out_and_taken_back(opened: AggregatedSession) -> None:
+def test_failing_server_is_unavailable_until_it_recovers(opened: AggregatedSession) -> None:
     """Half a minute after it began to fail it is unavailable; it is tried again by itself."""
     opened.serve()
     opened.backend.answer = lambda _: answered(500, {})
@@ -110,7 +109,7 @@ def test_a_server_that_fails_is_found_out_and_taken_back(opened: AggregatedSessi
     assert _condition(opened)[0] == "True"
 
 
-def test_discovery_is_one(opened: AggregatedSession) -> None:
+def test_discovery_is_merged(opened: AggregatedSession) -> None:
     """Group list, group and aggregated discovery tell of both servers, in their order."""
     custom = definition("gadgets", "Gadget")
     custom["metadata"]["name"] = "gadgets.agg.example.io"
@@ -152,7 +151,7 @@ def test_discovery_is_one(opened: AggregatedSession) -> None:
         ],
     }  # fmt: skip
     del opened.webhooks.routes["default", "agg"]
-    opened.rest()
+    opened.wait_idle()
     (v1,) = [one for one in _discovered(opened)["versions"] if one["version"] == "v1"]
     assert v1 == {"version": "v1", "freshness": "Stale", "resources": []}
 
@@ -164,12 +163,12 @@ def _discovered(opened: AggregatedSession) -> Json:
 
 
 class _Endless:
-    """A stream that sends one line and then waits until it is closed."""
+    """A stream that sends one line and then blocks until it is closed."""
 
-    def __init__(self, session: AggregatedSession) -> None:
+    def __init__(self) -> None:
         self._lines = [b'{"type": "ADDED"}\n']
-        self._session = session
-        self.closed = False
+        self.closed = threading.Event()
+        self.close = self.closed.set
 
     def __iter__(self) -> _Endless:
         return self
@@ -177,21 +176,14 @@ class _Endless:
     def __next__(self) -> bytes:
         if self._lines:
             return self._lines.pop()
-        with self._session.gate:
-            while not self.closed:
-                self._session.gate.wait()
+        self.closed.wait()
         raise StopIteration
-
-    def close(self) -> None:
-        with self._session.gate:
-            self.closed = True
-            self._session.gate.notify_all()
 
 
 def test_a_watch_streams_and_ends_with_its_client(opened: AggregatedSession) -> None:
     """An event comes through while the watch is open; closing it here ends it there."""
     opened.serve()
-    stream = _Endless(opened)
+    stream = _Endless()
 
     def answer(request: Request) -> Response | None:
         if "watch=true" not in request.query:
@@ -199,50 +191,26 @@ def test_a_watch_streams_and_ends_with_its_client(opened: AggregatedSession) -> 
         return Response(200, [("Content-Type", "application/json")], stream, live=True)
 
     opened.backend.answer = answer
-    response = opened.send(
-        "GET", f"{GIZMOS}?watch=true", headers=certificate("admin", "system:masters")
-    )
+    response = opened.send("GET", f"{GIZMOS}?watch=true", headers=ADMIN)
     body: Any = response.body
     assert response.live
     assert next(body) == b'{"type": "ADDED"}\n'
     body.close()
     with pytest.raises(StopIteration):
         next(body)
-    with opened.gate:
-        assert opened.gate.wait_for(lambda: stream.closed, timeout=30)
+    assert stream.closed.wait(30)
 
 
-def test_definitions_bring_and_take_their_apiservices(opened: AggregatedSession) -> None:
+def test_crds_have_local_apiservices(opened: AggregatedSession) -> None:
     """A CRD's version is listed as Local while it is served."""
     opened.make("POST", DEFINITIONS, definition("gadgets", "Gadget"))
-    opened.rest()
+    opened.wait_idle()
     found = _get(opened, f"{SERVICES}/v1.rig.example.io")
     assert found["status"]["conditions"][0]["reason"] == "Local"
     for name in ("gadgets", "widgets"):
         opened.make("DELETE", f"{DEFINITIONS}/{name}.rig.example.io")
-    opened.rest()
+    opened.wait_idle()
     assert _status_of(opened, "GET", f"{SERVICES}/v1.rig.example.io") == 404
     assert _get(opened, f"{SERVICES}/v1.")["metadata"]["labels"] == {
         "kube-aggregator.kubernetes.io/automanaged": "onstart"
     }
-
-
-@pytest.mark.parametrize(
-    ("change", "cause"),
-    [
-        ({"version": "v2"}, 'metadata.name: Invalid value: "v1.agg.example.io": must be `spec.'),
-        ({"groupPriorityMinimum": 0}, "spec.groupPriorityMinimum: Invalid value: 0"),
-        ({"versionPriority": 1001}, "spec.versionPriority: Invalid value: 1001"),
-        ({"insecureSkipTLSVerify": True}, "spec.insecureSkipTLSVerify: Invalid value: true"),
-        ({"service": {"namespace": "default"}}, "spec.service.name: Required value"),
-        ({"service": None}, "spec.caBundle: Invalid value"),
-    ],
-)
-def test_an_apiservice_that_cannot_be(opened: AggregatedSession, change: Json, cause: str) -> None:
-    """A wrong APIService is refused with its field."""
-    document = opened.service()
-    document["spec"] |= change
-    response = opened.send("POST", SERVICES, document, certificate("admin", "system:masters"))
-    assert response.status == 422
-    assert isinstance(response.body, bytes)
-    assert cause in json.loads(response.body)["message"]

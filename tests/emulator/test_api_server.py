@@ -1,4 +1,4 @@
-"""The API on a socket: streams, many watches, and a fault of the emulator's own."""
+"""The API over HTTP: many watches, shutdown and internal errors."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ WATCHES = 500
 
 @pytest.fixture
 def api() -> Iterator[Api]:
-    """Give a model on the machine's clock."""
     opened = Api(State(SystemClock()))
     yield opened
     opened.close()
@@ -74,7 +73,6 @@ class Stream:
         return json.loads(chunk) if size else None
 
     def close(self) -> None:
-        """Hang up."""
         self._file.close()
         self._socket.close()
 
@@ -105,7 +103,7 @@ def test_stopping_the_server_ends_its_watches(api: Api, server: Server) -> None:
     assert collection.listener_count == 0
 
 
-def test_a_fault_of_ours_is_an_answer(
+def test_internal_error_is_a_500_status(
     api: Api, server: Server, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """When the emulator itself fails, the client gets a Status 500, and the log the reason."""

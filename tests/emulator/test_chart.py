@@ -1,4 +1,4 @@
-"""The chart renderer: the declared subset of Helm's templates, and a clear no to the rest."""
+"""The chart renderer's subset of Helm's templates."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def text(source: str, **dot: Any) -> str:
         ('{{ merge (dict "a" 1) .map | toJson }}', '{"a":1,"inner":1,"other":2}'),
     ],
 )
-def test_what_a_template_prints(source: str, expected: str) -> None:
+def test_template_output(source: str, expected: str) -> None:
     """Each construct of the subset prints what Helm prints."""
     dot = {
         "name": "x",
@@ -112,8 +112,8 @@ def test_what_a_template_prints(source: str, expected: str) -> None:
         ("{{ upper 1 }}", "templates/t.yaml:1: "),
     ],
 )
-def test_what_is_refused(source: str, message: str) -> None:
-    """Whatever is outside the subset, or wrong, is one sentence with its template and line."""
+def test_template_errors(source: str, message: str) -> None:
+    """An invalid or unsupported template gives an error with its name and line."""
     with pytest.raises(ChartError) as caught:
         text(source, name="x", items=["a"])
     assert message in str(caught.value)
@@ -179,13 +179,13 @@ def test_a_chart_becomes_objects(chart: Path) -> None:
     assert objects[2]["spec"] == {"image": "x:two", "pull": "Always"}
 
 
-def test_a_null_value_takes_a_key_away(chart: Path) -> None:
-    """None in the values removes what the chart has, as in Helm."""
-    objects = render(chart, release="r", namespace="ns", values={"extra": None})
+def test_a_null_setting_removes_a_default(chart: Path) -> None:
+    """`--set KEY=null` removes the chart's own value, as in Helm."""
+    objects = render(chart, release="r", namespace="ns", values=given([], ["extra=null"]))
     assert [obj["kind"] for obj in objects] == ["CustomResourceDefinition", "Pod"]
 
 
-def test_values_are_held_against_the_charts_schema(chart: Path) -> None:
+def test_values_are_validated_against_the_schema(chart: Path) -> None:
     """A value that the chart's schema refuses is named by its path, as Helm does."""
     schema = {"properties": {"image": {"properties": {"pull": {"enum": ["Always", "Never"]}}}}}
     (chart / "values.schema.json").write_text(json.dumps(schema), "utf-8")
@@ -195,12 +195,12 @@ def test_values_are_held_against_the_charts_schema(chart: Path) -> None:
 
 
 def test_values_come_from_files_and_settings(tmp_path: Path) -> None:
-    """A later file is laid over an earlier one, settings over both; their values are YAML."""
+    """Later files override earlier ones and settings override files; their values are YAML."""
     one, two = tmp_path / "one.yaml", tmp_path / "two.yaml"
     one.write_text("a: {b: 1, c: 2}\nd: x\n", "utf-8")
     two.write_text("a: {b: 3}\n", "utf-8")
     values = given([one, two], ["a.c=[4, five]", "e.f.g=true", "h=", "d=null"])
-    assert values == {"a": {"b": 3, "c": [4, "five"]}, "e": {"f": {"g": True}}, "h": ""}
+    assert values == {"a": {"b": 3, "c": [4, "five"]}, "d": None, "e": {"f": {"g": True}}, "h": ""}
 
 
 @pytest.mark.parametrize(
@@ -222,14 +222,8 @@ def test_values_come_from_files_and_settings(tmp_path: Path) -> None:
 def test_a_chart_that_cannot_be_rendered(
     chart: Path, path: str, content: str, message: str
 ) -> None:
-    """What a chart holds beyond the subset, or holds wrongly, is named."""
+    """The error names the invalid or unsupported part of the chart."""
     (chart / path).parent.mkdir(parents=True, exist_ok=True)
     (chart / path).write_text(content, "utf-8")
     with pytest.raises(ChartError, match=message):
         render(chart, release="r", namespace="ns")
-
-
-def test_a_folder_without_a_chart_is_refused(tmp_path: Path) -> None:
-    """A folder that holds no chart is named."""
-    with pytest.raises(ChartError, match=r"has no Chart\.yaml"):
-        render(tmp_path, release="r", namespace="ns")

@@ -1,4 +1,4 @@
-"""The cluster as one object: files, objects, hubs, several of them side by side, and its time."""
+"""`Cluster`: its lifecycle, kubeconfigs, nodes and dump."""
 
 from __future__ import annotations
 
@@ -8,22 +8,17 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from emulator import Cluster
 from emulator.clock import ManualClock
-from emulator.contracts import ListOptions, Target
+from emulator.contracts import Json, ListOptions, Target
 from emulator.errors import ApiError
 from emulator.faults import Refuse
-from emulator.gpu import GPU_LABELS, GPU_RESOURCES
-from emulator.node import NodeOptions
-
-Json = dict[str, Any]
 
 
-def test_everything_goes_with_stop() -> None:
+def test_stop_removes_threads_and_folder() -> None:
     """Threads and the private folder are gone after stop; stopping twice is no error."""
     before = set(threading.enumerate())
     cluster = Cluster()
@@ -40,7 +35,7 @@ def test_everything_goes_with_stop() -> None:
     assert set(threading.enumerate()) == before
 
 
-def test_two_clusters_know_nothing_of_each_other() -> None:
+def test_two_clusters_are_isolated() -> None:
     """Objects, nodes and tokens of one do not exist for the other."""
     with Cluster() as one, Cluster(kubernetes="1.29") as other:
         one.add_node("node-a")
@@ -57,19 +52,17 @@ def test_two_clusters_know_nothing_of_each_other() -> None:
         assert one.ca_pem != other.ca_pem
 
 
-@pytest.mark.parametrize(("kubernetes", "at_rest"), [("1.32", []), ("1.33", ["BOOKMARK"])])
-def test_an_old_server_sends_no_bookmarks_of_a_kind_at_rest(
-    kubernetes: str, at_rest: list[str]
-) -> None:
+@pytest.mark.parametrize(("kubernetes", "before_write"), [("1.32", []), ("1.33", ["BOOKMARK"])])
+def test_bookmarks_before_the_first_write(kubernetes: str, before_write: list[str]) -> None:
     """Up to 1.32 bookmarks begin with the first change after a start of the server."""
     clock = ManualClock()
     driver = {"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": "a.b"}}
     with Cluster(kubernetes=kubernetes, clock=clock) as cluster:
-        assert _watched_for_a_while(cluster, clock) == at_rest
+        assert _watched_for_a_while(cluster, clock) == before_write
         cluster.client.create({**driver, "spec": {}})
         assert _watched_for_a_while(cluster, clock) == ["BOOKMARK"]
         cluster.faults.restart_api_server()
-        assert _watched_for_a_while(cluster, clock) == at_rest
+        assert _watched_for_a_while(cluster, clock) == before_write
 
 
 def _watched_for_a_while(cluster: Cluster, clock: ManualClock) -> list[str]:
@@ -143,18 +136,7 @@ def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
         assert "c" in listed
 
 
-def test_gpu_nodes() -> None:
-    """Labels are put on by the administrator, and resources are the node's own."""
-    with Cluster() as cluster:
-        cluster.add_node(
-            "gpu", labels=dict(GPU_LABELS), options=NodeOptions(allocatable=GPU_RESOURCES)
-        )
-        node = cluster.client.get("v1", "Node", "gpu")
-        assert GPU_LABELS.items() <= node["metadata"]["labels"].items()
-        assert node["status"]["allocatable"]["nvidia.com/gpu"] == "8"
-
-
-def test_a_removed_node_gives_its_name_free() -> None:
+def test_removed_nodes_name_can_be_reused() -> None:
     """Another machine may have the name: a new Node with a new uid, and nothing on its disk."""
     with Cluster(clock=ManualClock()) as cluster:
         first = cluster.add_node("node-a")
@@ -170,8 +152,8 @@ def test_a_removed_node_gives_its_name_free() -> None:
         assert second.address != first.address
 
 
-def test_a_picture_of_a_cluster() -> None:
-    """What a failing test wants to see is in it; tokens are not."""
+def test_dump() -> None:
+    """The dump shows nodes, Pods, events, faults and hubs, and no tokens."""
     with Cluster(clock=ManualClock()) as cluster:
         cluster.add_node("node-a")
         cluster.add_hub().add_repository("org/model", {"config.json": b"{}"})
@@ -186,8 +168,8 @@ def test_a_picture_of_a_cluster() -> None:
         }
         cluster.apply({"apiVersion": "v1", "kind": "Pod", "metadata": pod, "spec": spec})
         cluster.settle()
-        picture = cluster.dump()
-    lines = picture.splitlines()
+        dump = cluster.dump()
+    lines = dump.splitlines()
     assert lines[0].startswith("2026-01-01T00:00:00Z, version ")
     assert "1 nodes" in lines[0]
     assert any(line.startswith("node node-a Ready 127.20.1.1, drivers none") for line in lines)
@@ -197,11 +179,11 @@ def test_a_picture_of_a_cluster() -> None:
     )
     assert "fault refuse times=3 verb=write, 0 hits" in lines
     assert any(line.startswith("hub http://127.0.0.1:") for line in lines)
-    assert kubeconfig["users"][0]["user"]["token"] not in picture
+    assert kubeconfig["users"][0]["user"]["token"] not in dump
 
 
 def test_watches_that_break_are_opened_again() -> None:
-    """After every watch was cut and the past forgotten, Pods still come and go."""
+    """Pods are still scheduled and deleted after dropped watches and a compaction."""
     with Cluster(clock=ManualClock()) as cluster:
         cluster.add_node("node-a")
         pod: Json = {

@@ -1,4 +1,4 @@
-"""`python -m emulator`: a cluster and a hub on a terminal, and one line for what cannot be done."""
+"""The commands `up` and `hub serve`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from emulator.__main__ import main
+from emulator.gpu import GPU_LABELS
 from tests.emulator.http_client import HttpClient
-from tests.emulator.webhook_rig import RecordedHook, recorded_hook
+from tests.emulator.webhook_server import WebhookServer, webhook_server
 
 HOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
 MAPS = "/api/v1/namespaces/default/configmaps"
@@ -24,7 +25,7 @@ MAPS = "/api/v1/namespaces/default/configmaps"
 
 @contextmanager
 def started(*arguments: str) -> Iterator[list[str]]:
-    """Run a command until it stays; yield the lines it said, and end it by a signal."""
+    """Start a command, yield its first output lines, and stop it with SIGTERM."""
     command = [sys.executable, "-m", "emulator", *arguments]
     process = subprocess.Popen(  # noqa: S603 - our own program
         command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -42,18 +43,20 @@ def started(*arguments: str) -> Iterator[list[str]]:
 
 @pytest.fixture
 def model(tmp_path: Path) -> Path:
-    """Return a folder to serve."""
     folder = tmp_path / "model"
     folder.mkdir()
     (folder / "config.json").write_text("{}", "utf-8")
     return folder
 
 
-def test_up_says_how_to_reach_it_and_goes_on_a_signal(model: Path) -> None:
+def test_up_prints_a_kubeconfig_and_stops_on_sigterm(model: Path) -> None:
     """The first line is a kubeconfig; the folder of the cluster is gone afterwards."""
     with started("up", "--nodes", "2", "--gpu-labels", "--hub", f"{model}=org/name") as lines:
         kubeconfig = Path(lines[0])
         content = json.loads(kubeconfig.read_text("utf-8"))
+        node = HttpClient(kubeconfig).send("GET", "/api/v1/nodes/node-2")[1]
+        assert GPU_LABELS.items() <= node["metadata"]["labels"].items()
+        assert node["status"]["allocatable"]["nvidia.com/gpu"] == "8"
         server = content["clusters"][0]["cluster"]["server"]
         assert lines[1] == f"kubernetes v1.30 at {server}"
         url = f"{lines[2].split()[1]}/org/name/resolve/main/config.json"
@@ -63,7 +66,7 @@ def test_up_says_how_to_reach_it_and_goes_on_a_signal(model: Path) -> None:
 
 
 def test_a_second_signal_changes_nothing(model: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Whoever presses Ctrl-C twice, or kills on top of it, sees no traceback."""
+    """A second stop signal causes no traceback."""
     here, numbers = threading.get_ident(), (signal.SIGINT, signal.SIGTERM)
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     held = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
@@ -96,13 +99,12 @@ def test_a_chart_is_applied_with_values(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def hook() -> Iterator[RecordedHook]:
-    """Serve webhooks for Service hook."""
-    with recorded_hook("hook.default.svc") as opened:
+def hook() -> Iterator[WebhookServer]:
+    with webhook_server("hook.default.svc") as opened:
         yield opened
 
 
-def test_a_program_elsewhere_is_reached_by_a_route(hook: RecordedHook) -> None:
+def test_a_program_elsewhere_is_reached_by_a_route(hook: WebhookServer) -> None:
     """A webhook whose Service has a route is called where the route leads."""
     service = {"namespace": "default", "name": "hook", "path": "/deny-plain"}
     configuration = hook.configuration(clientConfig=hook.config({"service": service}))
@@ -136,9 +138,9 @@ def test_hub_serve(model: Path) -> None:
         (["hub", "serve", "{tmp}/none"], "none"),
     ],
 )
-def test_wrong_input_hears_what_is_right(
+def test_invalid_input_gets_a_hint(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], arguments: list[str], message: str
 ) -> None:
-    """Whoever gives a wrong value reads how to write a right one."""
+    """The error says how to write a valid value."""
     assert main([argument.replace("{tmp}", str(tmp_path)) for argument in arguments]) == 2
     assert message in capsys.readouterr().err

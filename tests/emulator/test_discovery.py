@@ -1,4 +1,4 @@
-"""Discovery and OpenAPI, held against what a real server says of the resources that both serve."""
+"""Discovery and OpenAPI compared with the recording, for the resources that are served."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.discovery.lists import version_rank
 from emulator.http_server import Response
-from tests.emulator.access_rig import ADMIN, SecuredSession, secured
-from tests.emulator.replay import Json, exchanges
+from tests.emulator.replay import exchanges
+from tests.emulator.secured_session import ADMIN, SecuredSession, secured
 
 RECORDED = {exchange["name"]: exchange for exchange in exchanges("01-discovery")}
 AGGREGATED = "application/json;g=apidiscovery.k8s.io;v={};as=APIGroupDiscoveryList"
@@ -47,18 +48,15 @@ def get(server: SecuredSession, path: str, **headers: str) -> Response:
 
 
 def body(response: Response) -> Any:
-    """Return the JSON of an answer."""
     assert isinstance(response.body, bytes)
     return json.loads(response.body)
 
 
 def header(response: Response, name: str) -> str:
-    """Return a header of an answer."""
     return dict(response.headers)[name]
 
 
 def recorded(name: str) -> Json:
-    """Return a recorded body."""
     found: Json = RECORDED[name]["response"]["body"]
     return found
 
@@ -145,7 +143,7 @@ def test_versions_are_ordered_by_how_stable_they_are() -> None:
 
 
 @pytest.mark.parametrize("name", NOT_THERE)
-def test_what_is_not_there(server: SecuredSession, name: str) -> None:
+def test_unknown_paths(server: SecuredSession, name: str) -> None:
     """Paths, groups and versions that are not served are 404 in plain text."""
     path = RECORDED[name]["request"]["path"].replace("rig.example.io", "gone.example.io")
     response = get(server, path)

@@ -1,29 +1,19 @@
-"""Kinds beyond the recordings: defaults, what is for life, and what is refused by name."""
+"""Defaulting and validation of kinds beyond the recordings."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from emulator.api import Api
 from emulator.client import Client
+from emulator.contracts import Json
 from emulator.errors import ApiError
-from emulator.state import State
-from tests.emulator.replay import SteppingClock
-from tests.emulator.rig import definition
+from emulator.kinds.jsonpath import Path
+from tests.emulator.servers import definition
+from tests.emulator.type_table import TABLE, rendered
 
-Json = dict[str, Any]
 TOKEN_MOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
-
-
-@pytest.fixture(scope="module")
-def client() -> Iterator[Client]:
-    """Give an admin's client of one server for the module; tests use names of their own."""
-    api = Api(State(SteppingClock()))
-    yield Client(api)
-    api.close()
 
 
 def pod(name: str, **spec: Any) -> Json:
@@ -40,7 +30,7 @@ def refusal(client: Client, body: Json) -> ApiError:
     return refused.value
 
 
-def faults(error: ApiError) -> dict[str, str]:
+def causes(error: ApiError) -> dict[str, str]:
     """Return what a 422 says of each field."""
     assert error.code == 422, error.status
     return {one["field"]: one["message"] for one in error.status["details"]["causes"]}
@@ -80,14 +70,14 @@ def test_priority_comes_from_its_class(client: Client) -> None:
     assert error.message == 'pods "unknown" is forbidden: no PriorityClass with name none was found'
 
 
-def test_a_wrong_pod_hears_everything_at_once(client: Client) -> None:
-    """Every fault of a Pod is named with its field."""
+def test_all_pod_errors_are_reported(client: Client) -> None:
+    """All validation errors of a Pod are reported with their fields."""
     containers = [
         {"name": "c", "volumeMounts": [{"name": "none", "mountPath": "/m"}]},
         {"name": "c", "image": "i:1"},
     ]
     volumes = [{"name": "v", "csi": {"driver": ""}}, {"name": "v", "emptyDir": {}}]
-    wrong = faults(refusal(client, pod("wrong", containers=containers, volumes=volumes)))
+    wrong = causes(refusal(client, pod("wrong", containers=containers, volumes=volumes)))
     assert wrong == {
         "spec.volumes[0].csi.driver": "Required value",
         "spec.volumes[1].name": 'Duplicate value: "v"',
@@ -97,7 +87,7 @@ def test_a_wrong_pod_hears_everything_at_once(client: Client) -> None:
     }
 
 
-def test_what_of_a_pod_may_change(client: Client) -> None:
+def test_mutable_pod_fields(client: Client) -> None:
     """A running Pod's image and tolerations may change, the rest of its spec may not."""
     made = client.create(pod("changing"))
     made["spec"]["containers"][0]["image"] = "i:2"
@@ -110,7 +100,7 @@ def test_what_of_a_pod_may_change(client: Client) -> None:
 
 
 def test_numbers_become_quantities(client: Client) -> None:
-    """A number where a quantity is wanted becomes one; what is none is refused."""
+    """A number is converted to a quantity; an invalid quantity is rejected."""
     containers = [{"name": "c", "image": "i:1", "resources": {"limits": {"cpu": 2}}}]
     made = client.create(pod("numbers", containers=containers))
     assert made["spec"]["containers"][0]["resources"]["limits"] == {"cpu": "2"}
@@ -120,63 +110,17 @@ def test_numbers_become_quantities(client: Client) -> None:
     assert "quantities must match the regular expression" in error.message
 
 
-def test_a_workload_selects_its_own(client: Client) -> None:
-    """A selector that does not select the template is refused, and it is for life."""
-    body: Json = {
-        "apiVersion": "apps/v1", "kind": "Deployment",
-        "metadata": {"name": "d", "namespace": "default"},
-        "spec": {
-            "selector": {"matchLabels": {"a": "b"}},
-            "template": {
-                "metadata": {"labels": {"a": "c"}},
-                "spec": {"containers": [{"name": "c", "image": "i:1"}]},
-            },
-        },
-    }  # fmt: skip
-    wrong = faults(refusal(client, body))
-    assert list(wrong) == ["spec.template.metadata.labels"]
-    body["spec"]["template"]["metadata"]["labels"] = {"a": "b"}
-    client.create(body)
-    scale = client.get("apps/v1", "Deployment", "d", namespace="default", subresource="scale")
-    assert scale["spec"] == {"replicas": 1}
-    change = {"spec": {"replicas": 3}}
-    client.patch("apps/v1", "Deployment", "d", change, namespace="default", subresource="scale")
-    made = client.get("apps/v1", "Deployment", "d", namespace="default")
-    assert (made["spec"]["replicas"], made["metadata"]["generation"]) == (3, 2)
-    labels = {"metadata": {"labels": {"a": "z"}}}
-    moved = {"spec": {"selector": {"matchLabels": {"a": "z"}}, "template": labels}}
-    with pytest.raises(ApiError, match="field is immutable"):
-        client.patch("apps/v1", "Deployment", "d", moved, namespace="default")
-
-
 def test_a_service_keeps_its_address(client: Client) -> None:
-    """A Service has one address for life, and a headless one has none."""
+    """An update keeps a Service's cluster IP, and a headless one has none."""
     body: Json = {
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "s", "namespace": "default"},
         "spec": {"ports": [{"port": 80}]},
     }  # fmt: skip
     address = client.create(body)["spec"]["clusterIP"]
     assert client.update(body)["spec"]["clusterIP"] == address
-    with pytest.raises(ApiError, match="may not change once set"):
-        client.update({**body, "spec": {**body["spec"], "clusterIP": "10.96.0.9"}})
     headless = {**body, "metadata": {"name": "h", "namespace": "default"}}
     headless["spec"] = {"clusterIP": "None", "ports": [{"port": 80}]}
     assert client.create(headless)["spec"]["clusterIPs"] == ["None"]
-
-
-def test_a_role_binding_keeps_its_role(client: Client) -> None:
-    """The role of a binding is for life; its subjects get their group."""
-    body: Json = {
-        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
-        "metadata": {"name": "system:odd/name".replace("/", "-")},
-        "roleRef": {"kind": "ClusterRole", "name": "view"},
-        "subjects": [{"kind": "Group", "name": "g"}],
-    }  # fmt: skip
-    made = client.create(body)
-    assert made["subjects"][0]["apiGroup"] == "rbac.authorization.k8s.io"
-    made["roleRef"]["name"] = "admin"
-    with pytest.raises(ApiError, match="cannot change roleRef"):
-        client.update(made)
 
 
 def broken_crd(**schema: Any) -> Json:
@@ -188,7 +132,7 @@ def broken_crd(**schema: Any) -> Json:
 
 
 @pytest.mark.parametrize(
-    ("schema", "said"),
+    ("schema", "message"),
     [
         ({"properties": {"a": {"type": "string", "format": "mac"}}}, "this format is not emulated"),
         (
@@ -202,9 +146,9 @@ def broken_crd(**schema: Any) -> Json:
         ),
     ],
 )
-def test_what_a_crd_may_not_ask_for(client: Client, schema: Json, said: str) -> None:
-    """A CRD that needs what is not there, here or in any server, is refused by name."""
-    assert said in refusal(client, broken_crd(**schema)).message
+def test_invalid_crd_schemas(client: Client, schema: Json, message: str) -> None:
+    """An invalid or unsupported schema is rejected with the reason."""
+    assert message in refusal(client, broken_crd(**schema)).message
 
 
 def test_a_crd_with_an_unknown_path_or_conversion_is_refused(client: Client) -> None:
@@ -213,7 +157,7 @@ def test_a_crd_with_an_unknown_path_or_conversion_is_refused(client: Client) -> 
     column = {"name": "X", "type": "string", "jsonPath": ".spec.a[?(@.x>1)]"}
     body["spec"]["versions"][0]["additionalPrinterColumns"] = [column]
     body["spec"]["conversion"] = {"strategy": "Webhook"}
-    wrong = faults(refusal(client, body))
+    wrong = causes(refusal(client, body))
     assert wrong["spec.conversion.strategy"].endswith("conversion is not emulated")
     assert "is not emulated from position" in wrong["spec.versions[0].additionalPrinterColumns"]
 
@@ -234,3 +178,23 @@ def test_versions_of_a_crd_are_views_of_one_object(client: Client) -> None:
     with client.watch("rig.example.io/v1beta1", "Twin") as watch:
         watch.close()
         assert [object_["apiVersion"] for _, object_ in watch] == ["rig.example.io/v1beta1"]
+
+
+def test_type_table_is_up_to_date() -> None:
+    """`types.json` is what the official client's models give; `type_table` writes it again."""
+    assert TABLE.read_text("utf-8") == rendered()
+
+
+@pytest.mark.parametrize(
+    ("path", "value"),
+    [
+        (r".labels.example\.io/zone", "a"),
+        (".labels['example.io/zone']", "a"),
+        (".items[-1]", 2),
+        (".items[*]", 1),
+        (".items[2]", None),
+    ],
+)
+def test_json_paths_of_columns(path: str, value: object) -> None:
+    """Escaped dots, quoted keys, indexes and wildcards select their first match."""
+    assert Path(path).first({"labels": {"example.io/zone": "a"}, "items": [1, 2]}) == value

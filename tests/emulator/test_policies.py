@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.emulator.access_rig import SecuredSession, certificate, secured
-from tests.emulator.replay import Json
+from emulator.contracts import Json
+from tests.emulator.secured_session import SecuredSession, certificate, secured
 
 GROUP = "/apis/admissionregistration.k8s.io/v1"
 MAPS = "/api/v1/namespaces/t1/configmaps"
@@ -23,7 +23,6 @@ RULE = {
 
 @pytest.fixture
 def opened() -> Iterator[SecuredSession]:
-    """Return a session without policies."""
     with secured() as session:
         yield session
 
@@ -115,10 +114,10 @@ def test_conditions_and_the_namespace_are_seen(opened: SecuredSession) -> None:
         ({"variables": [{"name": "v", "expression": "1 +"}]}, 422, "spec.variables[0].expression"),
     ],
 )
-def test_what_is_not_evaluated_is_refused(
+def test_unsupported_policies_are_rejected(
     opened: SecuredSession, spec: Json, status: int, message: str
 ) -> None:
-    """A policy that would not be judged as on a real server is never stored."""
+    """A policy that cannot be evaluated like on a real server is rejected."""
     code, text = _write_policy(opened, _policy({"expression": "true"}, **spec))
     assert code == status
     assert message in text

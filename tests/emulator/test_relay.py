@@ -1,4 +1,4 @@
-"""The network between two programs: passed on, cut in the middle of a transfer, held up, mended."""
+"""The TCP relay: forwarding, cutting, holding and restoring."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 
 from emulator.faults import Relay
 from emulator.http_server import Request, Response, Server
+from spec_tests.waiting import eventually
 
 CONTENT = hashlib.sha256(b"seed").digest() * 65536  # 2 MiB
 
@@ -35,7 +36,7 @@ def _fetch(relay: Relay) -> bytes:
         return content
 
 
-def test_what_passes_is_whole(relay: Relay) -> None:
+def test_concurrent_transfers(relay: Relay) -> None:
     """Connections pass both ways, also several at a time, and are counted."""
     got: list[bytes] = []
     threads = [threading.Thread(target=lambda: got.append(_fetch(relay))) for _ in range(4)]
@@ -49,7 +50,7 @@ def test_what_passes_is_whole(relay: Relay) -> None:
 
 
 def test_a_cut_in_the_middle_of_a_transfer(relay: Relay) -> None:
-    """So many bytes come through and then none, also on new connections, until it is mended."""
+    """The given number of bytes passes and then none, until the relay is restored."""
     relay.cut(after_bytes=100_000)
     with pytest.raises((http.client.HTTPException, OSError)):
         _fetch(relay)
@@ -57,11 +58,11 @@ def test_a_cut_in_the_middle_of_a_transfer(relay: Relay) -> None:
     with pytest.raises((http.client.HTTPException, OSError)):
         _fetch(relay)
     assert relay.passed_bytes == 100_000
-    relay.mend()
+    relay.restore()
     assert _fetch(relay) == CONTENT
 
 
-def test_a_cut_now_breaks_what_is_open(relay: Relay) -> None:
+def test_cut_resets_open_connections(relay: Relay) -> None:
     """A transfer under way breaks at once."""
     host, port = relay.address
     with urllib.request.urlopen(f"http://{host}:{port}/large", timeout=30) as answer:
@@ -71,17 +72,16 @@ def test_a_cut_now_breaks_what_is_open(relay: Relay) -> None:
             answer.read()
 
 
-def test_what_is_held_up_goes_on(relay: Relay) -> None:
-    """While the network loses everything nothing arrives; mended, the transfer ends whole."""
+def test_held_transfer_resumes(relay: Relay) -> None:
+    """Nothing arrives while the relay is held; the transfer completes once it is restored."""
     relay.hold()
     got: list[bytes] = []
     thread = threading.Thread(target=lambda: got.append(_fetch(relay)))
     thread.start()
-    while relay.connections == 0:
-        thread.join(0.001)
+    eventually(lambda: relay.connections)
     assert relay.passed_bytes == 0
     assert got == []
-    relay.mend()
+    relay.restore()
     thread.join(30)
     assert got == [CONTENT]
 

@@ -1,21 +1,27 @@
-"""Refusals, tokens, reviews and node identities, as a real server answered them."""
+"""Replays the recordings of errors, tokens, reviews, node identities and admission policies."""
 
 from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 import pytest
 
-from tests.emulator.access_rig import SecuredSession, allow_agent, as_token, core, pod, secured
-from tests.emulator.replay import Hook, Json, Session, cases
-
-ERRORS, TOKENS, NODES = (
-    "11-errors-authz", "20-tokens-and-reviews", "21-node-authorizer-and-noderestriction",
-)  # fmt: skip
-WIDGETS = "/apis/rig.example.io/v1/namespaces/t1/widgets"
+from emulator.contracts import Json
+from tests.emulator.replay import Hook, Session, all_cases
+from tests.emulator.secured_session import (
+    SecuredSession,
+    act_as_agent,
+    allow_agent,
+    as_token,
+    core,
+    pod,
+    secured,
+)
+from tests.emulator.servers import WIDGETS, widget
 
 
 def _claims(token: str, part: int) -> Any:
@@ -23,7 +29,7 @@ def _claims(token: str, part: int) -> Any:
     return json.loads(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)))
 
 
-def _said(placeholder: str, *keys: str) -> Callable[[Session], Json]:
+def _token_content(placeholder: str, *keys: str) -> Callable[[Session], Json]:
     """Return a hook that tells what a token says, times left out, as the recording does."""
 
     def observe(opened: Session) -> Json:
@@ -39,8 +45,8 @@ def _said(placeholder: str, *keys: str) -> Callable[[Session], Json]:
     return observe
 
 
-def _people(opened: Session) -> None:
-    """Make what recording 20 has from the start."""
+def _token_objects(opened: Session) -> None:
+    """Create the objects that recording 20 assumes."""
     assert isinstance(opened, SecuredSession)
     core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
     for name in ("node-a", "node-b"):
@@ -65,12 +71,12 @@ def _without_pod(opened: Session) -> None:
 
 _POD_BOUND = Hook(before=as_token("<jwt-3>"))
 TOKEN_HOOKS = {
-    "TokenRequest unbound, default audience": Hook(before=_people),
-    "claims of that token": Hook(observe=_said("<jwt-1>", "header", "claims")),
+    "TokenRequest unbound, default audience": Hook(before=_token_objects),
+    "claims of that token": Hook(observe=_token_content("<jwt-1>", "header", "claims")),
     "claims of the pod-bound token (the node of the Pod is added by the API server)": Hook(
-        observe=_said("<jwt-2>", "claims", "lifetimeSeconds")
+        observe=_token_content("<jwt-2>", "claims", "lifetimeSeconds")
     ),
-    "lifetime": Hook(observe=_said("<jwt-3>", "lifetimeSeconds")),
+    "lifetime": Hook(observe=_token_content("<jwt-3>", "lifetimeSeconds")),
     "TokenReview of a token with a broken signature": Hook(before=_broken),
     "using a rig-audience token against the API server (401)": Hook(before=as_token("<jwt-2>")),
     "SelfSubjectReview pod-bound token": _POD_BOUND,
@@ -82,14 +88,11 @@ TOKEN_HOOKS = {
 
 def _bad_token(opened: Session) -> None:
     assert isinstance(opened, SecuredSession)
-    opened.carry("garbage")
+    opened.use_token("garbage")
 
 
-ERROR_HOOKS = {"bad bearer token (401)": Hook(before=_bad_token)}
-
-
-def _node_world(opened: Session) -> None:
-    """Make what recording 21 has from the start: two nodes, their Pods, two Secrets."""
+def _node_objects(opened: Session) -> None:
+    """Create the objects that recording 21 assumes: two nodes, their Pods, two Secrets."""
     core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
     unready = {"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]}
     for name in ("node-a", "node-b"):
@@ -105,45 +108,30 @@ def _node_world(opened: Session) -> None:
     opened.bindings.uid("<uid-29>", core(opened, "pods", pod("npb", "agent", "node-b")))
 
 
-NODE_HOOKS = {"node lists pods with its nodeName field selector": Hook(before=_node_world)}
+def _agent(opened: Session) -> None:
+    """Make the widget that is written to, and the account that writes from a Pod on node-a."""
+    assert isinstance(opened, SecuredSession)
+    act_as_agent(opened)
+    opened.make("POST", WIDGETS.format("t1"), widget("a"))
 
 
-def _played(recording: str, hooks: Mapping[str, Hook]) -> Iterator[Session]:
+HOOKS = {
+    "11-errors-authz": {"bad bearer token (401)": Hook(before=_bad_token)},
+    "20-tokens-and-reviews": TOKEN_HOOKS,
+    "21-node-authorizer-and-noderestriction": {
+        "node lists pods with its nodeName field selector": Hook(before=_node_objects)
+    },
+    "24-validating-admission-policy": {"allowed: same node": Hook(before=_agent)},
+}
+
+
+@cache
+def played(recording: str) -> Session:
     with secured() as opened:
-        yield opened.play(recording, hooks)
+        return opened.play(recording, HOOKS[recording])
 
 
-@pytest.fixture(scope="module")
-def errors() -> Iterator[Session]:
-    """The recording of refusals, played once."""
-    yield from _played(ERRORS, ERROR_HOOKS)
-
-
-@pytest.fixture(scope="module")
-def tokens() -> Iterator[Session]:
-    """The recording of tokens and reviews, played once."""
-    yield from _played(TOKENS, TOKEN_HOOKS)
-
-
-@pytest.fixture(scope="module")
-def nodes() -> Iterator[Session]:
-    """The recording of node identities, played once."""
-    yield from _played(NODES, NODE_HOOKS)
-
-
-@pytest.mark.parametrize("name", cases(ERRORS))
-def test_refusals_as_recorded(errors: Session, name: str) -> None:
-    """One refusal has the recorded status, headers and body."""
-    errors.check(name)
-
-
-@pytest.mark.parametrize("name", cases(TOKENS))
-def test_tokens_and_reviews_as_recorded(tokens: Session, name: str) -> None:
-    """One answer about tokens or rights has the recorded status, headers and body."""
-    tokens.check(name)
-
-
-@pytest.mark.parametrize("name", cases(NODES))
-def test_node_identities_as_recorded(nodes: Session, name: str) -> None:
-    """One request of a node has the recorded answer."""
-    nodes.check(name)
+@pytest.mark.parametrize(("recording", "name"), all_cases(HOOKS))
+def test_exchange_as_recorded(recording: str, name: str) -> None:
+    """The response has the recorded status, headers and body."""
+    played(recording).check(name)

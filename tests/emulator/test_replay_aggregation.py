@@ -6,9 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.emulator.access_rig import RBAC, allow_agent, core, pod
-from tests.emulator.aggregation_rig import ROOT, SERVICES, AggregatedSession, aggregated
+from tests.emulator.aggregated_session import ROOT, SERVICES, AggregatedSession, aggregated
 from tests.emulator.replay import Hook, Session, cases
+from tests.emulator.secured_session import RBAC, act_as_agent
+from tests.emulator.servers import unrelated_write
 
 RECORDING = "25-apiservice-aggregation"
 
@@ -19,27 +20,16 @@ def _aggregated(opened: Session) -> AggregatedSession:
 
 
 def _checked(opened: Session) -> None:
-    _aggregated(opened).rest()
+    _aggregated(opened).wait_idle()
 
 
 def _agent(opened: Session) -> None:
     """Make the recordings' account, its Pod, and a role that lets it list gizmos."""
     session = _aggregated(opened)
-    core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
-    core(opened, "nodes", {"metadata": {"name": "node-a"}}, namespace="")
-    core(opened, "pods", pod("agent-a", "agent", "node-a"))
-    allow_agent(opened)
+    act_as_agent(session)
     path = f"/apis/{RBAC}/v1/clusterroles/rig-agent"
     rules = [{"apiGroups": ["agg.example.io"], "resources": ["gizmos"], "verbs": ["list"]}]
     opened.make("PATCH", path, {"rules": rules}, "application/merge-patch+json")
-    session.carry(session.security.account_token("t1", "agent", pod="agent-a"))
-
-
-def _elsewhere(opened: Session) -> None:
-    """Write something that the recording does not look at: the version moves on."""
-    core(
-        opened, "configmaps", {"metadata": {"generateName": "elsewhere-"}}, namespace="kube-public"
-    )
 
 
 def _distrusted(opened: Session) -> None:
@@ -47,7 +37,7 @@ def _distrusted(opened: Session) -> None:
     session = _aggregated(opened)
     opened.make("DELETE", f"{SERVICES}/v1.agg.example.io")
     opened.make("POST", SERVICES, session.service(trusted=False))
-    session.rest()
+    session.wait_idle()
 
 
 HOOKS = {
@@ -55,13 +45,12 @@ HOOKS = {
     "APIService conditions once the service exists": Hook(before=_checked),
     "proxied list with a pod-bound token (X-Remote-Extra headers)": Hook(before=_agent),
     "APIService with a wrong caBundle: conditions": Hook(before=_distrusted),
-    "APIService Table": Hook(before=_elsewhere),
+    "APIService Table": Hook(before=unrelated_write),
 }
 
 
 @pytest.fixture(scope="module")
 def played() -> Iterator[Session]:
-    """The recording, played once."""
     with aggregated() as opened:
         yield opened.play(RECORDING, HOOKS)
 
@@ -73,7 +62,7 @@ def test_exchange_as_recorded(played: Session, name: str) -> None:
 
 
 def test_the_aggregated_server_gets_no_credentials() -> None:
-    """What a client sends to prove who it is, or to pose as somebody, ends at the front."""
+    """The client's credentials and identity headers are not forwarded."""
     with aggregated() as opened:
         opened.make("POST", SERVICES, opened.service())
         external = {"type": "ExternalName", "externalName": "localhost"}
@@ -82,8 +71,8 @@ def test_the_aggregated_server_gets_no_credentials() -> None:
             "/api/v1/namespaces/default/services",
             {"metadata": {"name": "agg"}, "spec": external},
         )
-        opened.rest()
-        opened.carry(opened.security.user_token("admin"))
+        opened.wait_idle()
+        opened.use_token(opened.security.user_token("admin"))
         headers = {
             **opened.callers["bearer token"],
             "X-Remote-User": "forged",

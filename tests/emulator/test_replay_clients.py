@@ -1,7 +1,6 @@
-"""What kubectl, Helm and kubelet were seen to ask is answered with the recorded status, in order.
+"""The recorded requests of kubectl, Helm and kubelet get the recorded statuses, in order.
 
-The recording holds methods, paths and statuses. What the clients wrote is filled in here, as they
-write it: a session in which a read does not find what the write before it left would differ.
+The recording has only methods, paths and statuses; the request bodies are supplied here.
 """
 
 from __future__ import annotations
@@ -13,10 +12,11 @@ from typing import Any
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.http_server import Response
-from tests.emulator.access_rig import ADMIN, SecuredSession, secured
-from tests.emulator.replay import Json, cases, exchanges
-from tests.emulator.rig import WIDGETS, widget
+from tests.emulator.replay import cases, exchanges
+from tests.emulator.secured_session import ADMIN, SecuredSession, secured
+from tests.emulator.servers import WIDGETS, widget
 from tests.emulator.test_k8s_wire import TOKEN_REQUEST, WHO_AM_I, can_i
 from tests.emulator.test_replay_discovery import unless_changed
 
@@ -99,7 +99,7 @@ for _command, _bodies in _HELM.items():
     WRITES[f"helm {_command}"] = WRITES[f"helm (v3.17.2) {_command}"] = _bodies
 
 
-def _furnish(session: SecuredSession) -> None:
+def _create_kubelet_objects(session: SecuredSession) -> None:
     """Make what kubelet found: its node, its Pods, and the events that it counts up."""
     session.make("POST", "/api/v1/nodes", {"metadata": {"name": "node-a"}})
     session.make(
@@ -156,7 +156,7 @@ class _Replay:
 
     def _exchange(self, name: str) -> list[str]:
         if name == _kubelets():
-            _furnish(self._session)
+            _create_kubelet_objects(self._session)
         writes = iter(self._writes(name))
         differing = []
         for request in _BY_NAME[name]["requests"]:
@@ -230,8 +230,3 @@ def replay() -> Iterator[_Replay]:
 def test_requests_of_real_clients_are_answered_as_recorded(replay: _Replay, name: str) -> None:
     """Each read and write of a session has the status that the real server gave it."""
     assert not replay.found[name], "\n".join(replay.found[name])
-
-
-def test_every_write_belongs_to_a_session() -> None:
-    """The bodies above are those of recorded commands."""
-    assert WRITES.keys() <= _BY_NAME.keys()

@@ -1,4 +1,4 @@
-"""What the recording of discovery shows of health, versions and a definition that is new."""
+"""Replays the health checks and the new CRD of the discovery recording."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.emulator.access_rig import ADMIN, secured
-from tests.emulator.replay import Json, Session, cases, exchanges
-from tests.emulator.rig import DEFINITIONS
+from emulator.contracts import Json
+from tests.emulator.replay import Session, cases, exchanges
+from tests.emulator.secured_session import ADMIN, secured
+from tests.emulator.servers import DEFINITIONS
 
 RECORDING = "01-discovery"
 CACHED = "aggregated discovery with If-None-Match"
@@ -47,8 +48,8 @@ def test_exchange(played: Session, name: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["/apis", "/openapi/v3"])
-def test_a_client_is_not_sent_what_it_has(path: str) -> None:
-    """304 answers a client that shows what it was given, until a definition changes that."""
+def test_conditional_requests(path: str) -> None:
+    """A conditional request gets 304 until a CRD changes the document."""
     asked = next(one for one in exchanges(RECORDING) if one["name"] == CACHED)["request"]
     with secured() as session:
         headers = {**ADMIN, "Accept": asked["headers"]["Accept"] if path == "/apis" else "*/*"}
@@ -61,7 +62,7 @@ def test_a_client_is_not_sent_what_it_has(path: str) -> None:
 
 
 def unless_changed(response: Any) -> Json:
-    """Return the header with which a client asks for what is newer than an answer."""
+    """Return the conditional request header for a response."""
     headers = {name.lower(): value for name, value in response.headers}
     if "etag" in headers:
         return {"If-None-Match": headers["etag"]}

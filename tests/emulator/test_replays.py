@@ -1,27 +1,23 @@
-"""The API server's recordings, played on the emulated one: each answer is compared with the real.
-
-What a recording takes for granted is made before its exchange, or while a watch is open.
-"""
+"""Replays the API server's recordings; hooks create the objects that they assume."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
 import pytest
 
 from tests.emulator.comparison import read_token
-from tests.emulator.replay import Hook, Session, cases, exchanges
-from tests.emulator.rig import (
+from tests.emulator.replay import Hook, Session, all_cases, exchanges
+from tests.emulator.servers import (
     DEFINITIONS,
     MERGE,
     WIDGETS,
     definition,
-    elsewhere,
     made,
     session,
+    unrelated_write,
     widget,
 )
 
@@ -77,7 +73,7 @@ def _guarded(opened: Session) -> None:
 
 
 def _version_312(opened: Session) -> None:
-    elsewhere(opened)
+    unrelated_write(opened)
     opened.bindings.version("312", str(opened.api.store.version))
 
 
@@ -154,7 +150,7 @@ HOOKS: dict[str, dict[str, Hook]] = {
         "bad propagationPolicy": Hook(before=_release),
         "list all namespaces": Hook(before=_pages),
         "decoded continue token": Hook(observe=_decoded("02-crud", "list limit=2")),
-        "list empty namespace": Hook(before=elsewhere),
+        "list empty namespace": Hook(before=unrelated_write),
     },
     "03-patch-apply": {"strategic-merge-patch on ConfigMap": Hook(before=_config_map)},
     "04-status-scale-subresource": {
@@ -196,27 +192,13 @@ HOOKS: dict[str, dict[str, Hook]] = {
 """For each recording, by its exchanges' names."""
 
 
-@pytest.fixture(scope="module")
-def play() -> Iterator[Callable[[str], Session]]:
-    """Return what plays a recording, once, and gives its session."""
-    with ExitStack() as stack:
-
-        @cache
-        def played(recording: str) -> Session:
-            opened = stack.enter_context(session(controllers=recording == "06-watch"))
-            return opened.play(recording, HOOKS[recording])
-
-        yield played
+@cache
+def played(recording: str) -> Session:
+    with session(controllers=recording == "06-watch") as opened:
+        return opened.play(recording, HOOKS[recording])
 
 
-@pytest.mark.parametrize(
-    ("recording", "name"),
-    [
-        pytest.param(recording, *case.values, marks=case.marks, id=f"{recording} {case.id}")
-        for recording in HOOKS
-        for case in cases(recording)
-    ],
-)
-def test_answers_as_recorded(play: Callable[[str], Session], recording: str, name: str) -> None:
-    """One exchange has the recorded status, headers and body."""
-    play(recording).check(name)
+@pytest.mark.parametrize(("recording", "name"), all_cases(HOOKS))
+def test_exchange_as_recorded(recording: str, name: str) -> None:
+    """The response has the recorded status, headers and body."""
+    played(recording).check(name)

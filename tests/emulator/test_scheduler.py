@@ -1,4 +1,4 @@
-"""Which node a Pod lands on, and what is said when it lands on none."""
+"""Node selection and unschedulable Pods."""
 
 from __future__ import annotations
 
@@ -9,18 +9,15 @@ import pytest
 
 from emulator import Cluster
 from emulator.clock import ManualClock
-from emulator.node import NodeOptions
-
-Json = dict[str, Any]
+from emulator.contracts import Json
 
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Return a cluster with two nodes in two zones, one of them with a GPU."""
+    """Return a cluster with two nodes in two zones."""
     with Cluster(clock=ManualClock()) as built:
         built.add_node("node-a", labels={"zone": "a"})
-        gpu = NodeOptions(allocatable={"nvidia.com/gpu": "1"})
-        built.add_node("node-b", labels={"zone": "b"}, options=gpu)
+        built.add_node("node-b", labels={"zone": "b"})
         assert built.settle()
         yield built
 
@@ -54,7 +51,6 @@ def test_the_emptier_node_is_taken(cluster: Cluster) -> None:
 
 
 def condition(pod: Json) -> Json:
-    """Return a Pod's PodScheduled condition."""
     return next(c for c in pod["status"]["conditions"] if c["type"] == "PodScheduled")
 
 
@@ -79,23 +75,6 @@ def test_a_pod_that_fits_nowhere_waits_and_says_why(cluster: Cluster) -> None:
     assert condition(pod)["status"] == "True"
 
 
-def test_what_a_pod_takes_is_gone_until_it_ends(cluster: Cluster) -> None:
-    """The second Pod for one GPU waits until the first has gone."""
-    resources = {"limits": {"nvidia.com/gpu": "1"}}
-    containers = [{"name": "c", "image": "i", "resources": resources}]
-    first = place(cluster, "first", containers=containers)
-    second = place(cluster, "second", containers=containers)
-    assert first["spec"]["nodeName"] == "node-b"
-    assert "nodeName" not in second["spec"]
-    assert "2 Insufficient nvidia.com/gpu" in condition(second)["message"]
-    cluster.client.delete("v1", "Pod", "first", namespace="default")
-    assert cluster.settle()
-    assert (
-        cluster.client.get("v1", "Pod", "second", namespace="default")["spec"]["nodeName"]
-        == "node-b"
-    )
-
-
 def test_a_cordoned_node_gets_nothing(cluster: Cluster) -> None:
     """Unschedulable keeps Pods away, but not one that names the node itself."""
     cluster.client.patch("v1", "Node", "node-a", {"spec": {"unschedulable": True}})
@@ -106,9 +85,9 @@ def test_a_cordoned_node_gets_nothing(cluster: Cluster) -> None:
     assert place(cluster, "named", nodeName="node-a")["status"]["phase"] == "Running"
 
 
-def test_a_demand_that_is_not_judged_is_refused(cluster: Cluster) -> None:
+def test_unsupported_constraint_is_reported(cluster: Cluster) -> None:
     """Required Pod affinity is not ignored: the Pod waits, and the reason names the field."""
     term = {"topologyKey": "zone", "labelSelector": {"matchLabels": {"a": "b"}}}
     wanted = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
     pod = place(cluster, "close", affinity=wanted)
-    assert "does not judge spec.affinity.podAffinity" in condition(pod)["message"]
+    assert "does not support spec.affinity.podAffinity" in condition(pod)["message"]

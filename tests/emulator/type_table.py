@@ -1,8 +1,6 @@
-"""How `emulator/kinds/types.json` is made: the field names and types of the built-in kinds, from
-the official client.
+"""Generates `emulator/kinds/types.json` from the official client's models.
 
-`python -m tests.emulator.type_table` writes the table again; `test_types_table.py` holds the
-copy against its source.
+Run `python -m tests.emulator.type_table` to update it.
 """
 
 from __future__ import annotations
@@ -19,8 +17,7 @@ TABLE = Path(__file__).parents[2] / "emulator" / "kinds" / "types.json"
 ROOTS = {
     "v1": (
         "Binding ConfigMap Endpoints Event=CoreV1Event Namespace Node PersistentVolume "
-        "PersistentVolumeClaim Pod"
-        " Secret Service ServiceAccount"
+        "PersistentVolumeClaim Pod Secret Service ServiceAccount"
     ),
     "apps/v1": "ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet",
     "batch/v1": "CronJob Job",

@@ -1,4 +1,4 @@
-"""A hub per test, and clients of the standard library that show an answer as it is."""
+"""Hub fixtures and a plain HTTP client."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import http.client
 import json
 import ssl
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
@@ -31,7 +30,6 @@ class Answer:
 
     @property
     def json(self) -> Any:
-        """The body as a JSON value."""
         return json.loads(self.body)
 
 
@@ -74,16 +72,10 @@ def ask(
 
 
 @pytest.fixture
-def clock() -> ManualClock:
-    """Return a clock that stands still unless moved."""
-    return ManualClock()
-
-
-@pytest.fixture
 def hub(clock: ManualClock) -> Iterator[HuggingFaceHub]:
     """Serve an empty hub over plain HTTP, on the test's clock."""
-    with ExitStack() as stack:
-        yield stack.enter_context(HuggingFaceHub(clock=clock))
+    with HuggingFaceHub(clock=clock) as started:
+        yield started
 
 
 def with_model(hub: HuggingFaceHub) -> HuggingFaceHub:
@@ -99,5 +91,4 @@ def content_url(hub: HuggingFaceHub) -> str:
 
 
 def tree_url(hub: HuggingFaceHub) -> str:
-    """Return the listing's URL."""
     return f"{hub.url}/api/models/org/model/tree/main?recursive=true"

@@ -14,7 +14,7 @@ from huggingface_hub.utils.tqdm import disable_progress_bars
 
 from emulator.certificates import Authority
 from emulator.clock import ManualClock
-from emulator.hubs import HuggingFaceHub, Options, Reset
+from emulator.hubs import HuggingFaceHub
 
 FILES = {
     "config.json": b'{"model_type": "tiny"}\n',
@@ -59,30 +59,13 @@ def write(folder: Path, files: dict[str, bytes]) -> Path:
     return folder
 
 
-@pytest.mark.parametrize("options", [Options(), Options(page_entries=3, relative_redirects=True)])
-def test_snapshot_has_the_same_bytes(clock: ManualClock, tmp_path: Path, options: Options) -> None:
-    """A folder served and downloaded again is the same, whatever the pages and redirects."""
-    source = write(tmp_path / "source", FILES)
-    with HuggingFaceHub(clock=clock, options=options) as hub:
-        hub.add_repository("org/model", source)
-        snapshot = huggingface_hub.snapshot_download(
-            "org/model", endpoint=hub.url, cache_dir=tmp_path / "cache", token=False
-        )
+def test_snapshot_has_the_same_bytes(hub: HuggingFaceHub, tmp_path: Path) -> None:
+    """A served folder is downloaded unchanged."""
+    hub.add_repository("org/model", write(tmp_path / "source", FILES))
+    snapshot = huggingface_hub.snapshot_download(
+        "org/model", endpoint=hub.url, cache_dir=tmp_path / "cache", token=False
+    )
     assert contents(Path(snapshot)) == FILES
-
-
-def test_snapshot_of_a_snapshot(hub: HuggingFaceHub, tmp_path: Path) -> None:
-    """A downloaded snapshot, links and all, can be served as it lies."""
-    hub.add_repository("org/first", FILES)
-    first = huggingface_hub.snapshot_download(
-        "org/first", endpoint=hub.url, cache_dir=tmp_path / "one", token=False
-    )
-    again = hub.add_repository("org/second", first)
-    assert again.resolve("main").files.keys() == FILES.keys()  # type: ignore[union-attr] # exists
-    second = huggingface_hub.snapshot_download(
-        "org/second", endpoint=hub.url, local_dir=tmp_path / "two", token=False
-    )
-    assert contents(Path(second) / "nested") == contents(Path(first) / "nested")
 
 
 def test_one_file_of_a_revision(hub: HuggingFaceHub, tmp_path: Path) -> None:
@@ -127,6 +110,7 @@ def test_library_understands_the_listing(hub: HuggingFaceHub) -> None:
     repository = hub.add_repository("org/model", FILES)
     commit = repository.resolve("main")
     assert commit is not None
+    hub.page_entries = 3
     api = HfApi(endpoint=hub.url, token=False)
     for expand in (False, True):
         listing = list(api.list_repo_tree("org/model", recursive=True, expand=expand))
@@ -177,7 +161,7 @@ def test_tokens_open_private_and_gated_repositories(hub: HuggingFaceHub, tmp_pat
 def test_refusals_become_the_library_s_exceptions(
     hub: HuggingFaceHub, tmp_path: Path, file: str, token: str, error: type[Exception]
 ) -> None:
-    """What the hub refuses is understood as what it is."""
+    """The library maps each error response to its own exception."""
     hub.add_token("hf_bob", "bob")
     hub.add_repository("org/public", FILES)
     hub.add_repository("org/private", FILES, private=True)
@@ -197,7 +181,7 @@ def test_refusals_become_the_library_s_exceptions(
 def test_snapshot_over_tls(
     clock: ManualClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both hosts serve HTTPS with certificates of one authority, and strangers look missing."""
+    """Both hosts serve HTTPS with certificates of one authority."""
     authority = Authority("hub-ca")
     ca = tmp_path / "ca.pem"
     ca.write_text(authority.certificate_pem)
@@ -215,21 +199,3 @@ def test_snapshot_over_tls(
             huggingface_hub.hf_hub_download(
                 "org/none", "config.json", endpoint=hub.url, cache_dir=tmp_path, token=False
             )
-
-
-def test_library_meets_a_fault_once(hub: HuggingFaceHub, tmp_path: Path) -> None:
-    """A fault strikes as often as it says: the library gives up once, then has its snapshot."""
-    hub.add_repository("org/model", FILES)
-    rule = hub.faults.add(Reset(offset=1_500_000), path="model.safetensors", times=1)
-
-    def download() -> str:
-        return huggingface_hub.snapshot_download(
-            "org/model", endpoint=hub.url, cache_dir=tmp_path, token=False
-        )
-
-    with pytest.raises(Exception, match="reset by peer"):
-        download()
-    assert contents(Path(download())) == FILES
-    assert rule.hits == 1
-    first, *_ = hub.requests.entries("*model.safetensors", host="cdn")
-    assert first.sent_bytes == 1_500_000

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Iterator
-from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 import requests
 
-from emulator.certificates import Authority
 from emulator.clock import ManualClock
 from emulator.hubs import HuggingFaceHub, Proxy, Reset
 from spec_tests.waiting import eventually
@@ -22,7 +19,6 @@ DATA = bytes(range(256)) * 4000
 
 @pytest.fixture
 def proxy(clock: ManualClock) -> Iterator[Proxy]:
-    """Serve a proxy that knows no special names."""
     with Proxy(clock=clock) as running:
         yield running
 
@@ -55,17 +51,10 @@ def test_plain_requests_are_forwarded(
     assert "Signature" not in proxy.requests.dump()
 
 
-def test_bodies_go_up_too(hub: HuggingFaceHub, proxy: Proxy, session: requests.Session) -> None:
-    """A request with a body arrives with it, and the hub's own refusal comes back."""
-    answer = session.post(f"{hub.url}/api/models", data=b"body", timeout=PATIENCE_SECONDS)
-    assert answer.status_code == 405
-    assert proxy.requests.entries(method="POST")
-
-
 def test_broken_answer_stays_broken(
     hub: HuggingFaceHub, proxy: Proxy, session: requests.Session
 ) -> None:
-    """What the origin cuts short does not look whole behind the proxy."""
+    """A response that the origin truncates is still truncated behind the proxy."""
     hub.add_repository("org/model", {"a.txt": DATA})
     hub.faults.add(Reset(offset=500_000))
     with pytest.raises((requests.ConnectionError, requests.exceptions.ChunkedEncodingError)):
@@ -73,32 +62,8 @@ def test_broken_answer_stays_broken(
     eventually(lambda: proxy.requests.in_flight == 0)
 
 
-def test_tls_is_tunnelled_under_real_names(clock: ManualClock, tmp_path: Path) -> None:
-    """A client that uses the proxy reaches the hub under a name that exists nowhere."""
-    authority = Authority("ca")
-    ca = tmp_path / "ca.pem"
-    ca.write_text(authority.certificate_pem)
-    with HuggingFaceHub(clock=clock, authority=authority) as hub:
-        hub.add_repository("org/model", {"config.json": b"{}"})
-        routes = {"localhost:443": ("127.0.0.1", int(hub.url.rpartition(":")[2]))}
-        with Proxy(clock=clock, routes=routes) as proxy, requests.Session() as session:
-            session.trust_env = False
-            answer = session.get(
-                "https://localhost/org/model/resolve/main/config.json",
-                proxies={"https": proxy.url},
-                headers={"Authorization": "Bearer hf_canary"},
-                verify=os.fspath(ca),
-                timeout=PATIENCE_SECONDS,
-            )
-            assert answer.status_code == 401  # the hub's own word: it does not know the token
-            assert answer.headers["X-Error-Message"].startswith("Invalid credentials")
-            (entry,) = proxy.requests.entries()
-            assert (entry.method, entry.path) == ("CONNECT", "localhost:443")
-            assert not entry.carries("hf_canary")
-
-
 def test_unreachable_origins(proxy: Proxy, session: requests.Session) -> None:
-    """A place that cannot be reached is 502, on both ways."""
+    """An unreachable origin is 502, forwarded or tunnelled."""
     with socket.socket() as taken:  # bound and not listening: nobody else can take the port
         taken.bind(("127.0.0.1", 0))
         port = taken.getsockname()[1]
@@ -110,7 +75,7 @@ def test_unreachable_origins(proxy: Proxy, session: requests.Session) -> None:
 
 
 def test_requests_that_are_not_for_a_proxy(proxy: Proxy) -> None:
-    """A client that takes the proxy for a server, or names no port that is one, is told."""
+    """An origin-form target is 400, an invalid CONNECT port 502."""
     assert ask(f"{proxy.url}/path").status == 400
     parts = urlsplit(proxy.url)
     with socket.create_connection((parts.hostname, parts.port), PATIENCE_SECONDS) as sock:
@@ -134,3 +99,10 @@ def test_tunnels_end_with_the_proxy(hub: HuggingFaceHub, proxy: Proxy) -> None:
     assert (entry.path, entry.status) == (target, 200)
     eventually(lambda: entry.ended is not None)
     assert entry.sent_bytes == len(answer)
+
+
+def test_post_is_forwarded(hub: HuggingFaceHub, proxy: Proxy, session: requests.Session) -> None:
+    """A request with a body arrives with it, and the hub's own refusal comes back."""
+    answer = session.post(f"{hub.url}/api/models", data=b"body", timeout=PATIENCE_SECONDS)
+    assert answer.status_code == 405
+    assert proxy.requests.entries(method="POST")

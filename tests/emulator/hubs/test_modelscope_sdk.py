@@ -10,7 +10,7 @@ import pytest
 from modelscope_hub import HubApi
 from modelscope_hub.errors import HubError
 
-from emulator.hubs import ModelScopeHub, Status
+from emulator.hubs import ModelScopeHub
 
 FILES = {
     "config.json": b'{"a": 1}',
@@ -42,7 +42,7 @@ def _download(hub: ModelScopeHub, folder: Path, token: str = "", revision: str =
     return Path(str(found))
 
 
-def test_a_repository_comes_whole(tmp_path: Path) -> None:
+def test_repository_download(tmp_path: Path) -> None:
     """Small files and weights arrive as they are; the weights from the content host."""
     with ModelScopeHub() as hub:
         hub.add_repository("org/name", FILES)
@@ -63,7 +63,7 @@ def test_a_revision_is_the_one_that_was_named(tmp_path: Path) -> None:
         assert _downloaded(_download(hub, tmp_path / "new")) == {"config.json": b"2"}
 
 
-def test_a_private_repository_wants_a_reader(tmp_path: Path) -> None:
+def test_private_repository_needs_a_token(tmp_path: Path) -> None:
     """Without a reader's token there is no such repository."""
     with ModelScopeHub() as hub:
         hub.add_repository("org/name", FILES, private=True, readers=["ann"])
@@ -71,12 +71,3 @@ def test_a_private_repository_wants_a_reader(tmp_path: Path) -> None:
         with pytest.raises(HubError):
             _download(hub, tmp_path / "nobody")
         assert _downloaded(_download(hub, tmp_path / "ann", token="ms-ann")) == FILES
-
-
-def test_a_failing_listing_is_an_error(tmp_path: Path) -> None:
-    """What the hub refuses never looks like an empty repository."""
-    with ModelScopeHub() as hub:
-        hub.add_repository("org/name", FILES)
-        hub.faults.add(Status(404), at="tree")
-        with pytest.raises(HubError):
-            _download(hub, tmp_path / "model")

@@ -1,32 +1,28 @@
-"""The world that kubelet's recordings come from, on a clock that stands still."""
+"""The cluster of the kubelet recordings, on a manual clock."""
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
+from emulator.contracts import Json
 from emulator.node import Node
-from tests.emulator.csi_plugin import NAME, Plugin, Script
-
-Json = dict[str, Any]
-_GOLDEN = Path(__file__).parent / "golden"
+from tests.emulator.csi_plugin import NAME, Call, Plugin, Script
+from tests.emulator.replay import exchanges
 
 
 def recorded(file: str, name: str) -> Json:
     """Return one exchange of a recording."""
-    exchanges = json.loads((_GOLDEN / f"{file}.json").read_text("utf-8"))["exchanges"]
-    return next(exchange for exchange in exchanges if exchange["name"] == name)
+    return next(exchange for exchange in exchanges(file) if exchange["name"] == name)
 
 
 @dataclass
-class World:
+class KubeletEnv:
     """A cluster with one node, one plugin, and the recordings' namespace, account and secret."""
 
     cluster: Cluster
@@ -36,7 +32,7 @@ class World:
     others: list[Plugin] = field(default_factory=list)
 
     def add_plugin(self, node: Node, script: Script) -> Plugin:
-        """Start the plugin of another node; it ends with the world."""
+        """Start a plugin on another node; it is stopped with the cluster."""
         plugin = Plugin(node, self.clock, script)
         self.others.append(plugin)
         plugin.start()
@@ -61,7 +57,7 @@ class World:
         )
 
     def add_pod(self, name: str, *, csi: Json | None = None, **spec: Any) -> Json:
-        """Create a Pod with one volume, as the recordings did, and let it come as far as it can."""
+        """Create a Pod with one volume, as in the recordings, and settle."""
         container: Json = {"name": "c", "image": "rig.local/pause:1"}
         container["volumeMounts"] = [{"name": "vol", "mountPath": "/vol"}]
         pod = {
@@ -83,15 +79,19 @@ class World:
         assert self.cluster.settle()
         return created
 
-    def pod(self, name: str) -> Json | None:
-        """Return a Pod as it is now, None when it is gone."""
-        found = self.cluster.client.list(
-            "v1", "Pod", namespace="n1", fields=f"metadata.name={name}"
-        )
-        return found[0] if found else None
+    def pod(self, name: str) -> Json:
+        return self.cluster.client.get("v1", "Pod", name, namespace="n1")
+
+    def has_pod(self, name: str) -> bool:
+        return self.cluster.api.store.get(("", "pods"), "n1", name) is not None
+
+    def call_times(self, method: str) -> list[float]:
+        """Return when a method was called, counted from its first call."""
+        calls = self.plugin.named(method)
+        return [call.at - calls[0].at for call in calls]
 
     def delete_pod(self, name: str) -> None:
-        """Delete a Pod and let it go as far as it goes at once."""
+        """Delete a Pod and settle."""
         self.cluster.client.delete("v1", "Pod", name, namespace="n1")
         assert self.cluster.settle()
 
@@ -106,24 +106,21 @@ class World:
         return sorted(found, key=lambda event: int(event["metadata"]["resourceVersion"]))
 
     def advance(self, seconds: float) -> None:
-        """Move time."""
         self.clock.advance(seconds)
         assert self.cluster.settle()
 
     def csinode(self) -> Json:
-        """Return the node's CSINode."""
         return self.cluster.client.get("storage.k8s.io/v1", "CSINode", "node-a")
 
     def node_object(self) -> Json:
-        """Return the Node."""
         return self.cluster.client.get("v1", "Node", "node-a")
 
 
 @contextmanager
-def world(
+def kubelet_env(
     script: Script | None = None, *, started: bool = True, kubernetes: str = "1.36"
-) -> Iterator[World]:
-    """Build the world, with its plugin registered unless told otherwise, and take it down."""
+) -> Iterator[KubeletEnv]:
+    """Run the cluster; `started` also registers its plugin."""
     clock = ManualClock()
     with Cluster(kubernetes=kubernetes, clock=clock) as cluster:
         node = cluster.add_node("node-a")
@@ -147,7 +144,7 @@ def world(
         if started:
             plugin.start()
         assert cluster.settle()
-        built = World(cluster, clock, node, plugin)
+        built = KubeletEnv(cluster, clock, node, plugin)
         try:
             yield built
         finally:
@@ -156,14 +153,50 @@ def world(
                 one.stop()
 
 
-def anonymous(value: Any) -> Any:
-    """Return what was sent or stored with uids, paths and hashes made comparable."""
+def without_ids(value: Any) -> Any:
+    """Replace uids, paths and hashes by placeholders."""
     if isinstance(value, dict):
-        return {key: anonymous(one) for key, one in value.items()}
+        return {key: without_ids(one) for key, one in value.items()}
     if isinstance(value, list):
-        return [anonymous(one) for one in value]
+        return [without_ids(one) for one in value]
     if not isinstance(value, str):
         return value
     value = re.sub(r"^.*?/kubelet/", "/kubelet/", value)
     value = re.sub(r"<uid-\d+>|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "<uid>", value)
     return re.sub(r"[0-9a-f]{64}", "<hash>", value)
+
+
+def calls_made(made: list[Call]) -> list[Json]:
+    """Return calls in the recording's form, without times."""
+    listed = []
+    for call in made:
+        one: Json = {
+            "call": call.method,
+            "deadline": min((1, 5, 120), key=lambda s: abs(s - call.seconds_left)),
+            "request": call.request,
+        }
+        if "target_path" in call.request:
+            one["onDiskAtCall"] = call.disk
+        listed.append(without_ids(one))
+    return listed
+
+
+def calls_recorded(exchange: Json, key: str = "calls") -> list[Json]:
+    """Return a recording's calls in the same form."""
+    listed = []
+    for call in exchange[key]:
+        if "call" not in call:
+            continue
+        one = {
+            "call": call["call"].rpartition("/")[2],
+            "deadline": round(call["deadline"]),
+            "request": call["request"],
+        }
+        if "onDiskAtCall" in call:
+            one["onDiskAtCall"] = call["onDiskAtCall"]
+        listed.append(without_ids(one))
+    return listed
+
+
+def event_summaries(events: list[Json]) -> list[tuple[str, str, int]]:
+    return [(event["reason"], event["message"], event["count"]) for event in events]

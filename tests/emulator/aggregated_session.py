@@ -1,10 +1,9 @@
-"""A server with an aggregator, and the program behind its APIService, as in recording 25."""
+"""A replay session with an aggregator and an extension server, as in recording 25."""
 
 from __future__ import annotations
 
 import base64
 import json
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
@@ -16,19 +15,20 @@ from emulator.api_server import ApiServer
 from emulator.certificates import Authority, server_context
 from emulator.client import Client
 from emulator.clock import ManualClock
-from emulator.contracts import Caller
-from emulator.discovery.handler import Discovery, ServerInfo
+from emulator.contracts import Caller, Json
+from emulator.discovery.handler import Discovery
 from emulator.http_server import Request, Response, Server
-from tests.emulator.access_rig import (
+from tests.emulator.comparison import differences
+from tests.emulator.replay import Hook
+from tests.emulator.secured_session import (
     ADDRESS,
     CERTIFICATE,
     VERSION,
-    Certified,
+    HeaderCertificates,
     SecuredSession,
+    normalized,
     secured,
 )
-from tests.emulator.comparison import differences
-from tests.emulator.replay import Hook, Json
 
 RECORDED_PORT = "19443"
 SERVICES = "/apis/apiregistration.k8s.io/v1/apiservices"
@@ -55,16 +55,15 @@ _NOTHING = {
 }
 
 
-class _Reached(ApiServer):
-    """A server that is asked over loopback."""
+class _LoopbackServer(ApiServer):
+    """Gives every request a loopback client address."""
 
     def handle(self, request: Request) -> Response:
-        """Answer one request."""
         return super().handle(replace(request, client=("127.0.0.1", 40000)))
 
 
 class Backend:
-    """The recordings' aggregated server on a port of our own; keeps what it was asked."""
+    """The recordings' extension server; it logs its requests."""
 
     def __init__(self, authority: Authority, hosts: list[str], client_ca: str | None) -> None:
         self.authority = authority
@@ -76,7 +75,7 @@ class Backend:
 
     @property
     def bundle(self) -> str:
-        """Return what an APIService trusts to reach this server."""
+        """Return the caBundle of this server."""
         return base64.b64encode(self.authority.certificate_pem.encode()).decode()
 
     def _handle(self, request: Request) -> Response:
@@ -98,24 +97,22 @@ class Backend:
 
 
 def answered(status: int, body: Any) -> Response:
-    """Return a JSON answer."""
     return Response(status, [("Content-Type", "application/json")], json.dumps(body).encode())
 
 
 @dataclass
 class AggregatedSession(SecuredSession):
-    """A session whose server has an aggregator; what its backend was sent is compared too."""
+    """A session that also compares the requests that reach the extension server."""
 
     aggregation: Aggregation = field(init=False)
     backend: Backend = field(init=False)
-    stranger: Authority = field(default_factory=lambda: Authority("stranger"))
-    gate: threading.Condition = field(default_factory=threading.Condition)  # for streams
+    other_authority: Authority = field(default_factory=lambda: Authority("stranger"))
     _audits: list[str] = field(default_factory=list)
 
-    def rest(self) -> None:
-        """Let the aggregator look at every change."""
+    def wait_idle(self) -> None:
+        """Wait until the aggregator has handled every change."""
         assert isinstance(self.clock, ManualClock)
-        self.clock.rest()
+        self.clock.wait_idle()
 
     def serve(self) -> None:
         """Put the backend behind a Service by a route, and an APIService before it."""
@@ -124,11 +121,11 @@ class AggregatedSession(SecuredSession):
         self.make("POST", "/api/v1/namespaces/default/services", service)
         self.webhooks.routes["default", "agg"] = ("127.0.0.1", self.backend.server.port)
         self.make("POST", SERVICES, self.service())
-        self.rest()
+        self.wait_idle()
 
     def service(self, *, trusted: bool = True) -> Json:
         """Return the recorded APIService with our port and certificate."""
-        authority = self.backend.authority if trusted else self.stranger
+        authority = self.backend.authority if trusted else self.other_authority
         bundle = base64.b64encode(authority.certificate_pem.encode()).decode()
         service = {"namespace": "default", "name": "agg", "port": self.backend.server.port}
         spec = {
@@ -153,7 +150,7 @@ class AggregatedSession(SecuredSession):
         seen = [self._as_recorded(_shown(one)) for one in self.backend.requests]
         if [one["headers"]["Audit-Id"] for one in seen] != self._audits:
             found.append("the audit ids of the request and of its answer differ")
-        return found + differences(_opened(recorded), _opened(seen), self.bindings)
+        return found + differences(normalized(recorded), normalized(seen), self.bindings)
 
     def _body(self, request: Json) -> Any:
         body = super()._body(request)
@@ -171,7 +168,7 @@ class AggregatedSession(SecuredSession):
 
     def _as_recorded(self, value: Json) -> Json:
         text = json.dumps(value).replace(str(self.backend.server.port), RECORDED_PORT)
-        for authority in (self.backend.authority, self.stranger):
+        for authority in (self.backend.authority, self.other_authority):
             bundle = base64.b64encode(authority.certificate_pem.encode()).decode()
             text = text.replace(bundle, "<base64-pem>")
         found: Json = json.loads(text)
@@ -186,19 +183,6 @@ def _shown(request: Request) -> Json:
         headers[name] = values[0] if len(values) == 1 else values
     headers.pop(CERTIFICATE, None)  # stands for what TLS would have found
     return {"method": request.method, "path": request.path, "headers": headers}
-
-
-def _opened(value: Any) -> Any:
-    """Compare the uid in a token's id as the uid it is, and of a certificate's id the kind."""
-    if isinstance(value, dict):
-        return {name: _opened(held) for name, held in value.items()}
-    if isinstance(value, list):
-        return [_opened(held) for held in value]
-    if isinstance(value, str) and value.startswith("JTI="):
-        return {"JTI": value.removeprefix("JTI=")}
-    if isinstance(value, str) and value.startswith("X509SHA256="):
-        return "X509SHA256"
-    return value
 
 
 @contextmanager
@@ -219,9 +203,10 @@ def aggregated(hosts: tuple[str, ...] = ("agg.default.svc",)) -> Iterator[Aggreg
         stack.callback(opened.backend.server.stop)
         opened.aggregation.start()
         stack.callback(opened.aggregation.stop)
-        info = ServerInfo(VERSION, ADDRESS)
-        discovery = Discovery(opened.api, info, opened.security.signer, opened.aggregation)
-        authenticator = Certified(opened.security)
-        opened.server = _Reached(opened.api, authenticator, discovery, opened.aggregation)
-        opened.rest()
+        discovery = Discovery(
+            opened.api, VERSION, ADDRESS, opened.security.signer, opened.aggregation
+        )
+        authenticator = HeaderCertificates(opened.security)
+        opened.server = _LoopbackServer(opened.api, authenticator, discovery, opened.aggregation)
+        opened.wait_idle()
         yield opened

@@ -1,8 +1,7 @@
-"""Servers that tests run: the one that recordings are played on, and plain models."""
+"""API servers without access control, and objects for tests."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -10,7 +9,7 @@ from typing import Any
 from emulator.api import Api
 from emulator.api_server import ApiServer
 from emulator.client import Client
-from emulator.contracts import Admission, Attributes, Caller
+from emulator.contracts import Admission, Attributes, Caller, Json
 from emulator.errors import failure
 from emulator.http_server import Request
 from emulator.state import State
@@ -20,15 +19,13 @@ ROOT_CA = "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n"
 MERGE = "application/merge-patch+json"
 WIDGETS = "/apis/rig.example.io/v1/namespaces/{}/widgets"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-Json = dict[str, Any]
 _OPEN = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 
 
-class Everybody:
-    """Lets everyone in as the recordings' admin."""
+class AlwaysAdmin:
+    """Authenticates every request as the admin."""
 
     def authenticate(self, request: Request) -> Caller:
-        """Return the admin, with the agent that the request names."""
         agent = request.headers.get("User-Agent") or ""
         return Caller("admin", ("system:masters", "system:authenticated"), user_agent=agent)
 
@@ -45,15 +42,18 @@ def session(*, controllers: bool = False) -> Iterator[Session]:
         controllers=controllers,
     )
     try:
-        opened = Session(api, ApiServer(api, Everybody()))
-        for name in ("t1", "t2"):
-            opened.make("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
-        opened.make(
-            "POST", DEFINITIONS, json.loads((FOLDER / "golden" / "widgets.json").read_text("utf-8"))
-        )
+        opened = Session(api, ApiServer(api, AlwaysAdmin()))
+        create_recorded_objects(opened)
         yield opened
     finally:
         api.close()
+
+
+def create_recorded_objects(opened: Session) -> None:
+    """Create the namespaces and the CRD that all recordings assume."""
+    for name in ("t1", "t2"):
+        opened.make("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+    opened.make("POST", DEFINITIONS, (FOLDER / "golden" / "widgets.json").read_bytes())
 
 
 def definition(plural: str, kind: str, *, status: bool = True) -> dict[str, Any]:
@@ -81,7 +81,6 @@ def definition(plural: str, kind: str, *, status: bool = True) -> dict[str, Any]
 
 
 def widget(name: str, spec: dict[str, Any] | None = None, **metadata: Any) -> dict[str, Any]:
-    """Return a widget."""
     return {
         "apiVersion": "rig.example.io/v1",
         "kind": "Widget",
@@ -90,8 +89,8 @@ def widget(name: str, spec: dict[str, Any] | None = None, **metadata: Any) -> di
     }
 
 
-def elsewhere(opened: Session) -> None:
-    """Write something that no recording looks at: the version moves on."""
+def unrelated_write(opened: Session) -> None:
+    """Increment the resourceVersion with an unrelated write."""
     body = {"metadata": {"generateName": "elsewhere-"}}
     opened.make("POST", "/api/v1/namespaces/kube-public/configmaps", body)
 
@@ -119,7 +118,6 @@ def running(admission: Admission | None = None) -> Iterator[Client]:
 
 
 def config_map(name: str, **data: str) -> Json:
-    """Return a ConfigMap."""
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -128,7 +126,7 @@ def config_map(name: str, **data: str) -> Json:
     }
 
 
-class Gatekeeper:
+class DenyDeletion:
     """Admission that refuses some deletions of an object named "dependent"."""
 
     def __init__(self, code: int = 403) -> None:

@@ -1,8 +1,7 @@
-"""The server that recordings about identity are played on: with tokens, RBAC, node rules, webhooks.
+"""A replay session with tokens, RBAC, the Node authorizer and admission.
 
-Recorded client certificates come in as a header that the rig turns into what TLS would have found.
-Recorded tokens are placeholders: each token that is issued takes the next one, and a request says
-by a hook which one it carries.
+A header stands in for the recorded client certificates. Recorded tokens are placeholders: each
+issued token takes the next one, and a hook chooses the one that a request sends.
 """
 
 from __future__ import annotations
@@ -14,16 +13,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from emulator.access import Security, SecurityOptions
+from emulator.access import Security
 from emulator.admission import AdmissionChain, NodeRestriction, Policies, Webhooks
 from emulator.api import Api
 from emulator.api_server import ApiServer
-from emulator.contracts import Caller, Clock
-from emulator.discovery.handler import Discovery, ServerInfo
+from emulator.contracts import Caller, Clock, Json
+from emulator.discovery.handler import Discovery
 from emulator.http_server import Request, Response
 from emulator.state import State
-from tests.emulator.replay import FOLDER, Hook, Json, Session, SteppingClock
-from tests.emulator.rig import DEFINITIONS
+from tests.emulator.replay import Hook, Session, SteppingClock
+from tests.emulator.servers import create_recorded_objects
 
 VERSION = "1.36.2"
 ADDRESS = "192.0.2.2:6443"
@@ -48,14 +47,13 @@ CALLERS: Mapping[str, Mapping[str, str]] = {
 }
 
 
-class Certified:
-    """The cluster's own authenticator, behind TLS that has checked the rig's certificates."""
+class HeaderCertificates:
+    """Turns the certificate header into a verified client certificate."""
 
     def __init__(self, security: Security) -> None:
         self._security = security
 
     def authenticate(self, request: Request) -> Caller:
-        """Return the caller."""
         header = request.headers.get(CERTIFICATE)
         if header:
             user, *groups = json.loads(header)
@@ -67,7 +65,7 @@ class Certified:
 
 @dataclass
 class SecuredSession(Session):
-    """A session whose own requests are the admin's, and which knows the tokens it was given."""
+    """A session that acts as the admin and tracks issued tokens."""
 
     security: Security = field(kw_only=True)
     webhooks: Webhooks = field(kw_only=True)
@@ -76,23 +74,14 @@ class SecuredSession(Session):
     _kind_alone: bool = False  # the recording kept nothing but the kind of an answer
     _no_body: bool = False
 
-    def make(self, method: str, path: str, body: Any = None, content_type: str = "") -> Json:
-        """Send one request as the admin; it has to succeed."""
-        headers = dict(ADMIN) | ({"Content-Type": content_type} if content_type else {})
-        response = self.send(method, path, body, headers)
-        assert isinstance(response.body, bytes)
-        assert response.status < 300, response.body
-        found: Json = json.loads(response.body)
-        return found
-
     def send(
         self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None
     ) -> Response:
-        """Send one request; what the recordings left out of it was this."""
+        """Send one request with the Accept header that the recordings omit."""
         return super().send(method, path, body, {"Accept": "application/json", **(headers or {})})
 
-    def carry(self, token: str) -> None:
-        """Let requests with a bearer token carry this one from now on."""
+    def use_token(self, token: str) -> None:
+        """Use this bearer token from now on."""
         assert isinstance(self.callers, dict)
         self.callers["bearer token"] = {"Authorization": f"Bearer {token}"}
 
@@ -112,7 +101,7 @@ class SecuredSession(Session):
         return json.loads(text)
 
     def _expected(self, recorded: Json) -> Json:
-        found: Json = _opened(super()._expected(recorded))
+        found: Json = normalized(super()._expected(recorded))
         return found
 
     def _received(self, response: Response) -> Json:
@@ -127,7 +116,7 @@ class SecuredSession(Session):
         text = json.dumps(received)
         for placeholder, known in self.tokens.items():
             text = text.replace(known, placeholder)
-        found: Json = _opened(json.loads(text))
+        found: Json = normalized(json.loads(text))
         return found
 
 
@@ -137,18 +126,15 @@ def _issued(body: Any) -> str:
     return token if isinstance(token, str) and _JWT.match(token) else ""
 
 
-def _opened(value: Any) -> Any:
-    """Bring an answer into a form that can be compared.
-
-    The uid in a credential id is compared as the uid it is; rules come in the order of a cache.
-    """
+def normalized(value: Any) -> Any:
+    """Normalize key ids, credential ids and the order of rules for comparison."""
     if isinstance(value, dict):
-        opened = {name: _KEY_IDS.get(name) or _opened(held) for name, held in value.items()}
+        opened = {name: _KEY_IDS.get(name) or normalized(held) for name, held in value.items()}
         for name in opened.keys() & {"resourceRules", "nonResourceRules"}:
             opened[name] = sorted(opened[name], key=_sorted_text)
         return opened
     if isinstance(value, list):
-        return [_opened(held) for held in value]
+        return [normalized(held) for held in value]
     if isinstance(value, str) and value.startswith("JTI="):
         return {"JTI": value.removeprefix("JTI=")}
     if isinstance(value, str) and value.startswith("X509SHA256="):
@@ -169,12 +155,12 @@ def secured(
     state = State(clock)
     webhooks = Webhooks(state)
     state.admission = AdmissionChain(NodeRestriction(state.store), Policies(state), webhooks)
-    security = Security(state, SecurityOptions(VERSION))
+    security = Security(state, VERSION)
     api = Api(state)
     try:
         security.install(api)
-        discovery = Discovery(api, ServerInfo(VERSION, ADDRESS), security.signer)
-        server = ApiServer(api, Certified(security), discovery)
+        discovery = Discovery(api, VERSION, ADDRESS, security.signer)
+        server = ApiServer(api, HeaderCertificates(security), discovery)
         opened = kind(
             api,
             server,
@@ -184,10 +170,7 @@ def secured(
             clock=clock,
             **more,
         )
-        for name in ("t1", "t2"):
-            opened.make("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
-        crd = json.loads((FOLDER / "golden" / "widgets.json").read_text("utf-8"))
-        opened.make("POST", DEFINITIONS, crd)
+        create_recorded_objects(opened)
         yield opened
     finally:
         api.close()
@@ -228,6 +211,15 @@ def as_token(placeholder: str) -> Callable[[Session], None]:
 
     def before(opened: Session) -> None:
         assert isinstance(opened, SecuredSession)
-        opened.carry(opened.tokens[placeholder])
+        opened.use_token(opened.tokens[placeholder])
 
     return before
+
+
+def act_as_agent(opened: SecuredSession) -> None:
+    """Create the recordings' service account and its Pod, and use that Pod's token."""
+    core(opened, "serviceaccounts", {"metadata": {"name": "agent"}})
+    core(opened, "nodes", {"metadata": {"name": "node-a"}}, namespace="")
+    core(opened, "pods", pod("agent-a", "agent", "node-a"))
+    allow_agent(opened)
+    opened.use_token(opened.security.account_token("t1", "agent", pod="agent-a"))

@@ -1,10 +1,7 @@
-"""Nodes that are objects alone: no machine, no kubelet, no thread; thousands of them cost little.
+"""Fake nodes: API objects without a kubelet or a thread, for tests with thousands of nodes.
 
-    cluster.paper_nodes.add("node-17", labels={"pool": "a"}, drivers=["model.csi.gpustack.ai"])
-
-Each has the Node, the CSINode and the Lease that its kubelet would have written, and its configz
-answers through the API server's node proxy. Nothing mounts on it. Its Lease is renewed when `renew`
-is called; a node whose Lease is not, is lost after forty seconds like any other.
+Each has a Node, a CSINode and a Lease, and serves configz through the node proxy. It mounts
+nothing. Without `renew` it becomes unreachable after forty seconds, like any node.
 """
 
 from __future__ import annotations
@@ -19,11 +16,10 @@ from emulator.kubelet.node_objects import NodeDescription, NodeObjects
 from emulator.node import ALLOCATABLE
 
 
-class PaperNode:
-    """One of them."""
+class FakeNode:
+    """One fake node."""
 
     def __init__(self, objects: NodeObjects, address: str) -> None:
-        """Write nothing yet."""
         self.address = address
         self.objects = objects
 
@@ -32,18 +28,17 @@ class PaperNode:
         return configuration({})
 
 
-class PaperNodes:
-    """The paper nodes of one cluster, by name."""
+class FakeNodes:
+    """The fake nodes of one cluster, by name."""
 
     def __init__(self, api: Api, clock: Clock, version: str) -> None:
-        """Begin with none. `version` is kubelet's, such as v1.30.0."""
+        """`version` is kubelet's, such as v1.30.0."""
         self._api = api
         self._clock = clock
         self._version = version
-        self._nodes: dict[str, PaperNode] = {}
+        self._nodes: dict[str, FakeNode] = {}
 
-    def get(self, name: str) -> PaperNode | None:
-        """Return a node, or None."""
+    def get(self, name: str) -> FakeNode | None:
         return self._nodes.get(name)
 
     def add(
@@ -55,13 +50,13 @@ class PaperNodes:
             ValueError: the name is taken.
         """
         if name in self._nodes:
-            raise ValueError(f"there is a paper node {name!r} already: choose another name")
+            raise ValueError(f"there is a fake node {name!r} already: choose another name")
         number = len(self._nodes) + 1
         address = f"10.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}"
-        facts = NodeDescription(name, address, self._version, ALLOCATABLE)
+        description = NodeDescription(name, address, self._version, ALLOCATABLE)
         groups = ("system:nodes", "system:authenticated")
         caller = Caller(f"system:node:{name}", groups, user_agent=f"kubelet/{self._version}")
-        node = PaperNode(NodeObjects(Client(self._api, caller), facts, self._clock), address)
+        node = FakeNode(NodeObjects(Client(self._api, caller), description, self._clock), address)
         node.objects.register()
         if labels:
             administrator = Client(self._api)
