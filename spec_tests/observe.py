@@ -17,13 +17,20 @@ import logging
 import os
 import ssl
 import stat
-import urllib.request
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
+from urllib.request import (
+    BaseHandler,
+    HTTPErrorProcessor,
+    HTTPSHandler,
+    ProxyHandler,
+    Request,
+    build_opener,
+)
 
 import grpc
 import yaml
@@ -140,20 +147,26 @@ class CsiSocket:
             return channel.unpublish(volume_id, target)
 
 
-def fetch(url: str) -> tuple[int, bytes]:
-    """Return status and body of a GET at a port whose certificate is self-signed by contract."""
-    context = ssl.create_default_context()
+def unverified_context() -> ssl.SSLContext:
+    """Return a TLS context for a plugin's ports, whose certificates are self-signed."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    request = urllib.request.Request(url)  # noqa: S310 - the plugin's own port
-    opener = urllib.request.build_opener(
-        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context), _AnyStatus()
-    )
-    with opener.open(request, timeout=_DEADLINE_SECONDS) as response:
+    return context
+
+
+def fetch(url: str) -> tuple[int, bytes]:
+    """Return the status and body of a GET, without verifying the certificate."""
+    with _open(url, unverified_context(), _AnyStatus()) as response:
         return response.status, response.read()
 
 
-class _AnyStatus(urllib.request.HTTPErrorProcessor):
+def _open(request: str | Request, context: ssl.SSLContext | None, *handlers: BaseHandler) -> Any:
+    opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context), *handlers)
+    return opener.open(request, timeout=_DEADLINE_SECONDS)
+
+
+class _AnyStatus(HTTPErrorProcessor):
     """Lets every status be an answer."""
 
     def http_response(self, request: Any, response: Any) -> Any:
@@ -185,18 +198,18 @@ class ApiAs:
 
     def put(self, path: str, body: Mapping[str, Any]) -> tuple[int, str]:
         """Replace an object; return the HTTP status, and the Status message of a refusal."""
-        status, answer = self._ask("PUT", path, self._headers, json.dumps(body).encode())
+        status, answer = self.ask("PUT", path, body)
         return status, str(answer.get("message", ""))
 
     def create(self, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Create an object, or ask a review, and return the answer."""
-        status, answer = self._ask("POST", path, self._headers, json.dumps(body).encode())
+        status, answer = self.ask("POST", path, body)
         assert status == 201, f"POST {path} answered {status}: {answer}"
         return answer
 
     def read(self, path: str, accept: str = "application/json") -> dict[str, Any]:
         """Return what a path answers to a GET, in the form that `accept` asks for."""
-        status, answer = self._ask("GET", path, {**self._headers, "Accept": accept})
+        status, answer = self.ask("GET", path, accept=accept)
         assert status == 200, f"GET {path} answered {status}: {answer}"
         return answer
 
@@ -211,37 +224,23 @@ class ApiAs:
     ) -> tuple[int, dict[str, Any]]:
         """Return status and body of any request; nothing is expected of either."""
         headers = {**self._headers, "Content-Type": content_type, "Accept": accept}
-        return self._ask(method, path, headers, None if body is None else json.dumps(body).encode())
+        data = None if body is None else json.dumps(body).encode()
+        request = Request(self._server + path, data, headers, method=method)  # noqa: S310 - the API server
+        with _open(request, self._context, _AnyStatus()) as response:
+            return response.status, _decoded(response.read())
 
     def watched(
         self, path: str, count: int, accept: str = "application/json"
     ) -> list[dict[str, Any]]:
         """Return the first events of a watch; the query that makes it one is the caller's."""
         headers = {**self._headers, "Accept": accept}
-        request = urllib.request.Request(self._server + path, headers=headers)  # noqa: S310 - the emulated API server
-        opener = urllib.request.build_opener(
-            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=self._context)
-        )
-        with opener.open(request, timeout=_DEADLINE_SECONDS) as response:
+        request = Request(self._server + path, headers=headers)  # noqa: S310 - the emulated API server
+        with _open(request, self._context) as response:
             return [json.loads(response.readline()) for _ in range(count)]
 
     def table(self, path: str) -> dict[str, Any]:
         """Return a collection as the table that kubectl prints."""
         return self.read(path, "application/json;as=Table;v=v1;g=meta.k8s.io")
-
-    def _ask(
-        self, method: str, path: str, headers: Mapping[str, str], body: bytes | None = None
-    ) -> tuple[int, dict[str, Any]]:
-        request = urllib.request.Request(  # noqa: S310 - the emulated API server
-            self._server + path, body, dict(headers), method=method
-        )
-        opener = urllib.request.build_opener(
-            urllib.request.ProxyHandler({}),
-            urllib.request.HTTPSHandler(context=self._context),
-            _AnyStatus(),
-        )
-        with opener.open(request, timeout=_DEADLINE_SECONDS) as response:
-            return response.status, _decoded(response.read())
 
 
 def impersonated(user: str, extra: Mapping[str, str]) -> dict[str, str]:

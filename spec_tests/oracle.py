@@ -93,9 +93,7 @@ def may_mean(figure: str) -> tuple[float, float]:
 
 def pseudo_random(size_bytes: int, seed: int) -> bytes:
     """Return bytes that no two seeds share and that do not compress, the same in every run."""
-    blocks = -(-size_bytes // 32)
-    stream = b"".join(hashlib.sha256(b"%d:%d" % (seed, block)).digest() for block in range(blocks))
-    return stream[:size_bytes]
+    return hashlib.shake_128(b"%d" % seed).digest(size_bytes)
 
 
 def large(mebibytes: int, seed: int) -> bytes:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import ssl
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, Self
@@ -17,6 +16,7 @@ from urllib.parse import quote, unquote
 from emulator.certificates import Authority, server_context
 from emulator.http_server import Request, Response, Server
 from spec_tests import oracle
+from spec_tests.observe import unverified_context
 from spec_tests.oracle import ExpectedTree
 from spec_tests.scenario import World
 from spec_tests.targets.loopback import free_port  # noqa: F401 - shared cases find it here
@@ -84,9 +84,7 @@ class PeerClient:
 
     def connection(self) -> http.client.HTTPSConnection:
         """Return a connection; close it."""
-        context = ssl.create_default_context()
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
+        context = unverified_context()
         return http.client.HTTPSConnection(
             self.address, self._world.shape.peer_port, context=context, timeout=_DEADLINE_SECONDS
         )
@@ -142,7 +140,7 @@ class Impostor:
     ) -> None:
         self._tree = tree
         self._listing = listing
-        self._content = content
+        self._files = {path: content(data) for path, data in tree.contents().items()}
         self._left = dies_after
         self._lock = threading.Lock()
         self.asked: list[str] = []
@@ -175,7 +173,7 @@ class Impostor:
         if path == tree_path(self._tree.digest):
             return Response(200, [], json.dumps(self._listing(listing_of(self._tree))).encode())
         name = unquote(path.removeprefix(tree_path(self._tree.digest) + "/files/"))
-        content = self._content(self._tree.contents()[name])
+        content = self._files[name]
         first, _, last = (request.headers.get("Range") or "").removeprefix("bytes=").partition("-")
         start, end = int(first or 0), min(int(last or len(content)) + 1, len(content))
         told = [

@@ -18,8 +18,6 @@ PATIENCE_SECONDS: Final = 20.0
 SOON_SECONDS: Final = 5.0
 """How long what is under way already takes at most on a machine that has nothing else to do."""
 
-_PAUSE_SECONDS: Final = 0.002
-
 Found = TypeVar("Found")
 
 
@@ -38,6 +36,7 @@ def eventually(
     *,
     instead: Callable[[], object] = lambda: "nothing",
     patience_seconds: float = PATIENCE_SECONDS,
+    interval_seconds: float = 0.002,
 ) -> Found:
     """Ask until the answer is something, neither None nor nothing nor False, and return it.
 
@@ -45,11 +44,10 @@ def eventually(
         TooLate: patience ran out.
     """
     give_up = time.monotonic() + patience_seconds
-    pause = threading.Event()
     while True:
         answer = ask()
         if answer:
             return answer
         if time.monotonic() > give_up:
             raise TooLate(f"{what}: not within {patience_seconds:g} s; there was {instead()}")
-        pause.wait(_PAUSE_SECONDS)
+        pause(interval_seconds)

@@ -10,6 +10,7 @@ Run by `preloaded`, once for each process of the suite.
 from __future__ import annotations
 
 import ctypes
+import gc
 import importlib
 import json
 import os
@@ -27,6 +28,7 @@ def main(modules: list[str]) -> None:
     """Import the modules, and serve."""
     for name in modules:
         importlib.import_module(name)
+    gc.freeze()  # or every child copies the pages that its collector visits
     for line in sys.stdin:
         asked = json.loads(line)
         answer: int | None = None

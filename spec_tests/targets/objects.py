@@ -6,8 +6,10 @@ worker nobody would answer there, so those objects are left out.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from copy import deepcopy
+from functools import lru_cache
 from glob import glob  # Path.glob takes no absolute pattern
 from importlib import resources
 from pathlib import Path
@@ -49,13 +51,9 @@ def read(
     found: list[Json] = []
     for pattern in manifest.objects:
         if (manifest.folder / pattern / "Chart.yaml").is_file():
-            found += render(
-                manifest.folder / pattern,
-                release=manifest.name,
-                namespace=namespace,
-                values=_numbered(manifest.chart_values, peer_port),
-                kubernetes=kubernetes,
-            )
+            overrides = json.dumps(_numbered(manifest.chart_values, peer_port), default=str)
+            chart = manifest.folder / pattern
+            found += deepcopy(_render(chart, manifest.name, namespace, overrides, kubernetes))
             continue
         named = _CRDS / "*.yaml" if pattern == CRDS else manifest.folder / pattern
         files = [Path(file) for file in sorted(glob(str(named), recursive=True))]  # noqa: PTH207 - likewise
@@ -99,6 +97,18 @@ def pod_template(objects: list[Json], account: str, ports: Mapping[str, int]) ->
     declared = [{"name": name, "containerPort": port} for name, port in ports.items() if port]
     template["spec"]["containers"][0]["ports"] += declared
     return template
+
+
+@lru_cache(maxsize=4)
+def _render(chart: Path, release: str, namespace: str, values: str, kubernetes: str) -> list[Json]:
+    """Render a chart with values given as JSON; most tests use the same ones."""
+    return render(
+        chart,
+        release=release,
+        namespace=namespace,
+        values=json.loads(values),
+        kubernetes=kubernetes,
+    )
 
 
 def _numbered(value: Any, peer_port: int) -> Any:

@@ -9,13 +9,13 @@ Called by `processes`.
 from __future__ import annotations
 
 import base64
+import json
 import math
 from collections.abc import Collection, Mapping
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
-
-import yaml
 
 from emulator.certificates import Authority
 from emulator.clock import ManualClock
@@ -29,7 +29,7 @@ from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.objects import pod_template, read, services, without_worker
 from spec_tests.targets.pace import RealTime
 from spec_tests.targets.preloaded import ForkServer
-from spec_tests.targets.programs import Program, ProgramError, ProgramLogs, spent
+from spec_tests.targets.programs import Program, ProgramError, ProgramLogs
 from spec_tests.targets.registration import PluginRegistration, RunningProgram, driver_name
 from spec_tests.targets.settings import point_at_hub
 from spec_tests.waiting import eventually, pause
@@ -38,12 +38,11 @@ from spec_tests.worlds import Log, WorldOptions
 PEER_AUDIENCE: Final = "gpustack-model-peer"
 """Whom a token that plugins show each other is for."""
 
-START_SECONDS: Final = 60.0
-"""How long a program may take until it answers."""
-
-_LOOKS: Final = 100
-_LOOK_SECONDS: Final = 0.02
+_IDLE_POLLS: Final = 100
+_IDLE_SECONDS: Final = 0.02
 _YEAR_SECONDS: Final = 365 * 24 * 3600
+
+_wait_for_start = partial(eventually, patience_seconds=60, interval_seconds=0.01)
 
 
 class ProgramWorld:
@@ -78,6 +77,7 @@ class ProgramWorld:
         moved = isinstance(cluster.clock, ManualClock)
         self._pace: Any = cluster.clock if moved else RealTime(real_seconds)
         self.at_once_seconds = math.inf if moved else real_seconds
+        self._version = cluster.api.store.version
         self._tokens: set[str] = set()
         self._disks: list[Tmpfs] = []
 
@@ -137,9 +137,7 @@ class ProgramWorld:
                 return f"nothing at {self._worker_url}\n{worker.last_words()}"
             return f"a webhook without a caBundle\n{worker.last_words()}"
 
-        eventually(
-            ready, "the worker serves webhooks", instead=lacking, patience_seconds=START_SECONDS
-        )
+        _wait_for_start(ready, "the worker serves webhooks", instead=lacking)
 
     def add_node(self, name: str) -> Any:
         """Add a node whose cache lies on a filesystem of its own."""
@@ -189,9 +187,7 @@ class ProgramWorld:
             where = node.csi_socket if port_opens else f"{address}:{port}"
             return f"nothing that answers {what} at {where}\n{program.last_words()}"
 
-        name = eventually(
-            ready, "the model-manager answers", instead=lacking, patience_seconds=START_SECONDS
-        )
+        name = _wait_for_start(ready, "the model-manager answers", instead=lacking)
         if name != oracle.DRIVER:
             raise ProgramError(f"the model-manager calls itself {name!r}, not {oracle.DRIVER!r}")
         registration = PluginRegistration(name, node.csi_socket, node.plugins_registry)
@@ -207,20 +203,25 @@ class ProgramWorld:
         return self._tokens
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, and come to rest.
+        """Advance time and wait until the programs and the API server are idle.
 
         Raises:
-            Unsupported: it is real, and this is too much of it.
+            Unsupported: time is real and the step is too long.
         """
         self._pace.advance(seconds)
-        for _ in range(_LOOKS):
-            version = self.cluster.api.store.version
-            before = [program.cpu_nanoseconds() for program in self._started]
-            pause(_LOOK_SECONDS)
-            after = [program.cpu_nanoseconds() for program in self._started]
-            same = version == self.cluster.api.store.version and self.cluster.api.idle()
-            if same and not spent(before, after):
+        # Most steps of a manual clock wake nothing, and then there is nothing to wait for.
+        if not self._was_active() and isinstance(self.clock, ManualClock):
+            return
+        for _ in range(_IDLE_POLLS):
+            pause(_IDLE_SECONDS)
+            if not self._was_active():
                 return
+
+    def _was_active(self) -> bool:
+        """Return whether a program or the API server has worked since the previous call."""
+        before, self._version = self._version, self.cluster.api.store.version
+        active = [program.was_active() for program in self._started]
+        return any(active) or before != self._version or not self.cluster.api.idle()
 
     def close(self) -> None:
         """End every program, and take the nodes' mounts and disks away."""
@@ -325,5 +326,5 @@ def _user(account: str | None) -> str:
 
 
 def _token(kubeconfig: Path) -> str:
-    (user, *_) = yaml.safe_load(kubeconfig.read_text(encoding="utf-8"))["users"]
+    (user, *_) = json.loads(kubeconfig.read_text(encoding="utf-8"))["users"]
     return str(user["user"]["token"])

@@ -11,6 +11,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -25,7 +26,7 @@ STOP_SECONDS: Final = 30.0
 _DIE_WITH_THE_SUITE: Final = ("setpriv", "--pdeathsig", "KILL", "--")
 """A suite that is killed leaves no program behind."""
 
-_STILL_NANOSECONDS: Final = 1_000_000
+_IDLE_CPU_SECONDS: Final = 0.001
 """CPU time that counts as none: a thread that woke, looked and went back to wait."""
 
 
@@ -58,6 +59,7 @@ class Program:
         """
         self.name = name
         self.log = log
+        self._cpu_seconds = 0.0
         log.touch()
         variables = {"PATH": search_path(), "PYTHONUNBUFFERED": "1", **environment}
         self._process: subprocess.Popen[bytes] | Forked
@@ -113,32 +115,20 @@ class Program:
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
 
-    def runs(self) -> bool:
-        """Say whether one of its threads runs or wants to."""
-        return runnable(f"/proc/{self._process.pid}/task")
-
-    def cpu_nanoseconds(self) -> int | None:
-        """Return the CPU time of its threads so far; None while one of them runs or wants to."""
-        total = 0
-        for task in Path(f"/proc/{self._process.pid}/task").glob("*"):
-            try:
-                total += int((task / "schedstat").read_text("ascii").split()[0])
-            except (OSError, IndexError):
-                continue  # the thread has ended meanwhile
-        return None if self.runs() else total
+    def was_active(self) -> bool:
+        """Return whether it has used CPU time since the previous call or has a runnable thread."""
+        try:
+            # The CPU-time clock of another process, as clock_getcpuclockid(3) computes it.
+            used = time.clock_gettime((~self.pid << 3) | 2)
+        except OSError:  # it has exited
+            return False
+        before, self._cpu_seconds = self._cpu_seconds, used
+        return used - before > _IDLE_CPU_SECONDS or runnable(f"/proc/{self.pid}/task")
 
     def last_words(self) -> str:
         """Return the end of its log."""
         lines = self.log.read_text("utf-8", "replace").splitlines()
         return "\n".join(["its last words:", *lines[-20:]] if lines else ["it said nothing"])
-
-
-def spent(before: Sequence[int | None], after: Sequence[int | None]) -> bool:
-    """Say whether some program did something between two looks at its CPU time."""
-    return any(
-        first is None or second is None or abs(second - first) > _STILL_NANOSECONDS
-        for first, second in zip(before, after, strict=True)
-    )
 
 
 class ProgramLogs:

@@ -58,10 +58,9 @@ def test_a_program_that_works_is_told_from_one_that_waits(tmp_path: Path) -> Non
         "spin", [sys.executable, "-c", SPIN, str(ready), str(read)], tmp_path / "log", {}
     )
     try:
-        eventually(program.runs, "it works")
-        assert program.cpu_nanoseconds() is None
+        eventually(program.was_active, "it works")
         ready.touch()
-        eventually(lambda: not program.runs(), "it waits")
+        eventually(lambda: not program.was_active(), "it waits")
         program.check()
     finally:
         program.kill()
