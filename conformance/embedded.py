@@ -171,9 +171,9 @@ class Embedded:
             webhook_configuration=RELEASE,
             public_api_service=PUBLIC_API if served else "",
             public_api_port=0,
-            runs_consumers="--run-consumers" in self._worker_arguments(),
+            runs_consumers="--run-consumers" in self._worker_container()["args"],
             warm_ups=self._warm_ups(),
-            completes_volumes="--complete-volumes" in self._worker_arguments(),
+            completes_volumes="--complete-volumes" in self._worker_container()["args"],
             # There is one worker, and a manual clock stops at every renewal: a day has few of them.
             lease_seconds=1800,
             environment=self._worker_environment(),
@@ -227,16 +227,16 @@ class Embedded:
             self._worker.stop()
             self._worker = None
 
-    def _worker_arguments(self) -> list[str]:
-        """Return the rendered arguments of the worker's container."""
-        found = next(obj for obj in self._objects if obj["kind"] == "Deployment")
-        return list(found["spec"]["template"]["spec"]["containers"][0]["args"])
+    def _worker_container(self) -> Json:
+        deployment = next(obj for obj in self._objects if obj["kind"] == "Deployment")
+        container: Json = deployment["spec"]["template"]["spec"]["containers"][0]
+        return container
 
     def _warm_ups(self) -> PodAdditions:
         """Return what the rendered arguments ask of warm-up Pods."""
         parser = Parser()
         add_pod_arguments(parser)
-        return additions(parser.parse_known_args(self._worker_arguments())[0])
+        return additions(parser.parse_known_args(self._worker_container()["args"])[0])
 
     def _served(self, service: str) -> bool:
         """Say whether the rendered chart has a Service."""
@@ -246,8 +246,7 @@ class Embedded:
 
     def _worker_environment(self) -> dict[str, str]:
         """Return the environment that the rendered Deployment gives the worker."""
-        deployment = next(found for found in self._objects if found["kind"] == "Deployment")
-        (container, *_) = deployment["spec"]["template"]["spec"]["containers"]
+        container = self._worker_container()
         stated = (entry for entry in container.get("env") or () if "value" in entry)
         return {entry["name"]: entry["value"] for entry in stated}
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import cached_property
 from typing import Any, Final
 
+from emulator.contracts import Json
 from spec_tests import oracle
 from spec_tests.observe import ApiAs
 from spec_tests.targets import Unsupported
@@ -22,6 +24,24 @@ class Access:
     def as_user(self, user: str, extra: Mapping[str, str]) -> ApiAs:
         """Speak to the API server as somebody; an empty name is the cluster's admin."""
         return ApiAs(self.seat.cluster.kubeconfig("admin"), user, extra)
+
+    @cached_property
+    def admin(self) -> ApiAs:
+        """Return an HTTP client of the cluster's administrator."""
+        return self.as_user("", {})
+
+    def write_node_status(self, store: Json, **status: Any) -> None:
+        """Write a NodeModelStore's status with the identity of its node's plugin."""
+        node = store["metadata"]["name"]
+        store["status"] = {"observedGeneration": store["metadata"]["generation"], **status}
+        extra = {
+            "authentication.kubernetes.io/pod-name": "plugin",
+            "authentication.kubernetes.io/pod-uid": "00000000-0000-0000-0000-000000000000",
+            "authentication.kubernetes.io/node-name": node,
+        }
+        path = f"/apis/{oracle.API}/nodemodelstores/{node}/status"
+        code, message = self.as_user(self.seat.plugin_user, extra).put(path, store)
+        assert code == 200, message
 
     def allow(self, user: str, resource: str, verb: str) -> None:
         """Give somebody a right on a resource of ours everywhere; the admin has it already."""

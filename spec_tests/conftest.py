@@ -14,7 +14,7 @@ import pytest
 
 from emulator.clock import SystemClock
 from spec_tests.levels import level_of
-from spec_tests.report.writer import About
+from spec_tests.report.about import About
 from spec_tests.scenario import World
 from spec_tests.stash import ABOUT, MANIFEST, RIGHTS, WORKER_RIGHTS
 from spec_tests.targets import Implementation, Unsupported
@@ -40,7 +40,7 @@ def target(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> Itera
     _announce(pytestconfig, InProcess.kind, implementation.name, implementation)
     threads = InProcess(implementation)
     yield threads
-    pytestconfig.stash[RIGHTS].add(threads.rights)
+    pytestconfig.stash[RIGHTS].merge(threads.rights.to_wire())
     if hasattr(pytestconfig, "workeroutput"):
         pytestconfig.workeroutput[WORKER_RIGHTS] = threads.rights.to_wire()
 

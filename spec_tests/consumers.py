@@ -7,14 +7,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from emulator.contracts import Json
 from spec_tests import oracle
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 
-Json = dict[str, Any]
 NAMESPACE: Final = "team-a"
 TEMPLATE: Final[Json] = {"spec": {"containers": [{"name": "main", "image": "engine:1"}]}}
-_TOKEN: Final = "authentication.kubernetes.io"
 
 
 def deploy(world: World, artifact: str, template: Json = TEMPLATE, replicas: int = 1) -> Json:
@@ -94,20 +93,8 @@ def hold(world: World, node: str, artifact: Artifact, *, ready: bool = True, **e
         "message": "",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     }
-    found["status"] = {
-        "observedGeneration": found["metadata"]["generation"],
-        "capacity": {"totalBytes": 10**9, "storedBytes": 1, "usedPercent": 0},
-        "models": [entry],
-        "conditions": [condition],
-    }
-    token = {
-        f"{_TOKEN}/pod-name": "plugin",
-        f"{_TOKEN}/pod-uid": "00000000-0000-0000-0000-000000000000",
-        f"{_TOKEN}/node-name": node,
-    }
-    path = f"/apis/{oracle.API}/nodemodelstores/{node}/status"
-    code, message = world.as_user(world.seat.plugin_user, token).put(path, found)
-    assert code == 200, message
+    capacity = {"totalBytes": 10**9, "storedBytes": 1, "usedPercent": 0}
+    world.write_node_status(found, capacity=capacity, models=[entry], conditions=[condition])
     world.advance(0)
 
 

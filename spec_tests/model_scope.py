@@ -13,12 +13,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
+from emulator.contracts import Json
 from spec_tests.oracle import ExpectedTree
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY, HubRepository
 
-Json = dict[str, Any]
 _ENDPOINT: Final = "model-artifact-modelscope-endpoint"
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
 
+from emulator.contracts import Json
 from emulator.errors import ApiError
 from spec_tests import oracle
 from spec_tests.observe import CsiAnswer, CsiSocket, MetricsPage, PublishCall, listing, read_metrics
@@ -21,7 +22,6 @@ from spec_tests.pods import VOLUME, Artifact, Pod, PodWorld
 from spec_tests.targets import RunningPlugin, Unsupported
 from spec_tests.told import Told
 
-Json = dict[str, Any]
 _MOUNT_TRIES: Final = 130
 """Kubelet's longest pause between two tries is two minutes."""
 _BACKOFFS: Final = 3
@@ -159,8 +159,7 @@ class SpecNode:
     @property
     def pods_dir(self) -> Path:
         """Return kubelet's directory of Pods."""
-        kubelet_dir: Path = self._seat.kubelet_dir
-        return kubelet_dir / "pods"
+        return self.kubelet_dir / "pods"
 
     @property
     def kubelet_dir(self) -> Path:

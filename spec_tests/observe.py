@@ -270,10 +270,6 @@ class MetricsPage:
         """Return a sample; 0.0 for a counter's child that nobody has touched yet."""
         return self.samples.get((name, frozenset(labels.items())), 0.0)
 
-    def names(self) -> set[str]:
-        """Return the names of all samples."""
-        return {name for name, _ in self.samples}
-
     def labels(self) -> Iterator[tuple[str, str, str]]:
         """Yield every label as sample name, label name and label value."""
         for name, pairs in self.samples:

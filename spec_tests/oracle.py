@@ -18,6 +18,10 @@ GROUP: Final = "worker.gpustack.ai"
 API: Final = f"{GROUP}/v1alpha1"
 DRIVER: Final = "model.csi.gpustack.ai"
 OPERATOR_NAMESPACE: Final = "gpustack-system"
+SETTINGS_SECRET: Final = "gpustack-settings"
+HUB_ENDPOINT_SETTING: Final = "model-artifact-huggingface-endpoint"
+PEER_AUDIENCE: Final = "gpustack-model-peer"
+
 EPHEMERAL: Final = "csi.storage.k8s.io/ephemeral"
 POD_NAMESPACE: Final = "csi.storage.k8s.io/pod.namespace"
 POD_NAME: Final = "csi.storage.k8s.io/pod.name"
@@ -100,3 +104,13 @@ def large(mebibytes: int, seed: int) -> bytes:
     """Return many bytes quickly, no two mebibytes alike."""
     block = pseudo_random(2**20 - 8, seed)
     return b"".join(number.to_bytes(8, "big") + block for number in range(mebibytes))
+
+
+def service_account_user(account: str) -> str:
+    """Return the user name of a ServiceAccount in the operator namespace."""
+    return f"system:serviceaccount:{OPERATOR_NAMESPACE}:{account}"
+
+
+def one_file(path: str, content: bytes) -> ExpectedTree:
+    """Return a tree of a single LFS file."""
+    return ExpectedTree((ExpectedFile(path, content, lfs=True),))

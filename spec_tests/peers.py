@@ -10,22 +10,20 @@ import http.client
 import json
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, Self
+from typing import Final, Self
 from urllib.parse import quote, unquote
 
 from emulator.certificates import Authority, server_context
+from emulator.contracts import Json
 from emulator.http_server import Request, Response, Server
 from spec_tests import oracle
 from spec_tests.observe import unverified_context
 from spec_tests.oracle import ExpectedTree
 from spec_tests.scenario import World
-from spec_tests.targets.loopback import free_port  # noqa: F401 - shared cases find it here
 
-AUDIENCE: Final = "gpustack-model-peer"
 PORT: Final = "peer-sync"
 """What the port is called where a plugin's Pod declares it."""
 _DEADLINE_SECONDS: Final = 30.0
-Json = dict[str, Any]
 
 
 def plugin_pods(world: World) -> list[Json]:
@@ -65,7 +63,7 @@ class PeerClient:
     def token(
         self,
         account: str = "",
-        audience: str = AUDIENCE,
+        audience: str = oracle.PEER_AUDIENCE,
         *,
         seconds: int = 3600,
         pod: str = "",
@@ -225,3 +223,10 @@ def _claim(world: World, node: str, tree: ExpectedTree) -> None:
     capacity = {"totalBytes": 1 << 40, "storedBytes": tree.size_bytes, "usedPercent": 0}
     store["status"] = {"capacity": capacity, "models": [entry]}
     world.api.update_status(store)
+
+
+def sent_by_hub(world: World) -> int:
+    """Return the bytes of files that the hub has sent, from either of its hosts."""
+    large = [entry for entry in world.hub_requests() if entry.host == "cdn"]
+    small = [entry for entry in world.hub_requests("*/resolve/*") if entry.host == "hub"]
+    return sum(entry.sent_bytes for entry in [*large, *small] if entry.status in {200, 206})

@@ -30,15 +30,13 @@ from spec_tests.needs import PROBES, missing
 from spec_tests.registry import CatalogueError, load
 from spec_tests.report.results import Results
 from spec_tests.report.verdicts import ByRule, TestOutcome
-from spec_tests.stash import ABOUT, MANIFEST, REGISTRY, RIGHTS
+from spec_tests.stash import MANIFEST, REGISTRY, RIGHTS
 from spec_tests.strict_lists import expected_failures
 from spec_tests.targets import KINDS, Unsupported, preflight
 from spec_tests.targets.kubectl import cluster_fault
 from spec_tests.targets.manifest import ManifestError, ProgramManifest
 from spec_tests.targets.manifest import load as load_manifest
 from spec_tests.targets.rights import Rights
-
-__all__ = ["ABOUT", "RIGHTS"]
 
 _JUDGED: Final = pytest.StashKey[judging.Judged]()
 

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
+from emulator.contracts import Json
 from spec_tests import oracle
 from spec_tests.oracle import ExpectedTree
 
-Json = dict[str, Any]
 Found = TypeVar("Found")
 VOLUME: Final = "model"
 _ANSWER: Final = re.compile(r"rpc error: code = (?P<code>\w+) desc = (?P<said>.*)", re.DOTALL)
@@ -34,10 +34,6 @@ class PodWorld(Protocol):
     @property
     def seat(self) -> Any:
         """Return what the target gave the world to stand on."""
-
-    @property
-    def shape(self) -> Any:
-        """Return how the world was built."""
 
     @property
     def planted(self) -> set[str]:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from emulator.contracts import DeleteOptions
+from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from emulator.hubs import HuggingFaceHub, LfsRule
 from spec_tests import evidence, leaks, oracle
@@ -31,7 +31,6 @@ from spec_tests.told import Told
 from spec_tests.waiting import SOON_SECONDS, TooLate, eventually
 from spec_tests.worlds import TINY, HubRepository, WorldOptions, WorldTarget
 
-Json = dict[str, Any]
 Found = TypeVar("Found")
 _LITTLE_SECONDS: Final = 5
 _WORDS: Final = str.maketrans("/-.", "___")
@@ -163,7 +162,7 @@ class World(Access):
 
     def namespace(self, name: str) -> str:
         """Make a namespace if it is not there yet, and return its name."""
-        self._ensure({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+        self.create_if_absent({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
         return name
 
     def secret(self, name: str, token: str, *, namespace: str) -> None:
@@ -175,7 +174,7 @@ class World(Access):
             "metadata": {"name": name, "namespace": namespace},
             "data": {"token": base64.b64encode(token.encode()).decode()},
         }
-        if not self._ensure(body):
+        if not self.create_if_absent(body):
             self.api.update(body)
 
     def artifact(
@@ -290,11 +289,12 @@ class World(Access):
         """Return the Pod that a manifest becomes on a node."""
         return Pod(self, node, manifest)
 
-    def set_setting(self, name: str, value: str) -> None:
-        """Set a Setting, in the Secret that holds them."""
-        data = {name: base64.b64encode(value.encode()).decode()}
+    def set_setting(self, name: str, value: str | None) -> None:
+        """Store a Setting; None restores its default."""
+        data = {name: None if value is None else base64.b64encode(value.encode()).decode()}
         space = oracle.OPERATOR_NAMESPACE
-        self.api.patch("v1", "Secret", "gpustack-settings", {"data": data}, namespace=space)
+        self.api.patch("v1", "Secret", oracle.SETTINGS_SECRET, {"data": data}, namespace=space)
+        self.advance(0)
 
     def remove_pod(self, namespace: str, name: str) -> None:
         """Delete a Pod, and wait until it is gone."""
@@ -339,7 +339,7 @@ class World(Access):
         drivers = found.get("spec", {}).get("drivers") or []
         return any(driver["name"] == oracle.DRIVER for driver in drivers)
 
-    def _ensure(self, body: Json) -> bool:
+    def create_if_absent(self, body: Json) -> bool:
         try:
             self.api.create(body)
         except ApiError as error:
@@ -347,3 +347,7 @@ class World(Access):
                 raise
             return False
         return True
+
+
+Worlds = Callable[..., World]
+"""The type of the `worlds` fixture, which takes the fields of `WorldOptions`."""

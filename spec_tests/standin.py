@@ -12,10 +12,9 @@ from copy import deepcopy
 from datetime import UTC, datetime
 from typing import Any
 
+from emulator.contracts import Json
 from spec_tests import oracle
 from spec_tests.pods import Artifact
-
-Json = dict[str, Any]
 
 
 class StandIn:

@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from spec_tests.registry import RuleCatalogue
-from spec_tests.report.writer import About
+from spec_tests.report.about import About
 from spec_tests.targets.manifest import ProgramManifest
 from spec_tests.targets.rights import Rights
 

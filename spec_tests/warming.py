@@ -15,14 +15,13 @@ from typing import Any, Final
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.errors import ApiError
 from spec_tests import oracle
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 
-Json = dict[str, Any]
 NAMESPACE: Final = "team-a"
-_TOKEN: Final = "authentication.kubernetes.io"
 
 
 class PrefetchWorld:
@@ -121,19 +120,8 @@ class PrefetchWorld:
     def report(self, node: str, *models: Json) -> None:
         """Write a node's status as the plugin that runs there would."""
         found = self.world.nodes[node].store()
-        found["status"] = {
-            "observedGeneration": found["metadata"]["generation"],
-            "capacity": {"totalBytes": 10**9, "storedBytes": 0, "usedPercent": 0},
-            "models": list(models),
-        }
-        token = {
-            f"{_TOKEN}/pod-name": "plugin",
-            f"{_TOKEN}/pod-uid": "00000000-0000-0000-0000-000000000000",
-            f"{_TOKEN}/node-name": node,
-        }
-        path = f"/apis/{oracle.API}/nodemodelstores/{node}/status"
-        code, message = self.world.as_user(self.world.seat.plugin_user, token).put(path, found)
-        assert code == 200, message
+        capacity = {"totalBytes": 10**9, "storedBytes": 0, "usedPercent": 0}
+        self.world.write_node_status(found, capacity=capacity, models=list(models))
         self.world.advance(0)
 
     def label(self, node: str, labels: Mapping[str, str | None]) -> None:
@@ -271,11 +259,7 @@ class PrefetchWorld:
                 "versions": [version],
             },
         }
-        try:
-            self.api.create(definition)
-        except ApiError as error:
-            if error.code != 409:
-                raise
+        self.world.create_if_absent(definition)
 
 
 def node_of(pod: Mapping[str, Any]) -> str:
@@ -300,3 +284,11 @@ def bytes_of(quantity: str | int) -> int:
         if text.endswith(suffix):
             return int(text.removesuffix(suffix)) << (10 * power)
     return int(text)
+
+
+def registered(worlds: Worlds, nodes: tuple[str, ...]) -> PrefetchWorld:
+    """Build a world with a worker and nodes that list the driver but run no plugin."""
+    warming = PrefetchWorld(worlds(nodes=nodes, worker=True, plugins=False))
+    for node in nodes:
+        warming.register(node)
+    return warming

@@ -57,7 +57,7 @@ class Cache:
         """Start an attempt, or join the one that runs or waits for its time."""
         with self.lock:
             last = self.attempts.get(digest, Attempt("Failed"))
-            waits = last.retry_at > self.clock.now() and self.broken != "backoff"
+            waits = last.retry_at > self.clock.now()
             arrived = last.state == "Ready" and self.tree(digest)  # since the caller looked
             if waits or arrived or (last.state == "Downloading" and self.broken != "join"):
                 return last

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
 from emulator.hubs.wrong_answers import Rewrite, Status
-from spec_tests.deciding import decided, healthy
+from spec_tests.conditions import decided, healthy
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY, HubRepository
 
-Worlds = Callable[..., World]
 INTERVAL: Final = "model-artifact-revalidate-interval"
 OTHER: Final = "sha256:" + "ab" * 32
 DOWN: Final = Status(503)
@@ -22,9 +20,8 @@ REFUSED: Final = Status(403)
 
 
 @pytest.fixture
-def world(worlds: Worlds) -> World:
+def world(world: World) -> World:
     """Give a world of a worker and a hub, where access is checked every five minutes."""
-    world = worlds(nodes=(), worker=True)
     world.set_setting(INTERVAL, "5m")
     return world
 

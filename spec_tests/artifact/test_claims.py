@@ -2,22 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
-from spec_tests.deciding import healthy
+from spec_tests.conditions import healthy
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY, HubRepository
-
-Worlds = Callable[..., World]
-
-
-@pytest.fixture
-def world(worlds: Worlds) -> World:
-    """Give a world of a worker and a hub."""
-    return worlds(nodes=(), worker=True)
 
 
 def claimed(world: World) -> Artifact:

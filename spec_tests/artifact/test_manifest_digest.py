@@ -9,13 +9,11 @@ from typing import Any, Final
 import pytest
 
 from emulator.hubs.wrong_answers import Rewrite
-from spec_tests.deciding import healthy
+from spec_tests.conditions import decided, healthy
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY
-
-Worlds = Callable[..., World]
 
 QWEN: Final = """\
 .gitattributes 1519 gitsha1:a6344aac8c09253b3b630fb776ae94478aa0275b
@@ -32,12 +30,6 @@ vocab.json 2776833 gitsha1:4783fe10ac3adce15ac8f358ef5462739852c569
 """Qwen/Qwen2.5-0.5B-Instruct at commit 7ae557604adf67be50417f59c2c2f167def9a775."""
 QWEN_DIGEST: Final = "sha256:669ed7b128b6ad1658d735326bd172a33497ecdb8bbd72dd0b23c98b58469448"
 QWEN_FILTERED: Final = "sha256:79233f49816c89aac83af752d1701837f4fbeba3248d75c842cc7b279821aeb0"
-
-
-@pytest.fixture
-def world(worlds: Worlds) -> World:
-    """Give a world of a worker and a hub."""
-    return worlds(nodes=(), worker=True)
 
 
 def listing(lines: str) -> list[dict[str, Any]]:
@@ -146,11 +138,7 @@ def resolution(world: World, change: Callable[[Any], Any]) -> tuple[str, str]:
     """Return how an artifact resolves whose listing says something else."""
     world.hub.faults.add(Rewrite(change), at="tree")
     artifact = world.unresolved("odd", world.usual_repository())
-    return world.until(
-        lambda: found if (found := world.resolution(artifact))[0] in {"True", "False"} else None,
-        "the resolution is decided",
-        within_seconds=60,
-    )
+    return decided(world, artifact)
 
 
 def digest_of(entry: dict[str, Any], value: str) -> dict[str, Any]:

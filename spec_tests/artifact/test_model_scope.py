@@ -11,23 +11,16 @@ from emulator.hubs.broken_bodies import Hangup
 from emulator.hubs.faults import Fault
 from emulator.hubs.modelscope_api import ModelScopeQuirks
 from emulator.hubs.wrong_answers import HtmlPage, Rewrite, Status
-from spec_tests.deciding import decided
+from spec_tests.conditions import decided
 from spec_tests.model_scope import ModelScopeWorld, as_listed
 from spec_tests.oracle import ExpectedFile, ExpectedTree
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.worlds import TINY, HubRepository
 
 pytestmark = pytest.mark.feature("modelscope")
-Worlds = Callable[..., World]
 COMMITS: Final = "/api/v1/models/acme/tiny/commits"
 FILES: Final = "/api/v1/models/acme/tiny/repo/files"
 GIT: Final = "/acme/tiny.git/info/refs"
-
-
-@pytest.fixture
-def world(worlds: Worlds) -> World:
-    """Give a world of a worker and its hubs."""
-    return worlds(nodes=(), worker=True)
 
 
 @pytest.fixture

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 import pytest
 
-from spec_tests.deciding import decided
+from spec_tests.conditions import decided
 from spec_tests.oracle import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World
 
-Worlds = Callable[..., World]
 PATHS: Final = (
     ".gitattributes",
     "README.md",
@@ -44,12 +42,6 @@ FILTERS: Final[dict[str, tuple[list[str], list[str], set[str]]]] = {
     "ignore wins": (["*.md"], ["README.md"], {"readme.md"}),
     "several": (["*.json", "*.safetensors"], ["*2*"], {"config.json", "model-00001.safetensors"}),
 }
-
-
-@pytest.fixture
-def world(worlds: Worlds) -> World:
-    """Give a world of a worker and a hub."""
-    return worlds(nodes=(), worker=True)
 
 
 @pytest.mark.rule("AR-RES-05")

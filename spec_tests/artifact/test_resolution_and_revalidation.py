@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -12,18 +11,10 @@ from emulator.hubs.broken_bodies import Hangup
 from emulator.hubs.faults import Fault
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.wrong_answers import HtmlPage, NextLink, Rewrite, Status, mask_digests
-from spec_tests.deciding import decided
+from spec_tests.conditions import decided
 from spec_tests.oracle import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World
 from spec_tests.worlds import ELSEWHERE, TINY, HubRepository
-
-Worlds = Callable[..., World]
-
-
-@pytest.fixture
-def world(worlds: Worlds) -> World:
-    """Give a world of a worker and a hub."""
-    return worlds(nodes=(), worker=True)
 
 
 @pytest.mark.rule("AR-HF-01")

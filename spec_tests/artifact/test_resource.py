@@ -7,21 +7,19 @@ from typing import Any, Final
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.errors import ApiError
 from spec_tests import oracle
 from spec_tests.scenario import World
 
-Worlds = Callable[..., World]
-Json = dict[str, Any]
 HUB: Final[Json] = {"huggingFace": {"repository": "acme/tiny", "revision": "main"}}
 CLAIM: Final[Json] = {"persistentVolumeClaim": {"claimName": "weights"}}
 DIGEST: Final = "sha256:" + "0123456789abcdef" * 4
 
 
 @pytest.fixture
-def world(worlds: Worlds) -> World:
+def world(world: World) -> World:
     """Give a world of a worker, whose webhooks judge."""
-    world = worlds(nodes=(), worker=True)
     world.namespace("team-a")
     return world
 
@@ -61,7 +59,7 @@ def of_hub(**fields: Any) -> Json:
 @pytest.mark.rule("AR-RES-01")
 def test_the_kind_is_as_people_know_it(world: World) -> None:
     """Namespaced, `mart` for short, and one of `kubectl get gpustack`."""
-    listed = world.as_user("", {}).read(f"/apis/{oracle.API}")["resources"]
+    listed = world.admin.read(f"/apis/{oracle.API}")["resources"]
     found = [entry for entry in listed if entry["name"] == "modelartifacts"]
     assert [entry["kind"] for entry in found] == ["ModelArtifact"]
     assert found[0]["namespaced"] is True

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -10,29 +10,25 @@ from typing import Any, Final
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.hubs.wrong_answers import Status
 from spec_tests import oracle
-from spec_tests.deciding import healthy
+from spec_tests.conditions import healthy
 from spec_tests.model_scope import ModelScopeWorld
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
+from spec_tests.oracle import one_file, pseudo_random
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.worlds import HubRepository
 
-Worlds = Callable[..., World]
-Json = dict[str, Any]
 PERIOD: Final = 300  # the interval of these tests, in seconds
 INTERVAL: Final = "model-artifact-revalidate-interval"
-WEIGHTS: Final = ExpectedTree(
-    (ExpectedFile("model.safetensors", pseudo_random(9_000, seed=7), lfs=True),)
-)
+WEIGHTS: Final = one_file("model.safetensors", pseudo_random(9_000, seed=7))
 """One file, which a hub hands out by redirect."""
 
 
 @pytest.fixture
-def world(worlds: Worlds) -> World:
+def world(world: World) -> World:
     """Give a world of a worker and a hub, where access is checked every five minutes."""
-    world = worlds(nodes=(), worker=True)
     world.set_setting(INTERVAL, "5m")
     return world
 

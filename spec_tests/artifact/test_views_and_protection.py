@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
-from spec_tests.warming import PrefetchWorld
+from spec_tests.scenario import World, Worlds
+from spec_tests.warming import PrefetchWorld, registered
 
-Worlds = Callable[..., World]
 NODES: Final = ("node-a", "node-b", "node-c")
 FINALIZER: Final = "worker.gpustack.ai/model-artifact-protection"
 
@@ -19,10 +17,7 @@ FINALIZER: Final = "worker.gpustack.ai/model-artifact-protection"
 @pytest.fixture
 def warming(worlds: Worlds) -> PrefetchWorld:
     """Give a worker, and three registered nodes whose reports the test writes."""
-    warming = PrefetchWorld(worlds(nodes=NODES, worker=True, plugins=False))
-    for node in NODES:
-        warming.register(node)
-    return warming
+    return registered(worlds, NODES)
 
 
 def shows(warming: PrefetchWorld, artifact: Artifact, **counts: int) -> None:

@@ -8,10 +8,10 @@ import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
-from spec_tests.attempts import failed, retry_at
+from spec_tests.conditions import failed, ready, retry_at, stalled
 from spec_tests.judging import judging
 from spec_tests.nodes import lose
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large
+from spec_tests.oracle import large, one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
@@ -27,7 +27,7 @@ def unavailable(world: World) -> Any:
 
 def slow(world: World, seconds: int) -> Artifact:
     """Make an artifact whose download takes so long under the node's bandwidth limit."""
-    tree = ExpectedTree((ExpectedFile(MODEL, large(10, seed=6), lfs=True),))
+    tree = one_file(MODEL, large(10, seed=6))
     world.reconfigure(
         lambda spec: spec["download"].update(bytesPerSecond=tree.size_bytes // seconds)
     )
@@ -192,7 +192,7 @@ def test_a_silent_range_is_retried_from_its_last_byte(world: World) -> None:
     world.hub.faults.add(Stall(offset=200_000), path=MODEL, times=1)
     call = world.node.call(artifact)
     world.node.publish(call)
-    world.until(lambda: world.hub.faults.gate.waiting, "the range hangs", within_seconds=5)
+    stalled(world)
     asked = len(world.hub_requests(host="cdn"))
     world.advance(25)
     assert len(world.hub_requests(host="cdn")) == asked, "not before thirty seconds"
@@ -206,12 +206,12 @@ def test_a_silent_range_is_retried_from_its_last_byte(world: World) -> None:
 def test_a_resumed_file_asks_only_for_the_rest(world: World) -> None:
     """A plugin that stopped in the middle of a file continues where its hash stood."""
     size = 200 * 2**20
-    tree = ExpectedTree((ExpectedFile(MODEL, large(200, seed=5), lfs=True),))
+    tree = one_file(MODEL, large(200, seed=5))
     artifact = world.artifact(repository=world.repository("acme/large", tree))
     world.hub.faults.add(Stall(offset=150 * 2**20), path=MODEL)
     call = world.node.call(artifact)
     world.node.publish(call)
-    world.until(lambda: world.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
+    stalled(world)
     world.advance(1)
     world.node.stop_plugin()
     world.hub.faults.clear()
@@ -233,11 +233,7 @@ def test_a_pod_starts_at_kubelets_next_retry(world: World) -> None:
         world.advance(20)
         assert pod.phase() == "Pending"
     world.hub.faults.clear()
-    world.until(
-        lambda: world.node.entry(artifact.digest).get("state") == "Ready",
-        "the tree is published",
-        within_seconds=60,
-    )
+    ready(world, artifact)
 
     def told_to_wait() -> float:
         return world.node.metrics().value("gpustack_model_manager_mounts_total", result="pending")

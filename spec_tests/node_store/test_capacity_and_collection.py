@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable
 from typing import Final
 
 import pytest
 
 from emulator.hubs.broken_bodies import Flip, Stall
-from spec_tests.attempts import failed
+from spec_tests.conditions import failed, stalled
 from spec_tests.judging import judging
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large, pseudo_random
+from spec_tests.oracle import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Unsupported
 
-Worlds = Callable[..., World]
 MEGABYTE: Final = 1_000_000
 DISK: Final = 10 * MEGABYTE
 
@@ -36,7 +34,7 @@ def roomy(worlds: Worlds) -> World:
 def model(world: World, name: str, size_bytes: int) -> Artifact:
     """Make an artifact of one file."""
     content = pseudo_random(size_bytes, seed=sum(name.encode()))
-    tree = ExpectedTree((ExpectedFile("model.bin", content, lfs=True),))
+    tree = one_file("model.bin", content)
     return world.artifact(name, repository=world.repository(f"acme/{name}", tree))
 
 
@@ -83,7 +81,7 @@ def test_two_that_fit_singly_are_not_both_admitted(small: World, path: str, offs
     small.hub.faults.add(Stall(offset=offset), path=path)
     there = 0 if path == "*.bin" else 2 * 1_700_000
     small.node.publish(small.node.call(first))
-    small.until(lambda: small.hub.faults.gate.waiting, "the first hangs", within_seconds=5)
+    stalled(small)
     small.until(lambda: stored(small) >= there, "the rest of it is there", within_seconds=5)
     assert failure(small, second) == "InsufficientCapacity"
     with judging("NS-DL-09"):
@@ -199,29 +197,28 @@ def test_a_partial_goes_after_a_day_without_a_mount(roomy: World) -> None:
 
     Under a spec that fails its check nothing is collected, a partial of any age included.
     """
-    small = roomy
-    artifact = large_partial(small)
-    small.node.publish(small.node.call(artifact))
-    small.advance(4 * 3600)
-    small.node.publish(small.node.call(artifact))
-    small.advance(400)
-    small.node.disk.fill(95)
-    small.advance(22 * 3600)
-    held = stored(small)
+    artifact = large_partial(roomy)
+    roomy.node.publish(roomy.node.call(artifact))
+    roomy.advance(4 * 3600)
+    roomy.node.publish(roomy.node.call(artifact))
+    roomy.advance(400)
+    roomy.node.disk.fill(95)
+    roomy.advance(22 * 3600)
+    held = stored(roomy)
     assert held >= MEGABYTE, "26 hours after the first mount, and not a day after the last"
-    small.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
-    small.advance(3 * 3600)
-    assert stored(small) >= MEGABYTE, "not under an invalid spec"
-    small.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
-    small.until(lambda: stored(small) < MEGABYTE, "it is collected", within_seconds=10)
+    roomy.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
+    roomy.advance(3 * 3600)
+    assert stored(roomy) >= MEGABYTE, "not under an invalid spec"
+    roomy.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
+    roomy.until(lambda: stored(roomy) < MEGABYTE, "it is collected", within_seconds=10)
     with judging("NS-MET-06"):
-        counted = small.node.metrics().value("gpustack_model_manager_gc_removed_bytes_total")
+        counted = roomy.node.metrics().value("gpustack_model_manager_gc_removed_bytes_total")
         assert MEGABYTE <= counted <= held
 
 
 def large_partial(world: World) -> Artifact:
     """Make an artifact large enough to be kept in part, whose download stops near its end."""
-    tree = ExpectedTree((ExpectedFile("model.bin", large(60, seed=7), lfs=True),))
+    tree = one_file("model.bin", large(60, seed=7))
     world.hub.faults.add(Stall(offset=58 * 2**20))
     return world.artifact("partial", repository=world.repository("acme/partial", tree))
 
@@ -264,16 +261,15 @@ def refuse(world: World, artifact: Artifact, bundle: str) -> None:
 @pytest.mark.rule("NS-REF-06")
 def test_a_partial_survives_a_restart_for_its_resume(roomy: World) -> None:
     """A start removes no partial that the next mount can continue."""
-    small = roomy
-    artifact = large_partial(small)
-    small.node.publish(small.node.call(artifact))
-    small.until(lambda: small.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
-    small.advance(1)
-    small.node.stop_plugin()
-    assert stored(small) >= MEGABYTE
-    small.node.start_plugin()
-    small.advance(10)
-    assert stored(small) >= MEGABYTE
+    artifact = large_partial(roomy)
+    roomy.node.publish(roomy.node.call(artifact))
+    stalled(roomy)
+    roomy.advance(1)
+    roomy.node.stop_plugin()
+    assert stored(roomy) >= MEGABYTE
+    roomy.node.start_plugin()
+    roomy.advance(10)
+    assert stored(roomy) >= MEGABYTE
 
 
 @pytest.mark.rule("NS-REF-06")
@@ -282,7 +278,7 @@ def test_a_partial_of_no_attempt_goes_at_the_start(small: World) -> None:
     artifact = model(small, "partial", MEGABYTE)
     small.hub.faults.add(Stall(offset=1000))
     small.node.publish(small.node.call(artifact))
-    small.until(lambda: small.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
+    stalled(small)
     small.node.stop_plugin()
     name = artifact.digest.partition(":")[2]
     found = [path for path in small.node.cache_root.rglob(f"*{name}*") if path.is_dir()]

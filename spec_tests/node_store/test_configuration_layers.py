@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
-from spec_tests.observe import ApiAs
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Ended
 from spec_tests.warming import PrefetchWorld
 
-Worlds = Callable[..., World]
 HALF_AN_HOUR: Final = 1800
 
 
@@ -53,7 +49,7 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World) -> None:
         "model-artifact-ca-bundle": "company-ca",
     }
     for name, value in wanted.items():
-        set_setting(world, name, value)
+        world.set_setting(name, value)
     world.advance(60)
     found = spec(world)
     assert found["watermarks"] == {"highPercent": 90, "lowPercent": 60}
@@ -71,8 +67,8 @@ def test_a_store_wins_over_a_setting(world: World) -> None:
     """The layers are merged field by field; the Setting counts again when the store is gone."""
     warming = PrefetchWorld(world)
     warming.store(download={"concurrency": 3})
-    set_setting(world, "model-store-download-concurrency", "4")
-    set_setting(world, "model-store-download-bandwidth", "1Mi")
+    world.set_setting("model-store-download-concurrency", "4")
+    world.set_setting("model-store-download-bandwidth", "1Mi")
     world.advance(60)
     assert spec(world)["download"] == {"concurrency": 3, "bytesPerSecond": 1 << 20}
     assert spec(world)["store"] == "pool"
@@ -96,11 +92,11 @@ def test_a_store_wins_over_a_setting(world: World) -> None:
 )
 def test_a_value_that_fails_its_check_is_never_written(world: World, name: str, wrong: str) -> None:
     """The last valid value stays, while other Settings still arrive."""
-    set_setting(world, "model-artifact-no-proxy", "before.example")
+    world.set_setting("model-artifact-no-proxy", "before.example")
     world.advance(60)
     before = spec(world)
-    set_setting(world, name, wrong)
-    set_setting(world, "model-artifact-no-proxy", "after.example")
+    world.set_setting(name, wrong)
+    world.set_setting("model-artifact-no-proxy", "after.example")
     world.advance(60)
     before["hub"]["noProxy"] = "after.example"
     assert spec(world) == before
@@ -124,7 +120,7 @@ def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -
     kubelet = machine(world).configuration
     assert spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 85
     kubelet["imageGCHighThresholdPercent"] = 70
-    set_setting(world, "model-store-download-concurrency", "4")
+    world.set_setting("model-store-download-concurrency", "4")
     world.until(
         lambda: spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 70,
         "a fresh reading",
@@ -139,7 +135,7 @@ def test_a_failed_reading_keeps_the_last(world: World) -> None:
     before = spec(world)["kubelet"]
     machine(world).stop_kubelet()
     world.advance(2 * HALF_AN_HOUR)
-    set_setting(world, "model-store-download-concurrency", "4")
+    world.set_setting("model-store-download-concurrency", "4")
     world.advance(60)
     assert spec(world)["download"]["concurrency"] == 4
     assert spec(world)["kubelet"] == before
@@ -174,7 +170,7 @@ def test_the_plugin_may_not_reach_kubelets(world: World) -> None:
                 },
             },
         }
-        answer: dict[str, Any] = admin(world).create(
+        answer: dict[str, Any] = world.admin.create(
             "/apis/authorization.k8s.io/v1/subjectaccessreviews", review
         )
         return bool(answer["status"]["allowed"])
@@ -182,11 +178,6 @@ def test_the_plugin_may_not_reach_kubelets(world: World) -> None:
     verbs = ("get", "create", "update", "patch", "delete")
     assert not any(allowed(world.seat.plugin_user, verb) for verb in verbs)
     assert allowed(world.seat.worker_user, "get")
-
-
-def admin(world: World) -> ApiAs:
-    """Return the API server as its admin asks it."""
-    return world.as_user("", {})
 
 
 @pytest.mark.rule("NS-OWN-04")

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 import pytest
 
 from spec_tests import oracle
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 
 EXTRA: Final = "authentication.kubernetes.io"
 PLUGIN_ONLY: Final = "only the model-manager plugin writes a NodeModelStore's status"
@@ -16,7 +16,6 @@ BOUND: Final = "the plugin's token must be bound to its Pod"
 OWN_NODE: Final = "the plugin writes only the status of the node its Pod runs on"
 WORKER_ONLY: Final = "only the worker writes a ModelArtifact's status"
 OTHER_DIGEST: Final = "sha256:" + "ab" * 32
-Worlds = Callable[..., World]
 
 
 @pytest.fixture

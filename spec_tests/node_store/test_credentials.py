@@ -11,10 +11,10 @@ from emulator.certificates import Authority
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.wrong_answers import Delay, Redirect, Status
-from spec_tests.attempts import failed, ready
 from spec_tests.authorities import trust
+from spec_tests.conditions import failed, ready, stalled
 from spec_tests.observe import holds_secret
-from spec_tests.oracle import ExpectedFile, ExpectedTree
+from spec_tests.oracle import one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
@@ -22,7 +22,7 @@ from spec_tests.worlds import ELSEWHERE, TINY, HubRepository
 
 HEADER: Final = re.compile(r"authorization\W{1,4}(bearer|basic) +\w", re.IGNORECASE)
 MODEL: Final = "model.safetensors"
-OTHER: Final = ExpectedTree((ExpectedFile("other.bin", b"other weights", lfs=True),))
+OTHER: Final = one_file("other.bin", b"other weights")
 
 
 @pytest.mark.rule("NS-DL-22", "NS-FR-08")
@@ -33,13 +33,13 @@ def test_a_credential_is_never_written(world: World) -> None:
     """
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
-    stalled = world.hub.faults.add(Stall(offset=100_000), path=MODEL)
+    stall = world.hub.faults.add(Stall(offset=100_000), path=MODEL)
     call = world.node.call(artifact)
     answers = [world.node.publish(call)]
-    world.until(lambda: world.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
+    stalled(world)
     answers.append(world.node.publish(call))
     assert holds_secret(world.node.cache_root, repository.token) == [], "while it runs"
-    world.hub.faults.remove(stalled)
+    world.hub.faults.remove(stall)
     world.hub.faults.add(Status(500), path="*")
     world.hub.faults.release()
     other = world.artifact("other", repository=world.repository("acme/broken", OTHER, private=True))

@@ -10,8 +10,8 @@ import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from spec_tests import oracle
-from spec_tests.attempts import failed, ready
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large
+from spec_tests.conditions import failed, ready, stalled
+from spec_tests.oracle import ExpectedFile, ExpectedTree, large, one_file
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY
 
@@ -146,12 +146,12 @@ def test_redirects_are_followed(world: World) -> None:
 def test_a_large_file_comes_as_parallel_ranges(world: World) -> None:
     """Several ranges of one file are under way at once, and together they are the file once."""
     size = LARGE * 2**20
-    tree = ExpectedTree((ExpectedFile(MODEL, large(LARGE, seed=3), lfs=True),))
+    tree = one_file(MODEL, large(LARGE, seed=3))
     artifact = world.artifact(repository=world.repository("acme/large", tree))
     world.hub.faults.add(Stall(offset=size // 2), path=MODEL, times=1)
     call = world.node.call(artifact)
     assert world.node.publish(call).code == "ABORTED"
-    world.until(lambda: world.hub.faults.gate.waiting, "one range is held up", within_seconds=5)
+    stalled(world)
     world.until(lambda: len(_ranges(world, size)) > 1, "others are asked for meanwhile")
     world.hub.faults.release()
     world.node.mount(artifact)
@@ -202,7 +202,7 @@ def test_two_namespaces_share_the_bytes(world: World) -> None:
     assert first.digest == second.digest
     world.hub.faults.add(Stall(offset=200_000), path=MODEL, times=1)
     world.node.publish(world.node.call(first))
-    world.until(lambda: world.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
+    stalled(world)
     assert world.node.publish(world.node.call(second)).code == "ABORTED"
     world.hub.faults.release()
     world.node.mount(first)

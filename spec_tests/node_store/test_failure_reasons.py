@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from emulator.hubs.wrong_answers import Status
-from spec_tests.attempts import failed
+from spec_tests.conditions import failed
 from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported

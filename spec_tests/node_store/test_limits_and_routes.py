@@ -15,6 +15,7 @@ from emulator.hubs.hub import NAME
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.proxy import Proxy
 from spec_tests.authorities import trust
+from spec_tests.conditions import stalled
 from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
@@ -56,7 +57,7 @@ def test_no_more_requests_run_than_the_limit_allows(world: World) -> None:
     ]
     for artifact in artifacts:
         world.node.publish(world.node.call(artifact, pod=artifact.name))
-    world.until(lambda: world.hub.faults.gate.waiting, "a request is under way", within_seconds=5)
+    stalled(world)
     world.advance(2)
     assert world.hub.faults.gate.waiting <= 2, "a third request ran"
     world.hub.faults.clear()

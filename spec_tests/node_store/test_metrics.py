@@ -9,7 +9,7 @@ import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
-from spec_tests.attempts import failed, ready
+from spec_tests.conditions import failed, ready, stalled
 from spec_tests.judging import judging
 from spec_tests.observe import fetch
 from spec_tests.scenario import World
@@ -34,7 +34,7 @@ def test_a_publication_is_counted(world: World) -> None:
     world.hub.faults.add(Stall(offset=1000), path="model.safetensors")
     began = world.now()
     world.node.publish(world.node.call(artifact))
-    world.until(lambda: world.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
+    stalled(world)
     world.advance(5)
     least = world.now() - began
     world.node.publish(world.node.call(artifact))

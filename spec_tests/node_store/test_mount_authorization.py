@@ -13,6 +13,7 @@ from spec_tests import oracle
 from spec_tests.judging import judging
 from spec_tests.nodes import having
 from spec_tests.observe import CsiAnswer, PublishCall
+from spec_tests.oracle import one_file
 from spec_tests.scenario import World
 
 Change = Callable[[PublishCall], PublishCall]
@@ -59,9 +60,7 @@ OUTSIDE: Final[dict[str, Callable[[Path, Path], Path]]] = {
 
 @pytest.mark.rule("NS-AUT-03")
 @pytest.mark.parametrize("name", OUTSIDE)
-def test_a_target_outside_kubelets_directory_is_refused(
-    world: World, tmp_path: Path, name: str
-) -> None:
+def test_a_target_outside_kubelets_directory_is_refused(world: World, name: str) -> None:
     """A target elsewhere, or one that leads elsewhere by dot-dot or symlink, is refused."""
     node = world.node
     elsewhere = node.kubelet_dir.parent / "elsewhere"
@@ -157,7 +156,7 @@ def test_another_artifacts_digest_is_refused(world: World) -> None:
         "other",
         repository=world.repository(
             "acme/other",
-            oracle.ExpectedTree((oracle.ExpectedFile("only.bin", b"other", lfs=True),)),
+            one_file("only.bin", b"other"),
         ),
     )
     call = having(world.node.call(other, pod="thief"), {"manifestDigest": held.digest})

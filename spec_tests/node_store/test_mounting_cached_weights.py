@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 
 from spec_tests import oracle
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.worlds import TINY
-
-Worlds = Callable[..., World]
 
 
 @pytest.mark.rule("NS-MNT-03", "NS-AUT-12")

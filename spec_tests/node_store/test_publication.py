@@ -10,10 +10,10 @@ import pytest
 
 from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.wrong_answers import Rewrite, Status
-from spec_tests.attempts import failed
+from spec_tests.conditions import failed, stalled
 from spec_tests.nodes import lose
 from spec_tests.observe import holding
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large
+from spec_tests.oracle import large, one_file
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.worlds import TINY
@@ -76,7 +76,7 @@ def test_a_file_of_another_size_is_discarded(world: World) -> None:
 def test_a_large_file_that_does_not_match_is_discarded(world: World) -> None:
     """A file that was written while it arrived goes from the disk when its hash is wrong."""
     content = large(10, seed=9)
-    tree = ExpectedTree((ExpectedFile(MODEL, content, lfs=True),))
+    tree = one_file(MODEL, content)
     artifact = world.artifact(repository=world.repository("acme/large", tree))
     world.hub.faults.add(Flip(offset=9 * 2**20), path=MODEL)
     world.node.publish(world.node.call(artifact))
@@ -106,12 +106,12 @@ def test_nothing_is_read_back_to_verify(world: World) -> None:
     taken of what arrived, and not of what was read back.
     """
     content = large(200, seed=4)
-    tree = ExpectedTree((ExpectedFile(MODEL, content, lfs=True),))
+    tree = one_file(MODEL, content)
     artifact = world.artifact(repository=world.repository("acme/large", tree))
     world.hub.faults.add(Stall(offset=150 * 2**20), path=MODEL)
     call = world.node.call(artifact)
     world.node.publish(call)
-    world.until(lambda: world.hub.faults.gate.waiting, "the download is held up", within_seconds=5)
+    stalled(world)
     world.advance(1)
     mark = 10 * 2**20
     (partial,) = holding(world.node.cache_root, content[mark : mark + 4096])
@@ -151,7 +151,7 @@ def test_a_sync_that_fails_publishes_nothing(world: World, operation: str) -> No
     artifact = world.artifact()
     call = world.node.call(artifact)
     world.node.publish(call)
-    world.until(lambda: world.hub.faults.gate.waiting, "the download is held up", within_seconds=5)
+    stalled(world)
     world.node.disk.fail(operation, errno.EIO, below=world.node.cache_root, times=1)
     world.hub.faults.clear()
     failed(world, artifact)
@@ -171,7 +171,7 @@ def test_a_killed_plugin_leaves_nothing_mountable(world: World, offset: int) -> 
     world.hub.faults.add(Stall(offset=offset), path=MODEL)
     call = world.node.call(artifact)
     world.node.publish(call)
-    world.until(lambda: world.hub.faults.gate.waiting, "the download is held up", within_seconds=5)
+    stalled(world)
     world.node.kill_plugin()
     world.node.start_plugin()
     world.advance(5)

@@ -6,13 +6,11 @@ from collections.abc import Callable
 
 import pytest
 
-from emulator.contracts import DeleteOptions
+from emulator.contracts import DeleteOptions, Json
 from spec_tests import oracle
-from spec_tests.consumers import Json, deploy, instance, mount, pods_of, rendered, volumes
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
+from spec_tests.consumers import deploy, instance, mount, pods_of, rendered, volumes
+from spec_tests.scenario import World, Worlds
 
-Worlds = Callable[..., World]
 Consumer = Callable[[World, str], Json]
 
 
@@ -82,7 +80,7 @@ def test_a_claim_is_mounted_directly(world: World, consumer: Consumer) -> None:
 @pytest.mark.rule("NS-MNT-01")
 def test_engine_delivery_mounts_nothing(world: World) -> None:
     """A deployment under Engine delivery leaves a hub artifact to its engine."""
-    set_setting(world, "model-artifact-delivery-mode", "Engine")
+    world.set_setting("model-artifact-delivery-mode", "Engine")
     artifact = world.artifact()
     assert volumes(rendered(world, deploy(world, artifact.name)), "csi") == []
 

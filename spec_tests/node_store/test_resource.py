@@ -13,9 +13,9 @@ import pytest
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
 from spec_tests import oracle
-from spec_tests.attempts import failed, ready
+from spec_tests.conditions import failed, ready, stalled
 from spec_tests.judging import judging
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large, pseudo_random
+from spec_tests.oracle import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.worlds import TINY
@@ -49,7 +49,7 @@ def test_kubectl_would_print_ready_used_and_age(world: World) -> None:
     )
     world.node.disk.fill(42)
     world.node.look_at_disk()
-    table = world.as_user("", {}).table(f"/apis/{oracle.API}/nodemodelstores")
+    table = world.admin.table(f"/apis/{oracle.API}/nodemodelstores")
     names = [column["name"] for column in table["columnDefinitions"]]
     assert names == ["Name", "Ready", "Used", "Age"]
     (row,) = table["rows"]
@@ -153,7 +153,7 @@ def test_what_an_earlier_attempt_left_counts(world: World) -> None:
     world.hub.faults.add(Stall(offset=1000), path="1.bin")
     call = world.node.call(artifact)
     world.node.publish(call)
-    world.until(lambda: world.hub.faults.gate.waiting, "the second file hangs", within_seconds=5)
+    stalled(world)
     world.advance(200)
     world.until(
         lambda: world.node.entry(artifact.digest)["state"] == "Failed",
@@ -206,7 +206,7 @@ def test_nothing_names_a_tenant(world: World) -> None:
     repository = world.repository("secretive-owner/hidden-model")
     good = world.artifact("quiet-artifact", namespace="tenant-x", repository=repository)
     world.node.mount(good, pod="shy-pod")
-    other = ExpectedTree((ExpectedFile("other-file.bin", b"x" * 999, lfs=True),))
+    other = one_file("other-file.bin", b"x" * 999)
     bad = world.artifact(
         "loud-artifact",
         namespace="tenant-x",
@@ -242,7 +242,7 @@ def test_a_quiet_node_writes_nothing(world: World) -> None:
 @pytest.mark.parametrize("seconds", [600, 120])
 def test_progress_is_written_on_thresholds(world: World, seconds: int) -> None:
     """While bytes trickle in, at most two progress writes a minute and twenty a download happen."""
-    tree = ExpectedTree((ExpectedFile(MODEL, bytes(range(256)) * 8_000, lfs=True),))
+    tree = one_file(MODEL, bytes(range(256)) * 8_000)
     artifact = world.artifact(repository=world.repository("acme/slow", tree))
     world.reconfigure(
         lambda spec: spec["download"].update(bytesPerSecond=tree.size_bytes // seconds)
@@ -273,7 +273,7 @@ def test_progress_is_written_on_thresholds(world: World, seconds: int) -> None:
 def test_news_is_written_at_once_with_the_progress_of_the_moment(world: World) -> None:
     """An unmounted tree is told within the thirty seconds, and with it how far a download is."""
     call = world.node.mount(world.artifact("mounted"))
-    tree = ExpectedTree((ExpectedFile("slow.bin", large(2, seed=8), lfs=True),))
+    tree = one_file("slow.bin", large(2, seed=8))
     slow = world.artifact("slow", repository=world.repository("acme/slow", tree))
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=10_000))
     world.node.publish(world.node.call(slow))
@@ -317,7 +317,7 @@ def test_an_invalid_spec_stops_downloads_and_collection(world: World) -> None:
     """Under a spec that fails the plugin's check nothing starts and nothing is collected."""
     held = world.artifact("held")
     world.node.unpublish(world.node.mount(held))
-    tree = ExpectedTree((ExpectedFile("new.bin", b"new", lfs=True),))
+    tree = one_file("new.bin", b"new")
     new = world.artifact("new", repository=world.repository("acme/new", tree))
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
     with judging("NS-RES-22"):

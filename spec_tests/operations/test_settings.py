@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
+from spec_tests.scenario import Worlds
 from spec_tests.targets import Ended
 from spec_tests.warming import PrefetchWorld
 
-Worlds = Callable[..., World]
 CONCURRENCY = "GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY"
 
 
@@ -45,7 +41,7 @@ def test_a_seed_counts_only_where_nothing_is_set(worlds: Worlds) -> None:
         return int(world.node.store()["spec"]["download"]["concurrency"])
 
     assert concurrency() == 5
-    set_setting(world, "model-store-download-concurrency", "6")
+    world.set_setting("model-store-download-concurrency", "6")
     world.until(lambda: concurrency() == 6, "the stored value", within_seconds=60)
-    set_setting(world, "model-store-download-concurrency", None)
+    world.set_setting("model-store-download-concurrency", None)
     world.until(lambda: concurrency() == 5, "the seed again", within_seconds=60)

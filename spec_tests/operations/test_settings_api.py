@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
 from spec_tests import oracle
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
+from spec_tests.conditions import served
+from spec_tests.scenario import World, Worlds
 from spec_tests.warming import PrefetchWorld
 
 SETTINGS: Final = f"/apis/gpustack.ai/v1/namespaces/{oracle.OPERATOR_NAMESPACE}/settings"
@@ -28,35 +27,29 @@ DEFAULTS: Final = {
     "model-store-peer-sync": "true",
     "model-prefetch-warmup-image": "gpustack/mirrored-python:3.12-alpine",
 }
-Worlds = Callable[..., World]
 
 
 @pytest.fixture
 def world(worlds: Worlds) -> World:
     """Give a worker that serves the Settings, and a node without a plugin."""
-    world = worlds(worker=True, plugins=False)
-    admin = world.as_user("", {})
-    world.until(
-        lambda: admin.ask("GET", SETTINGS)[0] == 200, "Settings are served", within_seconds=60
-    )
-    return world
+    return served(worlds(worker=True, plugins=False), SETTINGS)
 
 
 def patch(world: World, name: str, value: str | None) -> tuple[int, dict[str, Any]]:
     """Patch a Setting's value as the admin; return the status and the body."""
     body = {"spec": {"value": value}}
-    return world.as_user("", {}).ask("PATCH", f"{SETTINGS}/{name}", body, content_type=MERGE)
+    return world.admin.ask("PATCH", f"{SETTINGS}/{name}", body, content_type=MERGE)
 
 
 def value_of(world: World, name: str) -> str:
     """Return a Setting's value in force."""
-    return str(world.as_user("", {}).read(f"{SETTINGS}/{name}")["status"]["value"])
+    return str(world.admin.read(f"{SETTINGS}/{name}")["status"]["value"])
 
 
 @pytest.mark.rule("OP-SET-01")
 def test_every_setting_has_its_default(world: World) -> None:
     """All of them are listed, with the documented defaults where neither value nor seed is."""
-    items = world.as_user("", {}).read(SETTINGS)["items"]
+    items = world.admin.read(SETTINGS)["items"]
     values = {item["metadata"]["name"]: item["status"]["value"] for item in items}
     endpoint = values.pop("model-artifact-huggingface-endpoint")
     assert endpoint == world.hub.url  # the suite has set this one, to keep off the real hub
@@ -127,7 +120,7 @@ def test_node_delivery_needs_the_driver(world: World) -> None:
 @pytest.mark.rule("OP-SET-01")
 def test_verbs_rights_and_versions(world: World) -> None:
     """Nothing is made or deleted, rights are asked for, and an old reading overwrites nothing."""
-    admin = world.as_user("", {})
+    admin = world.admin
     name = "model-store-download-concurrency"
     path = f"{SETTINGS}/{name}"
     seen = admin.read(path)
@@ -147,9 +140,9 @@ def test_verbs_rights_and_versions(world: World) -> None:
 @pytest.mark.rule("OP-SET-01")
 def test_a_watch_tells_of_an_edit(world: World) -> None:
     """Whoever edits, through the API or in the Secret, the Setting that moved is told."""
-    admin = world.as_user("", {})
+    admin = world.admin
     version = admin.read(SETTINGS)["metadata"]["resourceVersion"]
-    set_setting(world, "model-store-download-concurrency", "7")
+    world.set_setting("model-store-download-concurrency", "7")
     path = f"{SETTINGS}?watch=1&resourceVersion={version}"
     selector = "&fieldSelector=metadata.name%3Dmodel-store-download-concurrency"
     event = admin.watched(path + selector, 1)[0]

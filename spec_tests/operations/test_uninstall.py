@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from spec_tests import oracle
 from spec_tests.nodes import SpecNode
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
-
-Worlds = Callable[..., World]
+from spec_tests.scenario import World, Worlds
 
 
 @pytest.mark.rule("OP-UNI-01")

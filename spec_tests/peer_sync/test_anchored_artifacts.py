@@ -6,10 +6,9 @@ from typing import Any
 
 import pytest
 
-from spec_tests.conftest import Builder
 from spec_tests.peers import Impostor
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
 
@@ -32,7 +31,7 @@ def anchored(world: World) -> Artifact:
 
 
 @pytest.mark.rule("NS-DL-05")
-def test_an_anchored_tree_comes_from_a_peer_alone(worlds: Builder) -> None:
+def test_an_anchored_tree_comes_from_a_peer_alone(worlds: Worlds) -> None:
     """Listing and files are the peer's, and the hub hears nothing of it."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     first, second = world.nodes.values()
@@ -48,7 +47,7 @@ def test_an_anchored_tree_comes_from_a_peer_alone(worlds: Builder) -> None:
 
 
 @pytest.mark.rule("NS-DL-05")
-def test_a_forged_listing_is_not_trusted(worlds: Builder) -> None:
+def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
     """A peer that lists other files under the digest is passed over for one that does not."""
     world = worlds(peer_port=free_port())
     artifact = anchored(world)
@@ -67,7 +66,7 @@ def test_a_forged_listing_is_not_trusted(worlds: Builder) -> None:
 @pytest.mark.rule("NS-DL-05")
 @pytest.mark.parametrize("lied", [False, True], ids=["nobody-has-it", "a-liar-has-it"])
 def test_without_a_true_peer_it_fails_and_the_hub_is_not_asked(
-    worlds: Builder,
+    worlds: Worlds,
     lied: bool,  # noqa: FBT001 - a parameter of the test
 ) -> None:
     """SourceUnavailable, with the digest in the message."""
@@ -83,7 +82,7 @@ def test_without_a_true_peer_it_fails_and_the_hub_is_not_asked(
 
 
 @pytest.mark.rule("NS-DL-05")
-def test_an_anchored_tree_cannot_come_where_peer_sync_is_off(worlds: Builder) -> None:
+def test_an_anchored_tree_cannot_come_where_peer_sync_is_off(worlds: Worlds) -> None:
     """There is nobody else to ask."""
     world = worlds()
     artifact = anchored(world)

@@ -8,27 +8,20 @@ from typing import Any, Final
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.hubs.wrong_answers import Status
-from spec_tests.conftest import Builder
+from spec_tests.conditions import ready
 from spec_tests.nodes import SpecNode
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
-from spec_tests.peer_sync.hub_bytes import sent_by_hub
-from spec_tests.peers import Impostor, tree_path
+from spec_tests.oracle import one_file, pseudo_random
+from spec_tests.peers import Impostor, sent_by_hub, tree_path
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
 
 pytestmark = pytest.mark.feature("peer-sync")
-Json = dict[str, Any]
 MIB: Final = 1 << 20
 FIVE: Final = tuple(f"node-{letter}" for letter in "abcde")
-
-
-def settled(world: World, node: SpecNode, digest: str) -> Json:
-    """Return a node's entry of a digest once it is published in the status."""
-    world.until(lambda: node.entry(digest).get("state") == "Ready", "it is told", within_seconds=60)
-    return node.entry(digest)
 
 
 def mounted_everywhere(world: World, artifact: Artifact, nodes: Iterable[SpecNode]) -> None:
@@ -43,12 +36,12 @@ def mounted_everywhere(world: World, artifact: Artifact, nodes: Iterable[SpecNod
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
-def test_a_cold_node_takes_the_tree_from_a_peer(worlds: Builder) -> None:
+def test_a_cold_node_takes_the_tree_from_a_peer(worlds: Worlds) -> None:
     """The second node reads what the first has, byte for byte, and the hub sends no file again."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     artifact, (first, second) = world.artifact(), world.nodes.values()
     first.mount(artifact)
-    settled(world, first, artifact.digest)
+    ready(world, artifact, first)
     sent = sent_by_hub(world)
     assert sent == TINY.size_bytes
     call = second.mount(artifact)
@@ -57,7 +50,7 @@ def test_a_cold_node_takes_the_tree_from_a_peer(worlds: Builder) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
-def test_a_hub_that_is_away_is_replaced_and_one_that_refuses_is_not(worlds: Builder) -> None:
+def test_a_hub_that_is_away_is_replaced_and_one_that_refuses_is_not(worlds: Worlds) -> None:
     """A peer's listing stands in for a hub that cannot answer, never for one that says no."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
@@ -84,9 +77,7 @@ def test_a_hub_that_is_away_is_replaced_and_one_that_refuses_is_not(worlds: Buil
     [("one-by-one", FIVE), ("together", FIVE[:4])],
     ids=["one-by-one", "together"],
 )
-def test_many_nodes_cost_the_hub_one_copy(
-    worlds: Builder, start: str, nodes: Sequence[str]
-) -> None:
+def test_many_nodes_cost_the_hub_one_copy(worlds: Worlds, start: str, nodes: Sequence[str]) -> None:
     """However many nodes want a digest, one after another or all at once."""
     world = worlds(nodes=nodes, peer_port=free_port())
     artifact, slow = world.artifact(), {"bytesPerSecond": 1 << 17}
@@ -98,7 +89,7 @@ def test_many_nodes_cost_the_hub_one_copy(
     else:
         for node in world.nodes.values():
             node.mount(artifact)
-            settled(world, node, artifact.digest)
+            ready(world, artifact, node)
     assert sent_by_hub(world) <= 1.02 * TINY.size_bytes
     for node in world.nodes.values():
         assert node.read_all(node.call(artifact)) == TINY.contents()
@@ -131,12 +122,12 @@ LIES: Final[dict[str, dict[str, Any]]] = {
 
 @pytest.mark.rule("PS-CLI-01")
 @pytest.mark.parametrize("lie", LIES)
-def test_a_lying_peer_is_refused_and_the_next_one_takes_over(worlds: Builder, lie: str) -> None:
+def test_a_lying_peer_is_refused_and_the_next_one_takes_over(worlds: Worlds, lie: str) -> None:
     """Two liars and an honest peer: the tree is right, and it costs the hub nothing more."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     artifact, (first, second) = world.artifact(), world.nodes.values()
     first.mount(artifact)
-    settled(world, first, artifact.digest)
+    ready(world, artifact, first)
     sent = sent_by_hub(world)
     with ExitStack() as stack:
         for name in ("liar-1", "liar-2", "liar-3"):
@@ -147,7 +138,7 @@ def test_a_lying_peer_is_refused_and_the_next_one_takes_over(worlds: Builder, li
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
-def test_the_hub_is_left_when_every_peer_lies(worlds: Builder) -> None:
+def test_the_hub_is_left_when_every_peer_lies(worlds: Worlds) -> None:
     """Nothing of a liar reaches a mount, and each is asked for its listing only once."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
@@ -159,10 +150,10 @@ def test_the_hub_is_left_when_every_peer_lies(worlds: Builder) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01")
-def test_a_peer_that_failed_is_left_alone_for_a_minute(worlds: Builder) -> None:
+def test_a_peer_that_failed_is_left_alone_for_a_minute(worlds: Worlds) -> None:
     """Another tree is not asked of it meanwhile, and is afterwards."""
     world = worlds(peer_port=free_port())
-    other = ExpectedTree((ExpectedFile("other.bin", pseudo_random(1000, seed=9), lfs=True),))
+    other = one_file("other.bin", pseudo_random(1000, seed=9))
     with Impostor(world, "liar", TINY, listing=forged) as liar:
         world.node.mount(world.artifact())
         assert len(liar.asked) == 1
@@ -172,7 +163,7 @@ def test_a_peer_that_failed_is_left_alone_for_a_minute(worlds: Builder) -> None:
         world.api.update_status(claim)
         world.node.unpublish(world.node.mount(again, pod="second"))
         assert len(liar.asked) == 1
-        third = ExpectedTree((ExpectedFile("third.bin", pseudo_random(1000, seed=10), lfs=True),))
+        third = one_file("third.bin", pseudo_random(1000, seed=10))
         late = world.artifact("late", repository=world.repository("acme/third", third))
         claim = world.api.get("worker.gpustack.ai/v1alpha1", "NodeModelStore", "liar")
         claim["status"]["models"].append({"digest": third.digest, "state": "Ready"})
@@ -184,12 +175,10 @@ def test_a_peer_that_failed_is_left_alone_for_a_minute(worlds: Builder) -> None:
 
 @pytest.mark.rule("PS-CLI-02")
 @pytest.mark.parametrize("heir", ["hub", "peer"])
-def test_a_peer_that_dies_mid_file_is_resumed(worlds: Builder, heir: str) -> None:
+def test_a_peer_that_dies_mid_file_is_resumed(worlds: Worlds, heir: str) -> None:
     """Whoever comes next sends only what follows the last checkpoint, 64 MiB apart at most."""
     world = worlds(peer_port=free_port())
-    tree = ExpectedTree(
-        (ExpectedFile("big.safetensors", pseudo_random(MIB, seed=11) * 100, lfs=True),)
-    )
+    tree = one_file("big.safetensors", pseudo_random(MIB, seed=11) * 100)
     artifact = world.artifact(repository=world.repository("acme/big", tree))
     names = ("mortal",) if heir == "hub" else ("mortal", "second")
     with ExitStack() as stack:
@@ -207,11 +196,11 @@ def test_a_peer_that_dies_mid_file_is_resumed(worlds: Builder, heir: str) -> Non
 
 
 @pytest.mark.rule("PS-CLI-02")
-def test_bad_bytes_of_a_peer_are_not_blamed_on_the_hub(worlds: Builder) -> None:
+def test_bad_bytes_of_a_peer_are_not_blamed_on_the_hub(worlds: Worlds) -> None:
     """A peer sends wrong bytes and dies; the file that the hub then finished starts over."""
     world = worlds(peer_port=free_port())
     content = pseudo_random(MIB, seed=12) * 24
-    tree = ExpectedTree((ExpectedFile("big.safetensors", content, lfs=True),))
+    tree = one_file("big.safetensors", content)
     artifact = world.artifact(repository=world.repository("acme/big", tree))
     with Impostor(world, "liar", tree, content=lambda c: b"x" + c[1:], dies_after=17 * MIB):
         call = world.node.mount(artifact)
@@ -223,7 +212,7 @@ def test_bad_bytes_of_a_peer_are_not_blamed_on_the_hub(worlds: Builder) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01")
-def test_a_node_that_claims_to_download_for_ever_delays_nobody_for_ever(worlds: Builder) -> None:
+def test_a_node_that_claims_to_download_for_ever_delays_nobody_for_ever(worlds: Worlds) -> None:
     """A download that does not move is waited for five minutes, and then the hub is asked."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()

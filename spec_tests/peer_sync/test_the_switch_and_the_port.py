@@ -5,11 +5,9 @@ from __future__ import annotations
 import pytest
 
 from spec_tests import oracle
-from spec_tests.conftest import Builder
-from spec_tests.peer_sync.hub_bytes import sent_by_hub
-from spec_tests.peers import Impostor, PeerClient, plugin_pods, tree_path
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
+from spec_tests.conditions import ready
+from spec_tests.peers import Impostor, PeerClient, plugin_pods, sent_by_hub, tree_path
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Unsupported
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
@@ -29,7 +27,7 @@ def applied(world: World, *, enabled: bool) -> None:
 
 
 @pytest.mark.rule("PS-OFF-01")
-def test_the_setting_keeps_the_listener_and_pulls_from_the_hub(worlds: Builder) -> None:
+def test_the_setting_keeps_the_listener_and_pulls_from_the_hub(worlds: Worlds) -> None:
     """peerSyncEnabled false: peers may still read from this node, which asks the hub alone."""
     world = worlds(peer_port=free_port())
     world.stand_in.reconfigure("node-a", lambda spec: spec.update(peerSyncEnabled=False))
@@ -43,7 +41,7 @@ def test_the_setting_keeps_the_listener_and_pulls_from_the_hub(worlds: Builder) 
 
 
 @pytest.mark.rule("PS-OFF-01", "NS-REQ-05")
-def test_the_setting_applies_without_a_restart(worlds: Builder) -> None:
+def test_the_setting_applies_without_a_restart(worlds: Worlds) -> None:
     """Switched on again, the next tree comes from the peer."""
     world = worlds(peer_port=free_port())
     world.stand_in.reconfigure("node-a", lambda spec: spec.update(peerSyncEnabled=False))
@@ -57,31 +55,27 @@ def test_the_setting_applies_without_a_restart(worlds: Builder) -> None:
 
 
 @pytest.mark.rule("PS-OFF-01", "NS-REQ-05")
-def test_the_setting_goes_through_the_worker_to_every_node(worlds: Builder) -> None:
+def test_the_setting_goes_through_the_worker_to_every_node(worlds: Worlds) -> None:
     """The Setting alone is changed: nodes ask the hub, and after the next change each other."""
     names = ("node-a", "node-b", "node-c")
     world = worlds(nodes=names, worker=True, peer_port=free_port())
     first, second, third = (world.nodes[name] for name in names)
-    set_setting(world, "model-store-peer-sync", "false")
+    world.set_setting("model-store-peer-sync", "false")
     applied(world, enabled=False)
     artifact = world.artifact()
     first.mount(artifact)
-    world.until(
-        lambda: first.entry(artifact.digest).get("state") == "Ready",
-        "it is told",
-        within_seconds=60,
-    )
+    ready(world, artifact, first)
     second.mount(artifact)
     assert sent_by_hub(world) == 2 * TINY.size_bytes
     assert PeerClient(world, "node-b").status(tree_path(artifact.digest)) == 200
-    set_setting(world, "model-store-peer-sync", None)
+    world.set_setting("model-store-peer-sync", None)
     applied(world, enabled=True)
     assert third.read_all(third.mount(artifact)) == TINY.contents()
     assert sent_by_hub(world) == 2 * TINY.size_bytes
 
 
 @pytest.mark.rule("PS-OFF-01")
-def test_port_zero_switches_everything_off(worlds: Builder) -> None:
+def test_port_zero_switches_everything_off(worlds: Worlds) -> None:
     """No port, no token and no right to look for peers; every node asks the hub."""
     world = worlds(nodes=("node-a", "node-b"))
     if world.shape.peer_port:

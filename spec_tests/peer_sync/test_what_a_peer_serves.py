@@ -8,10 +8,9 @@ import ssl
 import pytest
 
 from emulator.hubs.broken_bodies import Stall
-from spec_tests.conftest import Builder
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
+from spec_tests.oracle import one_file, pseudo_random
 from spec_tests.peers import PeerClient, file_path, listing_of, tree_path
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
 
@@ -36,7 +35,7 @@ ESCAPES = (
 
 
 @pytest.fixture
-def world(worlds: Builder) -> World:
+def world(worlds: Worlds) -> World:
     """Give a world whose one node serves."""
     return worlds(peer_port=free_port())
 
@@ -112,7 +111,7 @@ def test_only_published_trees_are_served(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-03")
-def test_an_unfinished_download_is_not_served(worlds: Builder) -> None:
+def test_an_unfinished_download_is_not_served(worlds: Worlds) -> None:
     """What lies on the node without being published does not exist for a peer."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     world.hub.faults.add(Stall(offset=1000), path="model.safetensors")
@@ -159,12 +158,10 @@ def test_a_symlink_in_a_tree_is_not_followed(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-01")
-def test_file_answers_beyond_the_limit_wait_for_their_turn(worlds: Builder) -> None:
+def test_file_answers_beyond_the_limit_wait_for_their_turn(worlds: Worlds) -> None:
     """With one stream allowed a second file waits while the first is read; listings do not."""
     world = worlds(peer_port=free_port(), peer_streams=1)
-    tree = ExpectedTree(
-        (ExpectedFile("big.safetensors", pseudo_random(16 << 20, seed=3), lfs=True),)
-    )
+    tree = one_file("big.safetensors", pseudo_random(16 << 20, seed=3))
     world.node.mount(world.artifact(repository=world.repository("acme/big", tree)))
     client = PeerClient(world, "node-a")
     path, content = file_path(tree.digest, "big.safetensors"), tree.files[0].content
@@ -189,12 +186,10 @@ def test_file_answers_beyond_the_limit_wait_for_their_turn(worlds: Builder) -> N
 
 
 @pytest.mark.rule("PS-SRV-01")
-def test_a_client_that_leaves_gives_its_stream_back(worlds: Builder) -> None:
+def test_a_client_that_leaves_gives_its_stream_back(worlds: Worlds) -> None:
     """Streams that are broken off do not count for ever."""
     world = worlds(peer_port=free_port(), peer_streams=1)
-    tree = ExpectedTree(
-        (ExpectedFile("big.safetensors", pseudo_random(16 << 20, seed=3), lfs=True),)
-    )
+    tree = one_file("big.safetensors", pseudo_random(16 << 20, seed=3))
     world.node.mount(world.artifact(repository=world.repository("acme/big", tree)))
     client = PeerClient(world, "node-a")
     path = file_path(tree.digest, "big.safetensors")

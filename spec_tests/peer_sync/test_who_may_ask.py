@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from spec_tests import oracle
-from spec_tests.conftest import Builder
 from spec_tests.peers import PeerClient, file_path, tree_path
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
 
@@ -16,7 +15,7 @@ LISTING = tree_path(TINY.digest)
 
 
 @pytest.fixture
-def world(worlds: Builder) -> World:
+def world(worlds: Worlds) -> World:
     """Give a world whose one node has published a tree and serves it."""
     world = worlds(peer_port=free_port())
     world.node.mount(world.artifact())

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 import pytest
 
 from emulator.hubs.broken_bodies import Stall
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
+from spec_tests.oracle import one_file, pseudo_random
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld
 
 NODES: Final = ("node-a", "node-b")
-TEN: Final = ExpectedTree((ExpectedFile("model.bin", pseudo_random(10_000, seed=3), lfs=True),))
-Worlds = Callable[..., World]
+TEN: Final = one_file("model.bin", pseudo_random(10_000, seed=3))
 
 
 @pytest.fixture
@@ -36,11 +34,13 @@ def granted(worlds: Worlds) -> PrefetchWorld:
     return warming
 
 
-def ten(warming: PrefetchWorld, name: str = "ten", seed: int = 3, **where: str) -> Artifact:
+def ten(
+    warming: PrefetchWorld, name: str = "ten", seed: int = 3, namespace: str = "team-a"
+) -> Artifact:
     """Make an artifact of ten thousand bytes."""
-    tree = ExpectedTree((ExpectedFile("model.bin", pseudo_random(10_000, seed=seed), lfs=True),))
-    repository = warming.world.repository(f"acme/{name}-{where.get('namespace', 'team-a')}", tree)
-    return warming.world.artifact(name, repository=repository, **where)  # type: ignore[arg-type]  # one key
+    tree = one_file("model.bin", pseudo_random(10_000, seed=seed))
+    repository = warming.world.repository(f"acme/{name}-{namespace}", tree)
+    return warming.world.artifact(name, repository=repository, namespace=namespace)
 
 
 def until_used(warming: PrefetchWorld, wanted: int | None, namespace: str = "team-a") -> None:
@@ -218,7 +218,7 @@ def test_a_projection_past_the_budget_is_refused(granted: PrefetchWorld) -> None
 @pytest.mark.rule("MP-BUD-10")
 def test_an_unresolved_artifact_weighs_nothing_in_the_projection(granted: PrefetchWorld) -> None:
     """It is admitted however large it turns out, and the others fill the budget as without it."""
-    huge = ExpectedTree((ExpectedFile("model.bin", pseudo_random(100_000, seed=6), lfs=True),))
+    huge = one_file("model.bin", pseudo_random(100_000, seed=6))
     repository = granted.world.repository("acme/huge", huge)
     granted.world.hub.remove_repository("acme/huge")
     granted.prefetch(granted.world.unresolved("huge", repository), "huge")

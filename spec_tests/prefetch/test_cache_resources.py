@@ -7,14 +7,12 @@ from typing import Any, Final
 
 import pytest
 
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
-from spec_tests.warming import PrefetchWorld
+from spec_tests.oracle import one_file, pseudo_random
+from spec_tests.scenario import Worlds
+from spec_tests.warming import PrefetchWorld, registered
 
 NODES: Final = ("gpu-1", "gpu-2", "spare")
 GPU: Final = {"pool": "gpu"}
-Worlds = Callable[..., World]
 
 
 @pytest.fixture
@@ -23,9 +21,7 @@ def warming(worlds: Worlds) -> PrefetchWorld:
 
     What a pool is configured with, the worker writes; nothing is delivered in most of these tests.
     """
-    warming = PrefetchWorld(worlds(nodes=NODES, worker=True, plugins=False))
-    for node in NODES:
-        warming.register(node)
+    warming = registered(worlds, NODES)
     for node in NODES[:2]:
         warming.label(node, GPU)
     return warming
@@ -68,7 +64,7 @@ def test_fields_are_overridden_one_by_one(warming: PrefetchWorld) -> None:
 @pytest.mark.rule("MP-RES-01")
 def test_an_explicit_zero_is_unlimited(warming: PrefetchWorld) -> None:
     """Where the cluster limits downloads, 0 frees a pool, and leaving it out does not."""
-    set_setting(warming.world, "model-store-download-bandwidth", "1Mi")
+    warming.world.set_setting("model-store-download-bandwidth", "1Mi")
     follows(warming, "gpu-1", lambda found: found["download"]["bytesPerSecond"] == 1 << 20)
     warming.store(labels=GPU, download={"bytesPerSecond": 0})
     follows(warming, "gpu-1", lambda found: not found["download"].get("bytesPerSecond"))
@@ -213,7 +209,7 @@ def test_a_deleted_prefetch_leaves_nothing_but_what_collection_takes(worlds: Wor
     world = worlds(worker=True)
     warming, node = PrefetchWorld(world), world.node
     node.disk.place(node.cache_root, "259:9", 10_000_000)
-    tree = ExpectedTree((ExpectedFile("model.bin", pseudo_random(5_000_000, seed=7), lfs=True),))
+    tree = one_file("model.bin", pseudo_random(5_000_000, seed=7))
     artifact = world.artifact(repository=world.repository("acme/five", tree))
     warming.store()
     warming.binding(allowPinned=True)

@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 import pytest
 
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
-from spec_tests.warming import PrefetchWorld
+from spec_tests.oracle import one_file, pseudo_random
+from spec_tests.scenario import Worlds
+from spec_tests.warming import PrefetchWorld, registered
 
 NODES: Final = ("node-a", "node-b")
 PINNED: Final = {"pinned": True}
-Worlds = Callable[..., World]
 
 
 @pytest.fixture
 def warming(worlds: Worlds) -> PrefetchWorld:
     """Give a worker, two registered nodes whose reports the test writes, and grants to pin."""
-    warming = PrefetchWorld(worlds(nodes=NODES, worker=True, plugins=False))
-    for node in NODES:
-        warming.register(node)
+    warming = registered(worlds, NODES)
     warming.store()
     warming.binding(allowPinned=True)
     return warming
@@ -41,7 +36,7 @@ def test_a_pinned_copy_outlives_collection(worlds: Worlds) -> None:
     world = worlds(worker=True)
     warming, node = PrefetchWorld(world), world.node
     node.disk.place(node.cache_root, "259:9", 10_000_000)
-    tree = ExpectedTree((ExpectedFile("model.bin", pseudo_random(5_000_000, seed=7), lfs=True),))
+    tree = one_file("model.bin", pseudo_random(5_000_000, seed=7))
     artifact = world.artifact(repository=world.repository("acme/five", tree))
     warming.store()
     warming.binding(allowPinned=True)
@@ -76,7 +71,7 @@ def test_two_namespaces_keep_both_digests(warming: PrefetchWorld) -> None:
     """The list is the union; it shrinks only by what nobody asks for any longer."""
     world = warming.world
     warming.binding(namespace="team-b", allowPinned=True)
-    tree = ExpectedTree((ExpectedFile("model.bin", pseudo_random(1_000, seed=9), lfs=True),))
+    tree = one_file("model.bin", pseudo_random(1_000, seed=9))
     theirs = world.artifact("theirs", namespace="team-b", repository=world.repository("b/b", tree))
     mine = world.artifact()
     warming.prefetch(mine, retention=PINNED)
@@ -97,7 +92,7 @@ def test_pins_and_configuration_do_not_undo_each_other(warming: PrefetchWorld) -
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention=PINNED)
     until_pinned(warming, "node-a", artifact.digest)
-    set_setting(warming.world, "model-store-download-concurrency", "3")
+    warming.world.set_setting("model-store-download-concurrency", "3")
     warming.world.until(lambda: concurrency(warming) == 3, "the Setting", within_seconds=60)
     assert warming.pinned("node-a") == [artifact.digest]
     warming.delete("ModelPrefetch", "warm")

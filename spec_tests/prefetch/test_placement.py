@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld, node_of
 
 NODES: Final = ("cpu-1", "gpu-1", "gpu-2")
@@ -17,7 +16,6 @@ GPU: Final = {
     "acceleratable.feature.gpustack.ai/nvidia": "true",
 }
 CPU: Final = {"feature.gpustack.ai/acceleratable": "false"}
-Worlds = Callable[..., World]
 
 
 @pytest.fixture

@@ -2,26 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
 from spec_tests import oracle
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
-from spec_tests.warming import PrefetchWorld, node_of
+from spec_tests.scenario import Worlds
+from spec_tests.warming import PrefetchWorld, node_of, registered
 
 NODES: Final = ("node-a", "node-b", "node-c")
-Worlds = Callable[..., World]
 
 
 @pytest.fixture
 def warming(worlds: Worlds) -> PrefetchWorld:
     """Give a worker, three registered nodes whose reports the test writes, and a grant."""
-    warming = PrefetchWorld(worlds(nodes=NODES, worker=True, plugins=False))
-    for node in NODES:
-        warming.register(node)
+    warming = registered(worlds, NODES)
     warming.store()
     warming.binding(allowPinned=True)
     return warming
@@ -214,7 +210,7 @@ def test_the_table_prints_who_warms_what_and_how_far(
     warming.report("node-a", warming.held(artifact))
     counts(warming, 3, 1, 2)
     path = f"/apis/{oracle.API}/namespaces/team-a/modelprefetches"
-    table = warming.world.as_user("", {}).table(path)
+    table = warming.world.admin.table(path)
     names = [column["name"] for column in table["columnDefinitions"]]
     (row,) = table["rows"]
     shown = dict(zip(names, row["cells"], strict=True))
@@ -242,7 +238,7 @@ def test_a_prefetch_takes_every_verb_and_has_no_subresource_of_its_own(
     assert [each["metadata"]["name"] for each in warming.api.list(oracle.API, "ModelPrefetch")] == [
         "warm"
     ]
-    listed = warming.world.as_user("", {}).read(f"/apis/{oracle.API}")
+    listed = warming.world.admin.read(f"/apis/{oracle.API}")
     served = {
         entry["name"]: set(entry["verbs"])
         for entry in listed["resources"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import shutil
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,13 +12,11 @@ import pytest
 
 from spec_tests import oracle
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
+from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld, node_of
 
 NODES: Final = ("node-a", "node-b", "node-c")
 TOOLS: Final = ("sh", "find", "sha256sum")
-Worlds = Callable[..., World]
 
 
 @pytest.fixture
@@ -166,7 +163,7 @@ def test_its_image_is_the_settings(warming: PrefetchWorld, artifact: Artifact) -
     images = {pod["spec"]["containers"][0]["image"] for pod in warming.rendered(3)}
     assert images == {"gpustack/mirrored-python:3.12-alpine"}
     wanted = "registry.example/busybox:1.36"
-    set_setting(warming.world, "model-prefetch-warmup-image", wanted)
+    warming.world.set_setting("model-prefetch-warmup-image", wanted)
     warming.world.until(
         lambda: [pod["spec"]["containers"][0]["image"] for pod in warming.pods()] == [wanted] * 3,
         "Pods of the new image",

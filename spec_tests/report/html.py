@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from importlib.resources import files
-from typing import Final
 
 from jinja2 import Environment, StrictUndefined
 
@@ -16,10 +15,8 @@ from spec_tests.levels import LEVELS
 from spec_tests.registry import RuleCatalogue
 from spec_tests.report import links
 from spec_tests.report.about import SUITE_VERSION, About
-from spec_tests.report.summary import by_level
-from spec_tests.report.verdicts import BAD, RuleResult, SuiteRun, Verdict
-
-_LEFT_OUT: Final = {Verdict.UNSUPPORTED, Verdict.UNTESTED}
+from spec_tests.report.summary import LEFT_OUT, by_level
+from spec_tests.report.verdicts import BAD, RuleResult, SuiteRun
 
 
 def as_html(about: About, registry: RuleCatalogue, run: SuiteRun) -> str:
@@ -27,7 +24,7 @@ def as_html(about: About, registry: RuleCatalogue, run: SuiteRun) -> str:
     left_out: dict[str, list[RuleResult]] = {}
     kept: dict[str, list[RuleResult]] = {}
     for result in run.rules:
-        if result.verdict in _LEFT_OUT:
+        if result.verdict in LEFT_OUT:
             left_out.setdefault(result.reason or "no test of it ran", []).append(result)
         elif result.verdict not in BAD:
             title = f"{result.rule.page}: {result.rule.section}".replace("-", " ")
@@ -57,7 +54,7 @@ def as_html(about: About, registry: RuleCatalogue, run: SuiteRun) -> str:
 
 def headline(run: SuiteRun) -> str:
     """Return the outcome of a run in a few words."""
-    tried = sum(result.verdict not in _LEFT_OUT for result in run.rules)
+    tried = sum(result.verdict not in LEFT_OUT for result in run.rules)
     failed = sum(result.verdict in BAD for result in run.rules)
     if failed:
         return f"{failed} of {tried} rules failed"

@@ -19,6 +19,7 @@ from typing import Any, Final
 import pytest
 
 from spec_tests.levels import LEVELS
+from spec_tests.report.about import About
 from spec_tests.report.summary import by_level, why_left_out
 from spec_tests.report.verdicts import (
     BAD,
@@ -29,11 +30,10 @@ from spec_tests.report.verdicts import (
     judge,
     verdict,
 )
-from spec_tests.report.writer import About, write
+from spec_tests.report.writer import write
 from spec_tests.stash import ABOUT, REGISTRY, RIGHTS, WORKER_RIGHTS
 from spec_tests.strict_lists import expected_failures, reasons
 from spec_tests.targets.preflight import try_once
-from spec_tests.targets.rights import Rights
 
 _COLOURS: Final = {Verdict.PASSED: "green", Verdict.FAILED: "red", Verdict.SUITE_ERROR: "red"}
 
@@ -118,7 +118,7 @@ class Results:
         """Take over from a worker of pytest-xdist what it saw of rights."""
         output = getattr(node, "workeroutput", {})
         if WORKER_RIGHTS in output:
-            self._config.stash[RIGHTS].add(Rights.from_wire(output[WORKER_RIGHTS]))
+            self._config.stash[RIGHTS].merge(output[WORKER_RIGHTS])
 
     @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> None:

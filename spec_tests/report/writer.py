@@ -18,8 +18,6 @@ from spec_tests.report.about import SUITE_VERSION, About
 from spec_tests.report.html import as_html
 from spec_tests.report.verdicts import SuiteRun, TestOutcome, TestResult, Verdict
 
-__all__ = ["About", "write"]
-
 _RED: Final = {TestOutcome.FAILED, TestOutcome.SUITE_ERROR}
 # XML 1.0 has no place for most control characters, and a failure's text may hold any.
 _UNPRINTABLE: Final = {code: "�" for code in range(32) if chr(code) not in "\t\n\r"}

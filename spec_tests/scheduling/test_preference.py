@@ -10,27 +10,17 @@ import pytest
 from spec_tests import oracle
 from spec_tests.consumers import TEMPLATE, deploy, hold, instance, preferred, rendered
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
-from spec_tests.warming import PrefetchWorld
+from spec_tests.scenario import World, Worlds
+from spec_tests.warming import registered
 
 FOUR: Final = ("node-a", "node-b", "node-c", "node-d")
 MANY: Final = tuple(f"node-{number:02d}" for number in range(18))
-Worlds = Callable[..., World]
-
-
-def registered(worlds: Worlds, nodes: tuple[str, ...]) -> World:
-    """Give a worker and nodes whose CSINodes list the driver, and whose reports the test writes."""
-    world = worlds(nodes=nodes, worker=True, plugins=False)
-    warming = PrefetchWorld(world)
-    for node in nodes:
-        warming.register(node)
-    return world
 
 
 @pytest.fixture
 def world(worlds: Worlds) -> World:
     """Give a world of four nodes."""
-    return registered(worlds, FOUR)
+    return registered(worlds, FOUR).world
 
 
 @pytest.fixture
@@ -61,7 +51,7 @@ def test_no_holder_no_term(world: World, artifact: Artifact) -> None:
 @pytest.mark.rule("SC-PRF-01")
 def test_a_term_names_at_most_16_nodes(worlds: Worlds) -> None:
     """Of eighteen holders the last two by rank are left out."""
-    world = registered(worlds, MANY)
+    world = registered(worlds, MANY).world
     artifact = world.artifact()
     for node in MANY:
         hold(world, node, artifact)

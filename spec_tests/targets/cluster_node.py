@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from pathlib import PurePosixPath
 from typing import Any, Final
 
+from emulator.contracts import Json
 from spec_tests import oracle
 from spec_tests.nodes import SpecNode
 from spec_tests.observe import CsiAnswer, MetricsPage, PublishCall
@@ -22,7 +23,6 @@ from spec_tests.pods import VOLUME, Artifact, Pod, pod_manifest
 from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually, pause
 
-Json = dict[str, Any]
 _ANSWER: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
 _PATIENCE_SECONDS: Final = 180
 _LOOK_SECONDS: Final = 0.2

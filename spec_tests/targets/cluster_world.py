@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 import yaml
 
+from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub, ModelScopeHub, ModelScopeQuirks
 from spec_tests import leaks, oracle
 from spec_tests.nodes import SpecNode
@@ -27,10 +28,9 @@ from spec_tests.targets.cluster_node import Absent, ClusterNode, container
 from spec_tests.targets.kubernetes_api import UserApi
 from spec_tests.targets.paper_nodes import PaperNodes
 from spec_tests.targets.settings_stand_in import reconfigure
-from spec_tests.waiting import eventually, pause
+from spec_tests.waiting import eventually
 from spec_tests.worlds import TINY, HubRepository, WorldOptions
 
-Json = dict[str, Any]
 Found = TypeVar("Found")
 _PATIENCE_SECONDS: Final = 60
 _LOOK_SECONDS: Final = 0.2
@@ -95,15 +95,14 @@ class ClusterWorld(World):
     ) -> Found:
         """Ask until the answer is something; time passes by itself."""
 
-        def unhurried() -> Found | None:
+        def poll() -> Found | None:
             answer = ask()
             if not answer:
                 self._paper.keep()
-                pause(_LOOK_SECONDS)
             return answer
 
         patience = max(_PATIENCE_SECONDS, within_seconds)
-        return eventually(unhurried, what, patience_seconds=patience)
+        return eventually(poll, what, patience_seconds=patience, interval_seconds=_LOOK_SECONDS)
 
     def every_node(self) -> Json:
         """Return a selector of the world's nodes; the cluster may have more."""

@@ -111,9 +111,8 @@ class InProcess:
             stack.callback(installation.close)
             installation.install()
             seat = _InProcessWorld(cluster, installation, log)
-            prefix = f"system:serviceaccount:{oracle.OPERATOR_NAMESPACE}"
-            seat.plugin_user = f"{prefix}:{implementation.plugin_account}"
-            seat.worker_user = f"{prefix}:{implementation.worker_account}"
+            seat.plugin_user = oracle.service_account_user(implementation.plugin_account)
+            seat.worker_user = oracle.service_account_user(implementation.worker_account)
             self.rights.watch(cluster, (seat.plugin_user, seat.worker_user))
             if shape.worker:
                 point_at_hub(cluster, seat.hub.url)

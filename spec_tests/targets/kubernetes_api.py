@@ -7,22 +7,20 @@ the worker puts right by itself, and Settings: the cluster is somebody's.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 from urllib.parse import urlencode
 
 from emulator.client import APPLY, MERGE
-from emulator.contracts import DeleteOptions, Patch
+from emulator.contracts import DeleteOptions, Json, Patch
 from emulator.errors import ApiError
 from emulator.state import HEARTBEAT_SECONDS
+from spec_tests import oracle
 from spec_tests.observe import ApiAs, fetch, impersonated
 from spec_tests.targets import Unsupported
-from spec_tests.waiting import eventually, pause
+from spec_tests.waiting import eventually
 
-Json = dict[str, Any]
 _GONE_SECONDS: Final = 120
-SETTINGS: Final = "gpustack-settings"
 _JSON: Final = "application/json"
 
 
@@ -179,8 +177,7 @@ class KubernetesClient:
         """Delete a Pod, whosever it is, and wait until it is gone."""
         path = self._path("v1", "Pod", namespace, name)
         self._ask("DELETE", path, {"gracePeriodSeconds": grace_seconds})
-        gone = partial(self._is_gone, "v1", "Pod", namespace, name)
-        eventually(gone, f"Pod {name} is gone", patience_seconds=_GONE_SECONDS)
+        self._wait_until_gone("v1", "Pod", namespace, name)
 
     def let_go(self, nodes: Collection[str], *, of_all: bool = False) -> None:
         """Remove the deleted Pods, or all, of nodes that have no kubelet to do it."""
@@ -203,8 +200,7 @@ class KubernetesClient:
                 if error.code != 404:
                     raise
         for one in created:
-            gone = partial(self._is_gone, *one)
-            eventually(gone, f"{one[1]} {one[3]} is gone", patience_seconds=_GONE_SECONDS)
+            self._wait_until_gone(*one)
         self._created.clear()
 
     def _check(self, kind: str, name: str, namespace: str = "") -> None:
@@ -217,7 +213,10 @@ class KubernetesClient:
             return
         made = {(one[1], one[3]) for one in self._created}
         made.update(("Namespace", namespace) for namespace in self.namespaces)
-        if kind != "NodeModelStore" and (kind, name) not in {*made, ("Secret", SETTINGS)}:
+        if kind != "NodeModelStore" and (kind, name) not in {
+            *made,
+            ("Secret", oracle.SETTINGS_SECRET),
+        }:
             raise Unsupported(f"the {kind} {name} is the cluster's own")
 
     def _check_labels(self, labels: Mapping[str, str | None]) -> None:
@@ -236,13 +235,14 @@ class KubernetesClient:
         metadata = object_["metadata"]
         self._check(object_["kind"], metadata["name"], metadata.get("namespace", ""))
 
-    def _is_gone(self, api_version: str, kind: str, namespace: str, name: str) -> bool:
-        try:
-            self.get(api_version, kind, name, namespace=namespace)
-        except ApiError as error:
-            return error.code == 404
-        pause(0.2)
-        return False
+    def _wait_until_gone(self, api_version: str, kind: str, namespace: str, name: str) -> None:
+        path = self._path(api_version, kind, namespace, name)
+        eventually(
+            lambda: self._api.ask("GET", path)[0] == 404,
+            f"{kind} {name} is gone",
+            patience_seconds=_GONE_SECONDS,
+            interval_seconds=0.2,
+        )
 
     def _ask(
         self, method: str, path: str, body: Any = None, kind: str = "application/json"

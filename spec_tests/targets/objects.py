@@ -18,9 +18,8 @@ from typing import Any, Final
 import yaml
 
 from emulator.chart import render
+from emulator.contracts import Json
 from spec_tests.targets.manifest import ManifestError, ProgramManifest
-
-Json = dict[str, Any]
 
 CRDS: Final = "{crds}"
 """What a manifest writes for the contract's CRDs, as this package brings them."""

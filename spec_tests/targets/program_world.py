@@ -35,9 +35,6 @@ from spec_tests.targets.settings import point_at_hub
 from spec_tests.waiting import eventually, pause
 from spec_tests.worlds import Log, WorldOptions
 
-PEER_AUDIENCE: Final = "gpustack-model-peer"
-"""Whom a token that plugins show each other is for."""
-
 _IDLE_POLLS: Final = 100
 _IDLE_SECONDS: Final = 0.02
 _YEAR_SECONDS: Final = 365 * 24 * 3600
@@ -119,7 +116,7 @@ class ProgramWorld:
                 "kubeconfig": str(kubeconfig),
                 "namespace": oracle.OPERATOR_NAMESPACE,
                 "clock_socket": str(self.clock_socket),
-                "token_file": str(self._token_of(kubeconfig)),
+                "token_file": str(self._write_token("token", _token(kubeconfig))),
                 "webhook_port": str(self._webhook_port),
                 "api_port": str(self._api_port),
                 "worker_url": self._worker_url,
@@ -265,11 +262,10 @@ class ProgramWorld:
         ]
         return all(hook.get("caBundle") for hook in hooks)
 
-    def _token_of(self, kubeconfig: Path) -> Path:
-        """Write the token of a kubeconfig to a file, as kubelet projects it into the Pod."""
-        token = _token(kubeconfig)
+    def _write_token(self, name: str, token: str) -> Path:
+        """Write a token to a file, as kubelet projects it into a Pod."""
         self._tokens.add(token)
-        file = self._folder / "token"
+        file = self._folder / name
         file.touch(mode=0o600)
         file.write_text(token, encoding="ascii")
         return file
@@ -279,14 +275,10 @@ class ProgramWorld:
         token = self.cluster.account_token(
             (oracle.OPERATOR_NAMESPACE, account),
             pod=pod,
-            audiences=(PEER_AUDIENCE,),
+            audiences=(oracle.PEER_AUDIENCE,),
             seconds=_YEAR_SECONDS,
         )
-        self._tokens.add(token)
-        file = self._folder / f"peer-token-{node.name}"
-        file.touch(mode=0o600)
-        file.write_text(token, encoding="ascii")
-        return file
+        return self._write_token(f"peer-token-{node.name}", token)
 
     def _plugin_pod(self, node: Any, account: str, ports: Mapping[str, int]) -> tuple[str, str]:
         """Create the Pod that a DaemonSet's controller would, in place of an earlier one.
@@ -322,7 +314,7 @@ class ProgramWorld:
 def _user(account: str | None) -> str:
     if account is None:
         return "admin"
-    return f"system:serviceaccount:{oracle.OPERATOR_NAMESPACE}:{account}"
+    return oracle.service_account_user(account)
 
 
 def _token(kubeconfig: Path) -> str:

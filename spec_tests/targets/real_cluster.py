@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from emulator.clock import SystemClock
+from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub
 from emulator.hubs.faults import Faults
 from emulator.hubs.request_log import RequestLog
@@ -26,17 +27,14 @@ from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster_node import Absent
 from spec_tests.targets.cluster_world import ClusterWorld
 from spec_tests.targets.kubectl import KubectlProxy, address_towards_server
-from spec_tests.targets.kubernetes_api import SETTINGS, KubernetesClient
+from spec_tests.targets.kubernetes_api import KubernetesClient
 from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.pace import RealTime, check, steps
 from spec_tests.waiting import eventually, pause
 from spec_tests.worlds import WorldOptions
 
-Json = dict[str, Any]
-_ENDPOINT: Final = "model-artifact-huggingface-endpoint"
 _PATIENCE_SECONDS: Final = 180
 _REST_SECONDS: Final = 0.2
-_LOG_LINES: Final = 60
 
 
 class RealCluster:
@@ -203,7 +201,9 @@ class ClusterSeat:
 
     def point_at_hub(self) -> None:
         """Have the cluster ask this hub."""
-        self._change({_ENDPOINT: base64.b64encode(self.hub.url.encode()).decode()})
+        self._change(
+            {oracle.HUB_ENDPOINT_SETTING: base64.b64encode(self.hub.url.encode()).decode()}
+        )
         self._until(
             lambda: all(
                 spec["hub"].get("huggingFaceEndpoint") == self.hub.url
@@ -213,11 +213,11 @@ class ClusterSeat:
 
     def _change(self, data: Mapping[str, str | None]) -> None:
         where = {"namespace": oracle.OPERATOR_NAMESPACE}
-        self._client.patch("v1", "Secret", SETTINGS, {"data": data}, **where)
+        self._client.patch("v1", "Secret", oracle.SETTINGS_SECRET, {"data": data}, **where)
 
     def _settings(self) -> Mapping[str, str]:
         """Return what is stored of the Settings, in a Secret that is there from now on."""
-        metadata = {"name": SETTINGS, "namespace": oracle.OPERATOR_NAMESPACE}
+        metadata = {"name": oracle.SETTINGS_SECRET, "namespace": oracle.OPERATOR_NAMESPACE}
         body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
         found: Mapping[str, str] = self._client.apply(body).get("data") or {}
         return found
@@ -256,8 +256,7 @@ class ClusterSeat:
         ]
 
     def _user(self, program: str) -> str:
-        account = self._accounts.get(program)
-        return f"system:serviceaccount:{oracle.OPERATOR_NAMESPACE}:{account}"
+        return oracle.service_account_user(self._accounts.get(program, "default"))
 
 
 def _ports(pod: Json) -> dict[str, int]:

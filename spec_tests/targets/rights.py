@@ -8,7 +8,7 @@ What was granted and never used in a complete run is needless, or has its reason
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Self
+from typing import Any
 
 Right = tuple[str, str, str]
 """An account, a resource as `plural.group` or `plural/subresource.group`, and a verb."""
@@ -35,27 +35,14 @@ class Rights:
         cluster.api.tell_access(noting)
         self.granted.update(_granted(cluster.client, set(accounts.values())))
 
-    def add(self, others: Rights) -> None:
-        """Take over what another process of the same run saw."""
-        self.granted |= others.granted
-        self.used |= others.used
+    def merge(self, wire: Mapping[str, list[Right]]) -> None:
+        """Add what `to_wire` returned, here or in another process of the run."""
+        self.granted.update(wire["granted"])
+        self.used.update(wire["used"])
 
-    def to_wire(self) -> dict[str, list[list[str]]]:
-        """Return both sets as JSON has them."""
-        return {
-            "granted": [list(right) for right in self.granted],
-            "used": [list(right) for right in self.used],
-        }
-
-    @classmethod
-    def from_wire(cls, wire: dict[str, list[list[str]]]) -> Self:
-        """Read what `to_wire` wrote."""
-        rights = cls()
-        for right in wire["granted"]:
-            rights.granted.add((right[0], right[1], right[2]))
-        for right in wire["used"]:
-            rights.used.add((right[0], right[1], right[2]))
-        return rights
+    def to_wire(self) -> dict[str, list[Right]]:
+        """Return both sets in a form that pytest-xdist can send."""
+        return {"granted": list(self.granted), "used": list(self.used)}
 
     def idle(self) -> list[str]:
         """Return what was granted and never used, as `account: verb resource`."""

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from spec_tests import oracle
-
-_SECRET: Final = "gpustack-settings"
-_ENDPOINT: Final = "model-artifact-huggingface-endpoint"
 
 
 def withdraw(cluster: Any, reviews: Sequence[str]) -> None:
@@ -24,7 +21,7 @@ def point_at_hub(cluster: Any, url: str) -> None:
         {
             "apiVersion": "v1",
             "kind": "Secret",
-            "metadata": {"name": _SECRET, "namespace": oracle.OPERATOR_NAMESPACE},
-            "data": {_ENDPOINT: base64.b64encode(url.encode()).decode()},
+            "metadata": {"name": oracle.SETTINGS_SECRET, "namespace": oracle.OPERATOR_NAMESPACE},
+            "data": {oracle.HUB_ENDPOINT_SETTING: base64.b64encode(url.encode()).decode()},
         }
     )

@@ -10,12 +10,11 @@ from collections.abc import Callable, Mapping
 from copy import deepcopy
 from typing import Any, Final
 
+from emulator.contracts import Json
 from spec_tests import oracle
-from spec_tests.settings import SECRET, set_setting
 from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually, pause
 
-Json = dict[str, Any]
 _PATIENCE_SECONDS: Final = 90
 _LOOK_SECONDS: Final = 0.2
 _SETTINGS: Final[Mapping[str, str]] = {
@@ -56,7 +55,7 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
     for field in changed:
         value = new.get(field)
         text = str(value).lower() if isinstance(value, bool) else value
-        set_setting(world, _SETTINGS[field], None if text is None else str(text))
+        world.set_setting(_SETTINGS[field], None if text is None else str(text))
 
     def arrived() -> bool:
         pause(_LOOK_SECONDS)
@@ -72,7 +71,7 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
 def _stored(world: Any) -> Json:
     """Return the Settings that somebody gave a value."""
     where = {"namespace": oracle.OPERATOR_NAMESPACE}
-    found: Json = world.api.get("v1", "Secret", SECRET, **where).get("data") or {}
+    found: Json = world.api.get("v1", "Secret", oracle.SETTINGS_SECRET, **where).get("data") or {}
     return found
 
 

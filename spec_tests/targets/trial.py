@@ -53,8 +53,7 @@ class Trial:
     def _watch(self, cluster: Any) -> None:
         self._api = cluster.api
         accounts = {
-            f"system:serviceaccount:{oracle.OPERATOR_NAMESPACE}:{account}"
-            for account in self._manifest.accounts.values()
+            oracle.service_account_user(account) for account in self._manifest.accounts.values()
         }
 
         def note(access: Access) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import socket
-from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -12,29 +11,20 @@ import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from spec_tests import oracle
+from spec_tests.conditions import served, stalled
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.warming import PrefetchWorld
 
 ROOT: Final = f"/apis/{oracle.GROUP}/v1"
 NODES: Final = ("node-a", "node-b", "node-c", "node-d")
 MODEL: Final = "model.safetensors"
-Worlds = Callable[..., World]
-
-
-def served(world: World) -> World:
-    """Wait until a world's public API answers."""
-    admin = world.as_user("", {})
-    world.until(
-        lambda: admin.ask("GET", ROOT)[0] == 200, "the public API answers", within_seconds=60
-    )
-    return world
 
 
 @pytest.fixture
 def world(worlds: Worlds) -> World:
     """Give a worker that serves the public API, and nodes whose reports the test writes."""
-    return served(worlds(nodes=NODES, worker=True, plugins=False))
+    return served(worlds(nodes=NODES, worker=True, plugins=False), ROOT)
 
 
 def path_of(artifact: Artifact) -> str:
@@ -44,7 +34,7 @@ def path_of(artifact: Artifact) -> str:
 
 def progress(world: World, artifact: Artifact) -> dict[str, Any]:
     """Ask for an artifact's progress."""
-    return world.as_user("", {}).read(path_of(artifact))
+    return world.admin.read(path_of(artifact))
 
 
 def counts(answer: dict[str, Any]) -> tuple[Any, ...]:
@@ -103,7 +93,7 @@ def test_it_stores_nothing(world: World) -> None:
     progress(world, artifact)
     world.advance(1)
     assert world.stored(artifact) == before
-    admin = world.as_user("", {})
+    admin = world.admin
     for method in ("PUT", "PATCH", "DELETE", "POST"):
         code, _ = admin.ask(method, path_of(artifact), {"ready": 9})
         assert code == 405, method
@@ -127,7 +117,7 @@ def test_nothing_to_count_is_zeros_and_a_reason(world: World) -> None:
     )
     for name in (hidden.name, "claimed"):
         path = f"{ROOT}/namespaces/team-a/modelartifacts/{name}/progress"
-        answer = world.as_user("", {}).read(path)
+        answer = world.admin.read(path)
         assert counts(answer) == (0, 0, 0, 0), name
         assert (answer["downloadingBytes"], answer["sizeBytes"]) == (0, 0), name
         assert answer.get("reason"), name
@@ -153,11 +143,11 @@ def test_it_needs_a_right_of_its_own(world: World) -> None:
 @pytest.mark.rule("VW-PRG-02", "NS-MET-09")
 def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds) -> None:
     """Between two reports the answer moves on with the node's own port, as long as that answers."""
-    world = served(worlds(worker=True))
+    world = served(worlds(worker=True), ROOT)
     artifact = world.artifact()
     world.hub.faults.add(Stall(offset=200_000), path=MODEL)
     assert world.node.publish(world.node.call(artifact)).code == "ABORTED"
-    world.until(lambda: world.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
+    stalled(world)
     warming_entry = world.until(
         lambda: world.node.entry(artifact.digest) or None, "it is reported", within_seconds=60
     )

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
 from spec_tests import oracle
+from spec_tests.conditions import served
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.warming import PrefetchWorld
 
 PUBLIC: Final = f"{oracle.GROUP}/v1"
@@ -17,18 +17,12 @@ ROOT: Final = f"/apis/{PUBLIC}"
 ARTIFACTS: Final = f"{ROOT}/namespaces/team-a/modelartifacts"
 MERGE: Final = "application/merge-patch+json"
 EVERY_VERB: Final = {"create", "get", "list", "watch", "update", "patch", "delete"}
-Worlds = Callable[..., World]
 
 
 @pytest.fixture
 def world(worlds: Worlds) -> World:
     """Give a worker that serves the public API, and a node whose reports the test writes."""
-    world = worlds(worker=True, plugins=False)
-    admin = world.as_user("", {})
-    world.until(
-        lambda: admin.ask("GET", ROOT)[0] == 200, "the public API answers", within_seconds=60
-    )
-    return world
+    return served(worlds(worker=True, plugins=False), ROOT)
 
 
 def artifact_spec(world: World) -> dict[str, Any]:
@@ -39,13 +33,13 @@ def artifact_spec(world: World) -> dict[str, Any]:
 
 def public(world: World, artifact: Artifact) -> dict[str, Any]:
     """Return an artifact as the public API shows it."""
-    return world.as_user("", {}).read(f"{ARTIFACTS}/{artifact.name}")
+    return world.admin.read(f"{ARTIFACTS}/{artifact.name}")
 
 
 @pytest.mark.rule("VW-RES-01")
 def test_discovery_lists_the_resources_and_their_verbs(world: World) -> None:
     """The five kinds with the ruled verbs, progress with get alone, and nothing of status."""
-    listed = world.as_user("", {}).read(ROOT)["resources"]
+    listed = world.admin.read(ROOT)["resources"]
     verbs = {resource["name"]: set(resource["verbs"]) for resource in listed}
     assert verbs == {
         "modelartifacts": EVERY_VERB,
@@ -87,7 +81,7 @@ class Thing:
         self, world: World, kind: str, name: str, spec: dict[str, Any], namespace: str = "team-a"
     ) -> None:
         """Think of an object that is not there yet."""
-        self.world, self.admin = world, world.as_user("", {})
+        self.world, self.admin = world, world.admin
         self.kind, self.name, self.spec, self.namespace = kind, name, spec, namespace
         plural = "modelprefetches" if kind == "ModelPrefetch" else f"{kind.lower()}s"
         self.everywhere = f"{ROOT}/{plural}"
@@ -132,7 +126,7 @@ class Thing:
 @pytest.mark.rule("VW-RES-01")
 def test_a_watch_goes_on_from_a_list(world: World) -> None:
     """It tells what happened since the list's version, in the public version."""
-    admin = world.as_user("", {})
+    admin = world.admin
     artifact = world.unresolved("one", world.usual_repository())
     version = admin.read(ARTIFACTS)["metadata"]["resourceVersion"]
     world.unresolved("two", world.usual_repository())
@@ -148,7 +142,7 @@ def test_a_watch_goes_on_from_a_list(world: World) -> None:
 def test_controllers_written_in_go_get_metadata_in_json(world: World) -> None:
     """Kubernetes' own controllers name protobuf first; a stored kind's metadata exists in it."""
     artifact = world.artifact()
-    admin, path = world.as_user("", {}), f"{ARTIFACTS}/{artifact.name}"
+    admin, path = world.admin, f"{ARTIFACTS}/{artifact.name}"
     one, many = _as_go_asks("PartialObjectMetadata"), _as_go_asks("PartialObjectMetadataList")
     listed = admin.read(ARTIFACTS, many)
     assert listed["kind"] == "PartialObjectMetadataList"
@@ -176,7 +170,7 @@ def _as_go_asks(kind: str) -> str:
 def test_an_update_keeps_the_status_and_cannot_write_it(world: World) -> None:
     """A status in the body is ignored, and no status subresource is served."""
     artifact = world.artifact()
-    admin = world.as_user("", {})
+    admin = world.admin
     before = public(world, artifact)
     forged = {"resolved": {"manifestDigest": "sha256:" + "ab" * 32}}
     changed = {**before, "status": forged}
@@ -218,7 +212,7 @@ def test_a_right_is_asked_for_every_verb(world: World) -> None:
 def test_a_node_store_can_be_read_and_deleted_and_nothing_else(world: World) -> None:
     """Reads and deletion are served; creating, updating and patching are no methods of it."""
     PrefetchWorld(world).register("node-a")
-    admin = world.as_user("", {})
+    admin = world.admin
     path = f"{ROOT}/nodemodelstores"
     body = admin.read(f"{path}/node-a")
     assert body["apiVersion"] == PUBLIC
@@ -243,7 +237,7 @@ def test_a_node_store_can_be_read_and_deleted_and_nothing_else(world: World) -> 
 def test_the_table_of_artifacts(world: World) -> None:
     """Seven columns and a wide Age; the revision is cut to 12 characters."""
     artifact = world.artifact()
-    table = world.as_user("", {}).table(ARTIFACTS)
+    table = world.admin.table(ARTIFACTS)
     columns = [(column["name"], column["priority"]) for column in table["columnDefinitions"]]
     assert columns == [
         ("Name", 0), ("Source", 0), ("Revision", 0), ("Size", 0), ("Ready", 0),
@@ -268,7 +262,7 @@ def test_the_table_of_node_stores(world: World) -> None:
         for number, state in enumerate(("Ready", "Ready", "Downloading"))
     ]
     warming.report("node-a", *models)
-    table = world.as_user("", {}).table(f"{ROOT}/nodemodelstores")
+    table = world.admin.table(f"{ROOT}/nodemodelstores")
     columns = [(column["name"], column["priority"]) for column in table["columnDefinitions"]]
     assert columns == [
         ("Name", 0), ("Ready", 0), ("Used", 0), ("Models", 0), ("Downloading", 0), ("Age", 1),

@@ -10,7 +10,7 @@ import pytest
 
 from spec_tests import plugin
 from spec_tests.registry import CatalogueError, load
-from spec_tests.report.writer import About
+from spec_tests.report.about import About
 
 RULES = """
 - {id: XX-ONE-01, doc: page#first, seen: [api], text: The first thing holds.}
@@ -31,8 +31,8 @@ def suite(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     about = About("in-process", "someone", "1.2", ("clock",), "pytest <all>", 1_800_000_000.0)
     pytester.makeconftest(
-        "from spec_tests.plugin import ABOUT\n"
-        "from spec_tests.report.writer import About\n"
+        "from spec_tests.stash import ABOUT\n"
+        "from spec_tests.report.about import About\n"
         f"def pytest_configure(config):\n    config.stash[ABOUT] = {about!r}\n"
     )
     return pytester
@@ -202,7 +202,7 @@ def test_a_pending_rule_that_passes_fails_the_run(suite: pytest.Pytester) -> Non
 def test_idle_rights_are_strict(suite: pytest.Pytester) -> None:
     """What is granted and never used needs a reason in the list; what has one must be idle."""
     suite.makepyfile(
-        "from spec_tests.plugin import RIGHTS\n" + ALL + "def test_all(pytestconfig):\n"
+        "from spec_tests.stash import RIGHTS\n" + ALL + "def test_all(pytestconfig):\n"
         "    rights = pytestconfig.stash[RIGHTS]\n"
         '    rights.granted = {("a", "pods", verb) for verb in ("get", "list")}\n'
         '    rights.used = {("a", "pods", "list")}\n'

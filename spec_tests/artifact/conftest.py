@@ -1,0 +1,13 @@
+"""Fixtures of the artifact tests."""
+
+from __future__ import annotations
+
+import pytest
+
+from spec_tests.scenario import World, Worlds
+
+
+@pytest.fixture
+def world(worlds: Worlds) -> World:
+    """Give a world with a worker and no nodes."""
+    return worlds(nodes=(), worker=True)
