@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import pytest
@@ -76,10 +77,10 @@ SOURCES: Final[dict[str, Json]] = {
 
 
 @pytest.mark.rule("AR-RES-01")
-@pytest.mark.parametrize("name", SOURCES)
-def test_a_source_has_exactly_one_member(world: World, name: str) -> None:
+def test_a_source_has_exactly_one_member(world: World) -> None:
     """None, and any two, are refused; each alone is taken."""
-    assert "spec.source" in refused(world, {"source": SOURCES[name]})
+    for name, source in SOURCES.items():
+        assert "spec.source" in refused(world, {"source": source}), name
     create(world, {"source": HUB})
     create(world, {"source": {"modelScope": {"repository": "acme/tiny"}}}, "b")
     create(world, {"source": CLAIM}, "c")
@@ -96,15 +97,15 @@ CHANGES: Final[dict[str, Json]] = {
 
 
 @pytest.mark.rule("AR-RES-02")
-@pytest.mark.parametrize("name", CHANGES)
-def test_no_field_of_the_spec_can_change(world: World, name: str) -> None:
+def test_no_field_of_the_spec_can_change(world: World) -> None:
     """Whatever is changed, the refusal says that an artifact is an identity."""
     create(world, {"source": HUB})
     world.advance(1)
-    before = get(world)
-    message = refusal(lambda: world.api.update(before | {"spec": CHANGES[name]}))
-    assert "a ModelArtifact is an identity" in message
-    assert get(world)["spec"] == before["spec"]
+    for name, spec in CHANGES.items():
+        before = get(world)
+        message = refusal(partial(world.api.update, before | {"spec": spec}))
+        assert "a ModelArtifact is an identity" in message, name
+        assert get(world)["spec"] == before["spec"], name
 
 
 @pytest.mark.rule("AR-RES-02")
@@ -209,13 +210,10 @@ def test_secret_and_claim_may_come_later(world: World) -> None:
 
 @pytest.mark.rule("AR-RES-06")
 @pytest.mark.feature("expected-digest")
-@pytest.mark.parametrize(
-    "digest",
-    ["abc", DIGEST[:-1], DIGEST + "0", DIGEST.upper(), DIGEST[7:], "sha512:" + "0" * 64],
-)
-def test_an_expected_digest_is_a_sha256(world: World, digest: str) -> None:
+def test_an_expected_digest_is_a_sha256(world: World) -> None:
     """Anything but sha256: and 64 lowercase hex digits is refused."""
-    assert "expectedDigest" in refused(world, {"source": HUB, "expectedDigest": digest})
+    for bad in ("abc", DIGEST[:-1], DIGEST + "0", DIGEST.upper(), DIGEST[7:], "sha512:" + "0" * 64):
+        assert "expectedDigest" in refused(world, {"source": HUB, "expectedDigest": bad}), bad
 
 
 @pytest.mark.rule("AR-RES-05", "AR-RES-06")

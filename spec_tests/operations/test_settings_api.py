@@ -56,38 +56,37 @@ def test_every_setting_has_its_default(world: World) -> None:
     assert values.items() >= (DEFAULTS | SEEDED).items()  # there may be more
 
 
-@pytest.mark.rule("OP-SET-01")
-@pytest.mark.parametrize(
-    ("name", "bad", "said"),
-    [
-        ("model-artifact-delivery-mode", "node", "Engine or Node"),
-        ("model-artifact-huggingface-endpoint", "ftp://hub.example", "http or https"),
-        ("model-artifact-modelscope-endpoint", "hub.example", "http or https"),
-        ("model-artifact-https-proxy", "http://user:word@proxy.example", "credentials"),
-        ("model-artifact-ca-bundle", "Not A Name", "name"),
-        ("model-artifact-revalidate-interval", "59s", "1m"),
-        ("model-store-high-watermark", "96", "95"),
-        ("model-store-high-watermark", "70", "model-store-low-watermark"),
-        ("model-store-low-watermark", "0", "1"),
-        ("model-store-low-watermark", "80", "model-store-low-watermark"),
-        ("model-store-download-concurrency", "65", "64"),
-        ("model-store-download-bandwidth", "-1", "negative"),
-        ("model-store-download-bandwidth", "fast", "quantity"),
-        ("model-store-peer-sync", "maybe", "true or false"),
-        ("model-prefetch-warmup-image", "", "image"),
-    ],
+BAD_VALUES: Final = (
+    ("model-artifact-delivery-mode", "node", "Engine or Node"),
+    ("model-artifact-huggingface-endpoint", "ftp://hub.example", "http or https"),
+    ("model-artifact-modelscope-endpoint", "hub.example", "http or https"),
+    ("model-artifact-https-proxy", "http://user:word@proxy.example", "credentials"),
+    ("model-artifact-ca-bundle", "Not A Name", "name"),
+    ("model-artifact-revalidate-interval", "59s", "1m"),
+    ("model-store-high-watermark", "96", "95"),
+    ("model-store-high-watermark", "70", "model-store-low-watermark"),
+    ("model-store-low-watermark", "0", "1"),
+    ("model-store-low-watermark", "80", "model-store-low-watermark"),
+    ("model-store-download-concurrency", "65", "64"),
+    ("model-store-download-bandwidth", "-1", "negative"),
+    ("model-store-download-bandwidth", "fast", "quantity"),
+    ("model-store-peer-sync", "maybe", "true or false"),
+    ("model-prefetch-warmup-image", "", "image"),
 )
-def test_a_bad_value_is_refused_and_the_check_named(
-    world: World, name: str, bad: str, said: str
-) -> None:
+"""A Setting, an invalid value, and a part of the expected message."""
+
+
+@pytest.mark.rule("OP-SET-01")
+def test_a_bad_value_is_refused_and_the_check_named(world: World) -> None:
     """The edit is refused at admission, the message names check and Setting, nothing is stored."""
-    before = value_of(world, name)
-    code, answer = patch(world, name, bad)
-    assert (code, answer.get("reason")) == (422, "Invalid"), answer
-    assert said in answer["message"]
-    assert name in answer["message"]
-    assert "user:word" not in answer["message"]
-    assert value_of(world, name) == before
+    for name, bad, expected in BAD_VALUES:
+        before = value_of(world, name)
+        code, answer = patch(world, name, bad)
+        assert (code, answer.get("reason")) == (422, "Invalid"), (name, bad, answer)
+        assert expected in answer["message"]
+        assert name in answer["message"]
+        assert "user:word" not in answer["message"]
+        assert value_of(world, name) == before, (name, bad)
 
 
 @pytest.mark.rule("OP-SET-01")

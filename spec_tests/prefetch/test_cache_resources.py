@@ -74,13 +74,11 @@ def test_an_explicit_zero_is_unlimited(warming: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-RES-01", "NS-OWN-05")
-@pytest.mark.parametrize(("high", "low"), [(70, 70), (96, 50), (60, 0)])
-def test_watermarks_that_no_node_can_follow_are_refused(
-    warming: PrefetchWorld, high: int, low: int
-) -> None:
-    """The low one below the high one, and both within their bounds."""
-    watermarks = {"highPercent": high, "lowPercent": low}
-    warming.refused(warming.store, labels=GPU, watermarks=watermarks)
+def test_watermarks_that_no_node_can_follow_are_refused(warming: PrefetchWorld) -> None:
+    """The low watermark must be below the high one, and both within their bounds."""
+    for high, low in ((70, 70), (96, 50), (60, 0)):
+        watermarks = {"highPercent": high, "lowPercent": low}
+        warming.refused(warming.store, labels=GPU, watermarks=watermarks)
 
 
 @pytest.mark.rule("MP-RES-02")
