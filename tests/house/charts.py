@@ -17,6 +17,9 @@ from tests.house.tree import ROOT
 CHART: Final = ROOT / "chart"
 RELEASE: Final = "gpustack-delivery"
 NAMESPACE: Final = "gpustack-system"
+MODE: Final = "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE"
+SCHEMA: Final = json.loads((CHART / "values.schema.json").read_text("utf-8"))
+DEFAULTS: Final = yaml.safe_load((CHART / "values.yaml").read_text("utf-8"))
 HELMS: Final = tuple(
     pytest.param(major, marks=pytest.mark.needs(f"helm-{major}")) for major in ("3", "4")
 )
@@ -70,7 +73,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
     "weights by the engine": {"worker": {"deliveryMode": "Engine"}},
     "weights by the engine, as before": {
         "worker": {
-            "env": [{"name": "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE", "value": "Engine"}],
+            "env": [{"name": MODE, "value": "Engine"}],
         },
     },
     "one replica": {"worker": {"replicas": 1}},

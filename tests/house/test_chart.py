@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import jsonschema
 import pytest
-import yaml
 
-from tests.house.charts import CHART, RELEASE, VALUES, helms, ours
+from emulator.chart import ChartError
+from tests.house.charts import CHART, DEFAULTS, MODE, RELEASE, SCHEMA, VALUES, helms, ours
 
 # Helm 3 and 4 have one template engine: the older shows it by the values that use most of it.
 _ENGINES: Final = {"4": tuple(VALUES), "3": ("everything set", "volumes completed here and there")}
@@ -35,10 +34,10 @@ def test_both_engines_agree(major: str, name: str) -> None:
 @pytest.mark.parametrize("name", VALUES)
 def test_values_fit_their_schema(name: str) -> None:
     """The defaults, and every variant tried here laid over them, satisfy values.schema.json."""
-    schema = json.loads((CHART / "values.schema.json").read_text())
-    defaults = yaml.safe_load((CHART / "values.yaml").read_text())
-    jsonschema.Draft7Validator.check_schema(schema)
-    jsonschema.validate(_over(defaults, VALUES[name]), schema)
+    jsonschema.Draft7Validator.check_schema(SCHEMA)
+    jsonschema.validate(_over(DEFAULTS, VALUES[name]), SCHEMA)
+    # Editors and GitOps tools validate a values file without the defaults.
+    jsonschema.validate(VALUES[name], SCHEMA)
 
 
 @pytest.mark.parametrize(
@@ -67,23 +66,14 @@ def test_values_fit_their_schema(name: str) -> None:
 )
 def test_wrong_values_are_refused(wrong: Mapping[str, Any]) -> None:
     """Wrong paths, ports and types, misspelled keys and what is taken away fail the schema."""
-    schema = json.loads((CHART / "values.schema.json").read_text())
-    defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     with pytest.raises(jsonschema.ValidationError):
-        jsonschema.validate(_over(defaults, wrong), schema)
-
-
-@pytest.mark.parametrize("name", VALUES)
-def test_a_values_file_of_a_few_lines_fits_the_schema(name: str) -> None:
-    """Editors and GitOps tools hold what a user wrote to it, without the defaults."""
-    jsonschema.validate(VALUES[name], json.loads((CHART / "values.schema.json").read_text()))
+        jsonschema.validate(_over(DEFAULTS, wrong), SCHEMA)
 
 
 def test_every_value_is_used() -> None:
     """No default stands in values.yaml that no template reads."""
-    defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     templates = "".join(path.read_text() for path in (CHART / "templates").rglob("*.*"))
-    for path in _paths(defaults):
+    for path in _paths(DEFAULTS):
         root = ".".join(path[:2])
         assert f".Values.{root}" in templates, f"{root} is set in values.yaml and used nowhere"
 
@@ -156,3 +146,46 @@ def test_the_worker_writes_secrets_only_where_it_lives() -> None:
     for rule in rules_of("worker"):
         if "secrets" in rule["resources"] and not rule["namespace"]:
             assert set(rule["verbs"]) <= {"get", "list", "watch"}
+
+
+@pytest.mark.parametrize(
+    ("release", "values", "word"),
+    [
+        ("a.b", {}, "the release's name"),
+        ("1a", {}, "the release's name"),
+        ("a" * 53, {}, "the release's name"),
+        (RELEASE, {"worker": {"webhookPort": 9444}}, "worker.webhookPort and publicApi.port"),
+        (RELEASE, {"modelManager": {"port": 32444}}, "modelManager.securePort and"),
+        (RELEASE, {"publicApi": None}, "publicApi must not be null"),
+        (RELEASE, {"worker": {"enabled": None}}, "worker.enabled must not be null"),
+        (RELEASE, {"modelManager": {"peerSync": None}}, "modelManager.peerSync must not be null"),
+        (
+            RELEASE,
+            {"worker": {"deliveryMode": "Engine", "env": [{"name": MODE, "value": "Node"}]}},
+            "not both",
+        ),
+        (RELEASE, {"worker": {"extraArgs": ["--webhook-port=1"]}}, "worker.extraArgs: --webhook"),
+        (RELEASE, {"modelManager": {"extraArgs": ["--cache-root=/x"]}}, "modelManager.extraArgs"),
+        (
+            RELEASE,
+            {"worker": {"enabled": False}, "modelManager": {"startupTaint": "not-ready"}},
+            "startupTaint needs the worker",
+        ),
+        (
+            RELEASE,
+            {"worker": {"enabled": False}, "volumeWebhook": {"enabled": True}},
+            "volumeWebhook.enabled needs the worker",
+        ),
+        (RELEASE, {"image": {"repository": "registry.example/a:0.1.0"}}, "image.repository is"),
+        (RELEASE, {"image": {"repository": f"a/b@sha256:{'0' * 64}"}}, "image.repository is"),
+        (RELEASE, {"image": {"repository": "https://registry.example/a"}}, "image.repository is"),
+        (RELEASE, {"image": {"tag": f"sha256:{'0' * 64}"}}, "image.tag is TAG or TAG@sha256"),
+        (RELEASE, {"image": {"tag": f"@sha256:{'0' * 64}"}}, "image.tag is TAG or TAG@sha256"),
+    ],
+)
+def test_what_could_not_run_is_not_installed(
+    release: str, values: Mapping[str, Any], word: str
+) -> None:
+    """A name that no Service can have, and values that undo one another, are refused by name."""
+    with pytest.raises(ChartError, match=word):
+        ours(values, release=release)

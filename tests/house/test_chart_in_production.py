@@ -12,7 +12,7 @@ from typing import Any, Final
 import pytest
 
 from tests.clients import helm
-from tests.house.charts import CHART, HELMS, NAMESPACE, RELEASE, VALUES, helms, ours
+from tests.house.charts import CHART, HELMS, MODE, NAMESPACE, RELEASE, VALUES, helms, ours
 
 # Odd to YAML, and all of them names that Kubernetes takes.
 ODD_NAMES: Final = ("true", "null", "on", "e1")
@@ -23,9 +23,6 @@ ENGINES: Final = (
         for major in ("3", "4")
     ),
 )
-
-
-MODE: Final = "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE"
 
 
 def pod(values: Mapping[str, Any], kind: str) -> dict[str, Any]:

@@ -17,10 +17,14 @@ from spec_tests.targets.manifest import (
     load,
 )
 from spec_tests.targets.objects import read, services, without_worker
+from spec_tests.targets.preflight import check
 from tests.house.tree import ROOT
 
 OURS = ROOT / "conformance" / "gpustack-delivery.toml"
-LEAST = 'name = "other"\nversion = "1.2"\nmodel-manager = ["plugin", "--node={node}"]\n'
+HEAD = 'name = "other"\nversion = "1.2"\n'
+MINIMAL = HEAD + 'model-manager = ["plugin", "--node={node}"]\n'
+PLUGIN = 'model-manager = ["python", "{node}"]\n'
+CHART = f'objects = ["{ROOT / "chart"}"]\n'
 
 
 def written(folder: Path, text: str) -> Path:
@@ -45,12 +49,12 @@ def test_ours_is_what_we_are() -> None:
 
 def test_half_an_implementation_says_so(tmp_path: Path) -> None:
     """With one of the two commands the title says which."""
-    assert load(written(tmp_path, LEAST)).title == "other (partial: model-manager only)"
+    assert load(written(tmp_path, MINIMAL)).title == "other (partial: model-manager only)"
 
 
 def test_a_command_is_filled_in(tmp_path: Path) -> None:
     """Placeholders are filled, and a program with a slash is found beside the manifest."""
-    text = LEAST.replace('"plugin"', '"./bin/plugin"')
+    text = MINIMAL.replace('"plugin"', '"./bin/plugin"')
     words = load(written(tmp_path, text)).command(MODEL_MANAGER, {"node": "node-a"})
     assert words == [f"{tmp_path.resolve()}/bin/plugin", "--node=node-a"]
 
@@ -61,7 +65,7 @@ def test_objects_are_filled_in(tmp_path: Path) -> None:
         "kind: ValidatingWebhookConfiguration\n"
         "webhooks: [{clientConfig: {caBundle: {ca_bundle}, url: '{worker_url}/check'}}]\n"
     )
-    manifest = load(written(tmp_path, LEAST + 'objects = ["*.yaml"]\n'))
+    manifest = load(written(tmp_path, MINIMAL + 'objects = ["*.yaml"]\n'))
     values = {"ca_bundle": "QQ==", "worker_url": "https://127.0.0.1:1"}
     (hook,) = read(manifest, namespace="n", kubernetes="1.30", values=values)
     assert hook["webhooks"][0]["clientConfig"] == {
@@ -70,24 +74,20 @@ def test_objects_are_filled_in(tmp_path: Path) -> None:
     }
 
 
-def test_objects_that_are_not_there_are_refused(tmp_path: Path) -> None:
-    """A pattern that matches nothing is named."""
-    manifest = load(written(tmp_path, LEAST + 'objects = ["crds/*.yaml"]\n'))
-    with pytest.raises(ManifestError, match=r"crds/\*\.yaml matches nothing"):
-        read(manifest, namespace="n", kubernetes="1.30", values={})
-
-
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        (LEAST + "worker = 1\n", "worker must be a list"),
-        (LEAST + 'wroker = ["x"]\n', "unknown key 'wroker'"),
-        (LEAST + 'worker = ["x", "{node}"]\n', r"worker: nothing fills \{node\}"),
-        (LEAST + 'features = ["magic"]\n', "unknown feature 'magic'"),
-        (LEAST + 'features = ["clock"]\n', r"'clock' needs \{clock_socket\}"),
-        (LEAST.replace("{node}", "{clock_socket}"), r"\{clock_socket\} needs the feature 'clock'"),
-        (LEAST + "environment = {A = 1}\n", "environment must be a table of texts"),
-        (LEAST.replace('"other"', '""'), "name must be a text"),
+        (MINIMAL + "worker = 1\n", "worker must be a list"),
+        (MINIMAL + 'wroker = ["x"]\n', "unknown key 'wroker'"),
+        (MINIMAL + 'worker = ["x", "{node}"]\n', r"worker: nothing fills \{node\}"),
+        (MINIMAL + 'features = ["magic"]\n', "unknown feature 'magic'"),
+        (MINIMAL + 'features = ["clock"]\n', r"'clock' needs \{clock_socket\}"),
+        (
+            MINIMAL.replace("{node}", "{clock_socket}"),
+            r"\{clock_socket\} needs the feature 'clock'",
+        ),
+        (MINIMAL + "environment = {A = 1}\n", "environment must be a table of texts"),
+        (MINIMAL.replace('"other"', '""'), "name must be a text"),
         ('name = "x"\nversion = "1"\n', "give the command 'worker'"),
         ("name = ", "manifest.toml"),
     ],
@@ -106,3 +106,36 @@ def test_every_feature_is_about_rules_that_exist() -> None:
             assert [rule for rule in rules if rule.startswith(beginning)], beginning
     assert features_of("PS-SRV-01") == {"peer-sync"}
     assert features_of("NS-AUT-05") == set()
+
+
+def test_what_can_work_passes(tmp_path: Path) -> None:
+    """A program on the search path, and objects that define what worlds are made of."""
+    check(load(written(tmp_path, HEAD + PLUGIN + CHART)))
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ('model-manager = ["no-such-program"]\n' + CHART, "no program 'no-such-program'"),
+        ('model-manager = ["./folder"]\n' + CHART, "there is no program"),
+        ('model-manager = ["py\\u0000thon"]\n' + CHART, "no NUL"),
+        (PLUGIN, "none defines ModelArtifact"),
+        (PLUGIN + 'objects = ["none/*.yaml"]\n', "none/*.yaml matches nothing"),
+        (PLUGIN + 'objects = ["*.toml"]\n', "every document has apiVersion"),
+        (PLUGIN + 'objects = ["list.yaml"]\n', "every document has apiVersion"),
+        (PLUGIN + 'objects = ["broken.yaml"]\n', "objects: while parsing"),
+        (PLUGIN + 'objects = ["folder"]\n', "objects: "),
+        (PLUGIN + CHART + "[chart-values.modelManager]\nnope = 1\n", "nope"),
+        (PLUGIN + CHART + '[environment]\n"A=B" = "1"\n', "'A=B' cannot be a variable"),
+        (PLUGIN + CHART + '[environment]\nA = "\\u0000"\n', "'A' cannot be a variable"),
+    ],
+)
+def test_what_cannot_work_is_one_line(tmp_path: Path, text: str, said: str) -> None:
+    """It names the key, and leaves no traceback to read."""
+    (tmp_path / "folder").mkdir()
+    (tmp_path / "list.yaml").write_text("- a\n---\n- b\n", encoding="utf-8")
+    (tmp_path / "broken.yaml").write_text("a: [b\n", encoding="utf-8")
+    with pytest.raises(ManifestError) as refused:
+        check(load(written(tmp_path, HEAD + text)))
+    assert said in str(refused.value)
+    assert "\n" not in str(refused.value)

@@ -10,7 +10,7 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from tests.house.charts import CHART, ours
+from tests.house.charts import CHART, DEFAULTS, ours
 from tests.house.test_pages import anchors, exported
 from tests.house.tree import ROOT
 
@@ -53,7 +53,7 @@ def test_metrics_asked_for_exist() -> None:
 
 def test_nothing_is_watched_until_asked_for() -> None:
     """A cluster without the Prometheus operator could not take the objects."""
-    assert EVERYTHING.keys() <= yaml.safe_load((CHART / "values.yaml").read_text()).keys()
+    assert EVERYTHING.keys() <= DEFAULTS.keys()
     more = ours(EVERYTHING).keys() - ours({}).keys()
     assert {key.split(" ")[0] for key in more} == {"PodMonitor", "PrometheusRule", "ConfigMap"}
 

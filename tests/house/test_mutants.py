@@ -5,26 +5,16 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Mapping
-from typing import Final
 
 from spec_tests.registry import load
 from tests.house.tree import ROOT
 from tests.mutants import MUTANTS
 from tests.mutants.seams import Mutant
 
-BROKEN: Final = {rule for mutant in MUTANTS.values() for rule in mutant.rules}
-UNBREAKABLE: Final[Mapping[str, str]] = {}
-"""Rules that no patch of one seam breaks, and why; there should be next to none."""
-
 
 def test_every_rule_has_a_mutant() -> None:
-    """A rule has a mutant, or a reason to have none."""
-    rules = load().rules.keys()
-    assert BROKEN - rules == set(), "no such rule"
-    assert rules - BROKEN - UNBREAKABLE.keys() == set(), "write a mutant that breaks it"
-    assert UNBREAKABLE.keys() & BROKEN == set(), "it has one"
-    assert all(UNBREAKABLE.values())
+    """The mutants name all rules, and only rules that exist."""
+    assert {rule for mutant in MUTANTS.values() for rule in mutant.rules} == load().rules.keys()
 
 
 def test_no_mutant_hides_another() -> None:

@@ -18,7 +18,7 @@ import yaml
 from gpustack_delivery.errors import FailureReason, ResolutionReason
 from gpustack_delivery.node.metrics import Metrics as PluginMetrics
 from gpustack_delivery.worker.metrics import Metrics as WorkerMetrics
-from tests.house.charts import NAMESPACE, RELEASE, ours
+from tests.house.charts import DEFAULTS, NAMESPACE, RELEASE, SCHEMA, ours
 from tests.house.tree import ROOT, SourceFile, sources
 
 _DOCS: Final = ROOT / "docs"
@@ -78,9 +78,7 @@ def _keys(schema: Mapping[str, Any], path: str = "") -> Iterator[str]:
 @pytest.fixture(scope="module")
 def values() -> list[str]:
     """Every value of the chart with its default."""
-    schema = json.loads((ROOT / "chart" / "values.schema.json").read_text(encoding="utf-8"))
-    defaults = yaml.safe_load((ROOT / "chart" / "values.yaml").read_text(encoding="utf-8"))
-    return sorted(_leaves(defaults, schema))
+    return sorted(_leaves(DEFAULTS, SCHEMA))
 
 
 def test_every_value_has_its_row(values: list[str]) -> None:
@@ -97,8 +95,7 @@ def test_every_value_has_its_row(values: list[str]) -> None:
 
 def test_the_schema_knows_every_value(values: list[str]) -> None:
     """values.schema.json and values.yaml name the same values; `global` is Helm's own."""
-    schema = json.loads((ROOT / "chart" / "values.schema.json").read_text(encoding="utf-8"))
-    known = set(_keys(schema)) - {"global"}
+    known = set(_keys(SCHEMA)) - {"global"}
     assert known == {line.split(" ")[0] for line in values}
 
 
