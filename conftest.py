@@ -1,7 +1,4 @@
-"""Loads the specification's plugin for every test, and hands it our implementation.
-
-The suite never imports the implementation that it judges, and gets it here.
-"""
+"""Loads the suite's pytest plugin and supplies the implementation under test."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ pytest_plugins = ["pytester", "spec_tests.plugin"]
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Excuse the one unclosed socket that no caller can close.
+    """Ignore the one unclosed socket that no caller can close.
 
     These versions drop a TLS socket that was reset before it was wrapped, and so has no peer:
     https://github.com/python/cpython/issues/113280.
@@ -28,8 +25,8 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("filterwarnings", f"ignore:{without_peer}:ResourceWarning")
 
 
-class Ours:
-    """The implementation of this repository, as `spec_tests.targets.Implementation` wants it."""
+class GpustackDelivery:
+    """This repository's `spec_tests.targets.Implementation`."""
 
     name = "gpustack-delivery"
     version = version("gpustack-delivery")
@@ -44,7 +41,7 @@ class Ours:
     )
 
     def __init__(self) -> None:
-        """Import it; tests of the emulator and of the house never get here and never wait."""
+        """Import it late, so that tests that do not need it start faster."""
         self._embedded = importlib.import_module("conformance.embedded")
         self.worker_account: str = self._embedded.WORKER_ACCOUNT
         self.plugin_account: str = self._embedded.PLUGIN_ACCOUNT
@@ -55,11 +52,11 @@ class Ours:
         return fault
 
     def on(self, cluster: Any, values: Mapping[str, Any]) -> Any:
-        """Prepare ourselves for one cluster."""
+        """Return an installation for one cluster."""
         return self._embedded.Embedded(cluster, values=values)
 
 
 @pytest.fixture(scope="session")
-def implementation() -> Ours:
+def implementation() -> GpustackDelivery:
     """Give the implementation under test."""
-    return Ours()
+    return GpustackDelivery()

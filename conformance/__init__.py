@@ -1,1 +1,1 @@
-"""Everything that puts an implementation on the emulator: ours, and a small one."""
+"""The implementations that run on the emulator: ours, its demo, and a minimal plugin."""

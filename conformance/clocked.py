@@ -1,10 +1,8 @@
 #!/usr/bin/env python
-"""Our programs on a clock that the suite moves: `clocked.py SOCKET COMMAND FLAGS…`.
+"""Runs our programs on the suite's clock: `clocked.py SOCKET COMMAND FLAGS…`.
 
-COMMAND is `worker` or `model-manager` with the flags that it always has; the code that runs is the
-code that is shipped, on another clock than the machine's. This file is in no image, and
-nothing in `gpustack_delivery` asks for a clock: a production plugin cannot be put on one by a flag,
-a variable or a file.
+COMMAND is `worker` or `model-manager` with its usual flags. This file is not in the image, so a
+production plugin always uses the system clock.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
-"""Our worker and plugins as threads on an emulated cluster, put together as the chart puts them
-together.
+"""Runs our worker and plugins as threads on an emulated cluster.
 
-What would be a Deployment and a DaemonSet on a real cluster are threads of this process, with real
-HTTPS, gRPC and tokens between them: each has the identity, and with it the rights, that the
-rendered chart gives it. The demo and the specification's in-process target stand on this module; it
-is the one place that knows how an implementation comes onto an emulated cluster.
+They use real HTTPS, gRPC and tokens, with the identities and permissions of the rendered chart. The
+demo and the suite's in-process target use this module.
 """
 
 from __future__ import annotations
@@ -54,7 +51,7 @@ def host_fault(error: OSError) -> HostFault:
 
 
 def _ports(cluster: Cluster, kube: Kube, node: Node) -> PluginPorts:
-    # The emulator knows none of our records, so its mounts and usages are its own, field for field.
+    # The emulator returns its own record types, which have the same fields as ours.
     return PluginPorts(cluster.clock, kube, cast(Mounts, node.mounts), cast(Disk, node.disk))
 
 
@@ -74,7 +71,7 @@ class EmbeddedPlugin:
 
     @property
     def secure_port(self) -> int:
-        """Return where its HTTPS port is on this machine."""
+        """Return the local HTTPS port."""
         return self._plugin.secure_port
 
     @property
@@ -83,13 +80,13 @@ class EmbeddedPlugin:
         return f"https://127.0.0.1:{self._plugin.secure_port}"
 
     def stop(self) -> None:
-        """End both; mounts stay, as when a DaemonSet's Pod goes."""
+        """Stop the plugin and the registrar; mounts stay, as when the Pod is deleted."""
         self._registrar.stop()
         self._plugin.stop()
 
 
 class _EmbeddedPorts:
-    """The plugins' ports by the addresses of their Pods, which no packet reaches here."""
+    """Routes requests for a plugin's Pod address to its local port."""
 
     def __init__(self, cluster: Cluster, namespace: str, plugins: list[EmbeddedPlugin]) -> None:
         self._cluster = cluster
@@ -174,7 +171,7 @@ class Embedded:
             runs_consumers="--run-consumers" in self._worker_container()["args"],
             warm_ups=self._warm_ups(),
             completes_volumes="--complete-volumes" in self._worker_container()["args"],
-            # There is one worker, and a manual clock stops at every renewal: a day has few of them.
+            # A long Lease, because a manual clock has to stop at every renewal.
             lease_seconds=1800,
             environment=self._worker_environment(),
             own_token=lambda: _token_of(kubeconfig),
@@ -219,7 +216,7 @@ class Embedded:
         return running
 
     def close(self) -> None:
-        """End everything that still runs."""
+        """Stop the plugins and the worker."""
         for plugin in self._plugins:
             plugin.stop()
         self._plugins.clear()
@@ -239,7 +236,7 @@ class Embedded:
         return additions(parser.parse_known_args(self._worker_container()["args"])[0])
 
     def _served(self, service: str) -> bool:
-        """Say whether the rendered chart has a Service."""
+        """Return whether the rendered chart has a Service."""
         return any(
             obj["kind"] == "Service" and obj["metadata"]["name"] == service for obj in self._objects
         )
@@ -273,7 +270,7 @@ class Embedded:
         )
 
     def _peer_token(self, node: Node, pod: Json) -> Path:
-        """Write what kubelet would project into the Pod; nobody renews it, so it lives long."""
+        """Write the plugin's peer token, valid for a year because it is never renewed."""
         token = self._cluster.account_token(
             (self.namespace, PLUGIN_ACCOUNT),
             pod=pod["metadata"]["name"],

@@ -1,4 +1,4 @@
-"""Who may do what in a world, as tests ask for it and change it."""
+"""API users and their RBAC permissions."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ _RBAC: Final = "rbac.authorization.k8s.io"
 
 
 class Access:
-    """The part of a world that is about rights."""
+    """The part of `World` that deals with users and permissions."""
 
     api: Any
     seat: Any
 
     def as_user(self, user: str, extra: Mapping[str, str]) -> ApiAs:
-        """Speak to the API server as somebody; an empty name is the cluster's admin."""
+        """Return a client that impersonates a user; "" is the cluster's administrator."""
         return ApiAs(self.seat.cluster.kubeconfig("admin"), user, extra)
 
     @cached_property
@@ -44,7 +44,7 @@ class Access:
         assert code == 200, message
 
     def allow(self, user: str, resource: str, verb: str) -> None:
-        """Give somebody a right on a resource of ours everywhere; the admin has it already."""
+        """Grant a user a verb on a resource of the contract, cluster-wide."""
         if not user:
             return
         name = f"test-{resource.replace('/', '-')}-{verb}"
@@ -64,10 +64,10 @@ class Access:
 
     @contextmanager
     def rights_withdrawn(self) -> Iterator[None]:
-        """Take every right from the plugin's account, and give it back at the end.
+        """Remove the plugin's role bindings for the duration of the block.
 
         Raises:
-            Unsupported: it speaks as the cluster's administrator, who has all rights.
+            Unsupported: the plugin runs as the administrator.
         """
         bindings = [
             binding

@@ -1,4 +1,4 @@
-"""Certificates of authorities that only a node's configuration makes known."""
+"""Private certificate authorities for a hub."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from spec_tests.scenario import World
 
 
 def trust(world: World, authority: Authority) -> None:
-    """Put an authority's certificate where a spec may name it."""
+    """Store a CA certificate in the ConfigMap `hub-ca`."""
     world.api.create(
         {
             "apiVersion": "v1",

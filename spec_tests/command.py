@@ -1,7 +1,6 @@
-"""`gpustack-delivery conformance`: judge an implementation by the specification, without a clone.
+"""`gpustack-delivery conformance`: run the suite against an implementation, without a clone.
 
-pytest and what the emulator needs are imported where they are used: whoever lacks them is told how
-to get them.
+Imports are deferred so that a missing extra gives an installation hint, not a traceback.
 """
 
 from __future__ import annotations
@@ -74,7 +73,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Do what the first word says; anything but a name below is a manifest."""
+    """Run a subcommand; any other first argument is a manifest."""
     first, *others = args.words
     known: Mapping[str, tuple[int, Callable[..., int] | None]] = {
         "init": (0, _init),
@@ -83,32 +82,32 @@ def run(args: argparse.Namespace) -> int:
     }
     wanted, function = known.get(first, (0, None))
     if len(others) != wanted:
-        return _complain(f"{first} takes {wanted or 'no'} more words: see --help")
+        return _usage_error(f"{first} takes {wanted or 'no'} more words: see --help")
     if missing := [name for name in _NEEDED if find_spec(name) is None]:
-        return _complain(f"{missing[0]} is missing: pip install 'gpustack-delivery[spec]'")
+        return _usage_error(f"{missing[0]} is missing: pip install 'gpustack-delivery[spec]'")
     return function(*others) if function else _judge(Path(first), args)
 
 
 def _judge(manifest: Path, args: argparse.Namespace) -> int:
-    """Run the tests; plugins of the surroundings stay out, and so does their configuration."""
+    """Run pytest, ignoring the user's own plugins and configuration."""
     if fault := _fault(manifest, args):
-        return _complain(fault)
+        return _usage_error(fault)
     os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
-    words = ["-c", os.devnull, "--rootdir", str(_PACKAGE.parent), "--confcutdir", str(_PACKAGE)]
-    words += ["-p", "xdist.plugin", "-p", "spec_tests.plugin", "-p", "no:cacheprovider"]
-    words += ["--import-mode=importlib", "-q", "--no-header", "--tb=no", "-rN", "-W", "ignore"]
-    words += ["--target", "processes", "--manifest", str(manifest.absolute())]
-    words += ["--spec-report", str(args.report.absolute())]
-    words += ["--real-seconds", str(args.real_seconds)]
-    words += ["-n", str(args.workers), "--dist", "worksteal"]
-    words += [word for rule in args.rule for word in ("--rule", rule)]
-    words += [word for level in args.level for word in ("--level", level)]
-    status = int(importlib.import_module("pytest").main([*words, str(_PACKAGE)]))
+    argv = ["-c", os.devnull, "--rootdir", str(_PACKAGE.parent), "--confcutdir", str(_PACKAGE)]
+    argv += ["-p", "xdist.plugin", "-p", "spec_tests.plugin", "-p", "no:cacheprovider"]
+    argv += ["--import-mode=importlib", "-q", "--no-header", "--tb=no", "-rN", "-W", "ignore"]
+    argv += ["--target", "processes", "--manifest", str(manifest.absolute())]
+    argv += ["--spec-report", str(args.report.absolute())]
+    argv += ["--real-seconds", str(args.real_seconds)]
+    argv += ["-n", str(args.workers), "--dist", "worksteal"]
+    argv += [word for rule in args.rule for word in ("--rule", rule)]
+    argv += [word for level in args.level for word in ("--level", level)]
+    status = int(importlib.import_module("pytest").main([*argv, str(_PACKAGE)]))
     return status if status in {0, 1} else _BAD_INPUT
 
 
 def _fault(manifest: Path, args: argparse.Namespace) -> str:
-    """Return what keeps the tests from beginning, "" if nothing does."""
+    """Return what is wrong with the arguments, or "" if nothing is."""
     levels = importlib.import_module("spec_tests.levels").LEVELS
     rules = importlib.import_module("spec_tests.registry").load().rules
     for level in args.level:
@@ -139,8 +138,12 @@ def _show(identifier: str) -> int:
     levels = importlib.import_module("spec_tests.levels")
     rule = registry.load().rules.get(identifier)
     if rule is None:
-        return _complain(f"there is no rule {identifier}: {links.RULES} has them all")
-    tests = importlib.import_module("spec_tests.homes").tests(_PACKAGE.parent).get(identifier, [])
+        return _usage_error(f"there is no rule {identifier}: {links.RULES} has them all")
+    tests = (
+        importlib.import_module("spec_tests.rule_sources")
+        .tests(_PACKAGE.parent)
+        .get(identifier, [])
+    )
     lines = [f"{rule.id}  {rule.text}", f"level       {levels.level_of(rule.id)}"]
     lines += [f"contract    {links.contract(rule)}", f"page        {links.page(rule)}"]
     lines += [f"tested by   {test}" for test in tests]
@@ -153,7 +156,7 @@ def _compare(first: str, second: str) -> int:
     try:
         before, after = _verdicts(Path(first)), _verdicts(Path(second))
     except (OSError, ValueError, KeyError, TypeError) as error:
-        return _complain(f"no report.json of a run: {error}")
+        return _usage_error(f"no report.json of a run: {error}")
     worse = False
     for rule in sorted(before.keys() | after.keys()):
         old, new = before.get(rule, "no rule"), after.get(rule, "no rule")
@@ -170,6 +173,6 @@ def _verdicts(report: Path) -> Mapping[str, str]:
     return {rule["id"]: rule["verdict"] for rule in document["rules"]}
 
 
-def _complain(message: str) -> int:
+def _usage_error(message: str) -> int:
     sys.stderr.write(f"gpustack-delivery conformance: {one_line(message)}\n")
     return _BAD_INPUT

@@ -1,4 +1,4 @@
-"""How tests wait for the end of an attempt to deliver a digest."""
+"""The conditions that many tests wait for."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from spec_tests.scenario import World
 
 
 def failed(world: World, artifact: Artifact, *, retry_after: float = 0.0) -> Json:
-    """Wait until an attempt has failed whose retryTime is later than a moment; return its entry.
+    """Wait for a Failed entry whose retryTime is after `retry_after`, and return it.
 
     Raises:
         AssertionError: the digest was published instead, or nothing came of the attempt.

@@ -14,9 +14,9 @@ import pytest
 
 from emulator.clock import SystemClock
 from spec_tests.levels import level_of
-from spec_tests.report.about import About
+from spec_tests.report.run_info import RunInfo
 from spec_tests.scenario import World
-from spec_tests.stash import ABOUT, MANIFEST, RIGHTS, WORKER_RIGHTS
+from spec_tests.stash import MANIFEST, RIGHTS, RUN_INFO, WORKER_RIGHTS
 from spec_tests.targets import Implementation, Unsupported
 from spec_tests.targets.in_process import InProcess
 from spec_tests.targets.manifest import ProgramManifest, features_of
@@ -29,15 +29,15 @@ Target = InProcess | Processes | RealCluster
 
 @pytest.fixture(scope="session")
 def target(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> Iterator[Target]:
-    """Give the chosen target: what conftest.py hands over as threads, or a manifest's programs."""
+    """Give the target that `--target` selects."""
     manifest = pytestconfig.stash.get(MANIFEST, None)
     if manifest is not None:
         with closing(_of_manifest(pytestconfig, manifest)) as found:
-            _announce(pytestconfig, found.kind, manifest.title, found.manifest)
+            _record_run_info(pytestconfig, found.kind, manifest.title, found.manifest)
             yield found
         return
     implementation = request.getfixturevalue("implementation")
-    _announce(pytestconfig, InProcess.kind, implementation.name, implementation)
+    _record_run_info(pytestconfig, InProcess.kind, implementation.name, implementation)
     threads = InProcess(implementation)
     yield threads
     pytestconfig.stash[RIGHTS].merge(threads.rights.to_wire())
@@ -53,14 +53,14 @@ def _of_manifest(config: pytest.Config, manifest: ProgramManifest) -> Processes 
     return Processes(manifest, seconds)
 
 
-def _announce(
+def _record_run_info(
     config: pytest.Config, kind: str, name: str, tested: Implementation | ProgramManifest
 ) -> None:
-    """Remember for the report who is under test."""
+    """Record the implementation and the command line for the report."""
     program, *arguments = getattr(config, "workerinput", {}).get("mainargv", sys.argv)
     ours = Path(program).name == "gpustack-delivery"
     words = ["gpustack-delivery"] if ours else ["python", "-m", "pytest"]
-    config.stash[ABOUT] = About(
+    config.stash[RUN_INFO] = RunInfo(
         kind=kind,
         name=name,
         version=tested.version,
@@ -72,9 +72,9 @@ def _announce(
 
 @pytest.fixture(autouse=True)
 def _features(request: pytest.FixtureRequest, target: Target) -> None:
-    """Leave out, as unsupported, a test of what the implementation does not declare."""
+    """Skip a test as unsupported if it needs an undeclared feature or level."""
     node = request.node
-    node.user_properties.append(("about", asdict(request.config.stash[ABOUT])))
+    node.user_properties.append(("run-info", asdict(request.config.stash[RUN_INFO])))
     needed = {str(name) for mark in node.iter_markers("feature") for name in mark.args}
     rules = [str(rule) for mark in node.iter_markers("rule") for rule in mark.args]
     needed.update(*(features_of(rule) for rule in rules))
@@ -87,27 +87,26 @@ def _features(request: pytest.FixtureRequest, target: Target) -> None:
         target.check(request.function)
 
 
-class Builder:
-    """Builds worlds of any shape for one test."""
+class WorldFactory:
+    """Builds the worlds of one test."""
 
     def __init__(self, target: Target, stack: ExitStack) -> None:
-        """Build on a target; the stack takes down what was built."""
         self._target = target
         self._stack = stack
         self._built: list[World] = []
 
-    def __call__(self, **shape: Any) -> World:
+    def __call__(self, **options: Any) -> World:
         """Build a world; the arguments are those of `WorldOptions`."""
-        world = self._stack.enter_context(self._target.world(WorldOptions(**shape)))
+        world = self._stack.enter_context(self._target.world(WorldOptions(**options)))
         self._built.append(world)
         return world
 
     def evidence(self) -> list[tuple[str, str]]:
-        """Return what the worlds that were built look like now."""
+        """Return the state of all worlds, for a failure report."""
         return [section for world in self._built for section in world.evidence()]
 
     def leaks(self) -> dict[str, list[str]]:
-        """Return by broken rule where a secret was written."""
+        """Return the leaked secrets of all worlds, by the rule they break."""
         found: dict[str, list[str]] = {}
         for world in self._built:
             for rule, leaks in world.leaks().items():
@@ -116,15 +115,15 @@ class Builder:
 
 
 @pytest.fixture
-def worlds(request: pytest.FixtureRequest, target: Target) -> Iterator[Builder]:
-    """Build worlds of any shape, all searched for secrets and taken down when the test ends."""
+def worlds(request: pytest.FixtureRequest, target: Target) -> Iterator[WorldFactory]:
+    """Give a factory of worlds, which are searched for leaked secrets at teardown."""
     with ExitStack() as stack:
-        builder = Builder(target, stack)
+        builder = WorldFactory(target, stack)
         yield builder
         request.node.user_properties.append(("leaks", builder.leaks()))
 
 
 @pytest.fixture
-def world(worlds: Builder) -> World:
+def world(worlds: WorldFactory) -> World:
     """Give a world of one node with a plugin, in which the suite stands in for the worker."""
     return worlds()

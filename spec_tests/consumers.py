@@ -1,7 +1,4 @@
-"""What the tests of rendered Pods speak: deployments, instances, and what their Pods look like.
-
-A Pod counts as rendered for an object that is its controller, whatever it is called.
-"""
+"""Helpers for ModelDeployments, Instances and the Pods that they control."""
 
 from __future__ import annotations
 
@@ -17,14 +14,14 @@ TEMPLATE: Final[Json] = {"spec": {"containers": [{"name": "main", "image": "engi
 
 
 def deploy(world: World, artifact: str, template: Json = TEMPLATE, replicas: int = 1) -> Json:
-    """Make a ModelDeployment of one role that serves an artifact."""
+    """Create a ModelDeployment of one role that serves an artifact."""
     role = {"name": "serve", "replicas": replicas, "template": template}
     spec = {"model": {"artifactRef": {"name": artifact}}, "roles": [role]}
     return _create(world, "ModelDeployment", "deployed", spec)
 
 
 def instance(world: World, artifact: str) -> Json:
-    """Make an Instance that has an artifact among its volumes."""
+    """Create an Instance that has an artifact among its volumes."""
     volume = {
         "name": "weights",
         "mountPath": "/weights",
@@ -82,7 +79,9 @@ def preferred(pod: Json) -> list[list[str]]:
     return found
 
 
-def hold(world: World, node: str, artifact: Artifact, *, ready: bool = True, **entry: Any) -> None:
+def report_model(
+    world: World, node: str, artifact: Artifact, *, ready: bool = True, **entry: Any
+) -> None:
     """Have a node report that it holds an artifact's digest, as its plugin would."""
     found = world.nodes[node].store()
     entry = {"digest": artifact.digest, "state": "Ready", "sizeBytes": 1} | entry

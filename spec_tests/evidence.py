@@ -1,4 +1,4 @@
-"""What a world looks like when a test is red, under headings and without noise."""
+"""The state of a world, for the report of a failed test."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import yaml
 
 from spec_tests import oracle
 from spec_tests.observe import listing
-from spec_tests.told import plain
+from spec_tests.strict_dict import plain
 
 _LOG_LINES: Final = 60
 
@@ -33,7 +33,7 @@ def of(world: Any) -> list[tuple[str, str]]:
 
 
 def _yaml(found: Mapping[str, Any]) -> str:
-    """Return an object without what the API server keeps for itself."""
+    """Return an object as YAML, without managedFields."""
     if not found:
         return ""
     metadata = {k: v for k, v in found["metadata"].items() if k != "managedFields"}

@@ -1,4 +1,4 @@
-"""Which of its rules a test judges where, so that a rule fails for its own sentence alone.
+"""Assigns parts of a test to single rules, so that one rule's failure does not fail the others.
 
     @pytest.mark.rule("NS-RES-13", "NS-RES-14")
     def test_a_failure_tells(world):
@@ -21,39 +21,39 @@ from spec_tests.targets import Unsupported
 
 
 @dataclass
-class Judged:
-    """What a test's blocks have found so far, by rule; None is for a block that held."""
+class BlockResults:
+    """The error of each rule's `judging` blocks so far; None if they passed."""
 
     found: dict[str, Exception | None] = field(default_factory=dict)
     ended: bool = False
-    """Whether the test came to its end, whatever its blocks found."""
+    """Whether the test body ran to its end."""
 
     unclaimed: Mapping[str, str] = field(default_factory=dict)
-    """Why some of the test's rules are not for this implementation."""
+    """The reason for each rule whose level the implementation does not claim."""
 
     def failures(self) -> Mapping[str, Exception]:
         """Return the rules that are broken."""
         return {r: e for r, e in self.found.items() if isinstance(e, AssertionError)}
 
 
-_of_this_test = Judged()
+_current = BlockResults()
 
 
-def begin(unclaimed: Mapping[str, str]) -> Judged:
-    """Begin another test, and return where its blocks write."""
-    global _of_this_test  # noqa: PLW0603 - tests run one after the other
-    _of_this_test = Judged(unclaimed=unclaimed)
-    return _of_this_test
+def begin(unclaimed: Mapping[str, str]) -> BlockResults:
+    """Reset the results for a new test and return them."""
+    global _current  # noqa: PLW0603 - tests run one after the other
+    _current = BlockResults(unclaimed=unclaimed)
+    return _current
 
 
 @contextmanager
 def judging(*rules: str) -> Iterator[None]:
-    """Judge these rules by what happens within."""
+    """Record a failure in the block against these rules only, and continue the test."""
     outcome: Exception | None = None
     try:
         yield
     except (AssertionError, Unsupported) as error:
         outcome = error
     for rule in rules:
-        if rule not in _of_this_test.unclaimed:
-            _of_this_test.found[rule] = _of_this_test.found.get(rule) or outcome
+        if rule not in _current.unclaimed:
+            _current.found[rule] = _current.found.get(rule) or outcome

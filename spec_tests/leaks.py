@@ -1,8 +1,4 @@
-"""Secrets in what a program wrote: its log, the cluster's objects and the cache.
-
-Every test plants some, knowingly or not: the tokens of private repositories, and those by which the
-programs speak to the API server and to each other.
-"""
+"""Searches logs, objects and the cache for hub tokens, API tokens and URL signatures."""
 
 from __future__ import annotations
 
@@ -12,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from spec_tests import oracle
-from spec_tests.observe import holds_secret
+from spec_tests.observe import files_with_secret
 
 _SIGNATURE: Final = re.compile(r"[Ss]ignature=([^&]{8,})")
 _WRITTEN: Final = (
@@ -26,18 +22,18 @@ _SHOWN: Final = 6
 
 
 def signatures(queries: Iterable[str]) -> set[str]:
-    """Return what makes the signed URLs secret that a content host was asked for."""
+    """Return the signatures in the query strings of signed URLs."""
     return {found for query in queries for found in _SIGNATURE.findall(query)}
 
 
-def broken(said: Sequence[str], stored: Sequence[str]) -> Mapping[str, list[str]]:
-    """Return the findings by the rules they break: written anywhere, and said to anybody."""
-    by_rule = {"NS-DL-22": [*said, *stored], "NS-FR-08": [*said]}
-    return {rule: findings for rule, findings in by_rule.items() if findings}
+def by_rule(exposed: Sequence[str], stored: Sequence[str]) -> Mapping[str, list[str]]:
+    """Group findings by rule: `exposed` are in logs and objects, `stored` in the cache."""
+    rules = {"NS-DL-22": [*exposed, *stored], "NS-FR-08": [*exposed]}
+    return {rule: findings for rule, findings in rules.items() if findings}
 
 
 def in_text(text: str, where: str, secrets: Iterable[str]) -> Iterator[str]:
-    """Yield a finding for each secret of a text, with the line that holds it and the rest of it."""
+    """Yield a finding, with the redacted line, for each secret in a text."""
     for secret in secrets:
         if secret not in text:
             continue
@@ -57,5 +53,5 @@ def in_objects(api: Any, secrets: Iterable[str]) -> Iterator[str]:
 def in_files(root: Path, secrets: Iterable[str]) -> Iterator[str]:
     """Yield a finding for each secret below a folder."""
     for secret in secrets:
-        for file in holds_secret(root, secret):
+        for file in files_with_secret(root, secret):
             yield f"the cache's file {file} holds the secret {secret[:_SHOWN]}…"

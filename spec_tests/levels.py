@@ -1,7 +1,6 @@
-"""Levels of conformance: each rule stands in one, and an implementation may claim some of them.
+"""Conformance levels: each rule belongs to one, and an implementation may claim any of them.
 
-`core` is what nobody can do without. A level names its rules by how their identifiers begin; of two
-levels that match a rule the longer beginning decides.
+A level lists prefixes of rule identifiers; the longest matching prefix wins.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Level:
-    """A set of rules that make sense together: what it promises, and how its rules begin."""
+    """A level's promise and the prefixes of its rules."""
 
     promise: str
     rules: tuple[str, ...]
@@ -73,11 +72,11 @@ LEVELS: Final[Mapping[str, Level]] = {
         ("VW-", "NS-MET-09", "NS-OWN-09"),
     ),
 }
-"""By name, in the order in which an implementation grows."""
+"""The levels, in a sensible order to implement them."""
 
 
 def level_of(rule: str) -> str:
-    """Return the level of a rule, empty when it stands in none."""
+    """Return the level of a rule, or "" if it has none."""
     matches = (
         (len(start), name)
         for name, level in LEVELS.items()

@@ -34,7 +34,7 @@ class ModelScopeWorld:
         """Add the hub, and have the worker and the nodes use it."""
         self.world = world
         self.hub = world.seat.cluster.add_model_scope(habits=habits)
-        if world.shape.worker:
+        if world.options.worker:
             world.set_setting(_ENDPOINT, self.hub.url)
         else:
             for name in world.nodes:
@@ -61,7 +61,7 @@ class ModelScopeWorld:
         namespace: str = "team-a",
         spec: Mapping[str, Any] | None = None,
     ) -> Artifact:
-        """Make an artifact and wait for nothing; an empty revision is left out."""
+        """Create an artifact without waiting; an empty revision is omitted."""
         source: Json = {"repository": repository.name}
         if revision:
             source["revision"] = revision

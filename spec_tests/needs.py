@@ -1,4 +1,4 @@
-"""What a test may need that a fresh machine may lack, and whether it is here.
+"""Probes for the tools and privileges that some tests need.
 
 A test says `@pytest.mark.needs("kubectl")`; where the thing is missing `plugin` does not run the
 test and names it in the summary, so that a missing tool never looks like a pass.
@@ -45,7 +45,7 @@ def _helm_version() -> str:
 
 
 def _ipv6() -> bool:
-    """Say whether the machine has a loopback of both families."""
+    """Return whether the machine has a loopback of both families."""
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
@@ -63,7 +63,7 @@ def _loads(library: str) -> bool:
 
 @functools.cache
 def _direct_writes() -> bool:
-    """Say whether the filesystem of temporary files takes writes past the page cache."""
+    """Return whether the filesystem of temporary files takes writes past the page cache."""
     with tempfile.NamedTemporaryFile() as file, mmap.mmap(-1, mmap.PAGESIZE) as page:
         try:
             descriptor = os.open(file.name, os.O_WRONLY | os.O_DIRECT)
@@ -92,13 +92,13 @@ PROBES: Final[Mapping[str, Callable[[], bool]]] = {
     "libnettle": lambda: _loads("libnettle.so.8"),
     "aria2c": lambda: shutil.which("aria2c") is not None,
 }
-"""Each need by the name a test gives it, and the question whether it is met."""
+"""The probe for each name that `@pytest.mark.needs` accepts."""
 
 
 def missing(names: tuple[str, ...]) -> tuple[str, ...]:
     """Return those needs that are not met here.
 
     Raises:
-        KeyError: a name that no probe answers for.
+        KeyError: an unknown name.
     """
     return tuple(name for name in names if not PROBES[name]())

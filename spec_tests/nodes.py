@@ -1,7 +1,7 @@
-"""A node and its mounts, as a spec test speaks of them.
+"""A node as a spec test sees it.
 
-`SpecNode.call` is what kubelet would send for a Pod's volume; a test changes one thing in it and
-sends it. `pods.Pod` goes the long way round.
+`SpecNode.call` builds kubelet's request, which a test can change and send to the plugin directly.
+`pods.Pod` goes through the emulated kubelet instead.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ from emulator.errors import ApiError
 from spec_tests import oracle
 from spec_tests.observe import CsiAnswer, CsiSocket, MetricsPage, PublishCall, listing, read_metrics
 from spec_tests.pods import VOLUME, Artifact, Pod, PodWorld
+from spec_tests.strict_dict import StrictDict
 from spec_tests.targets import RunningPlugin, Unsupported
-from spec_tests.told import Told
 
 _MOUNT_TRIES: Final = 130
 """Kubelet's longest pause between two tries is two minutes."""
 _BACKOFFS: Final = 3
-"""What failed so often fails again, and each backoff is twice as long as the one before it."""
+"""How many backoffs `mount` waits for before it gives up."""
 
 
 _COLLECTION_SECONDS: Final = 301
-"""Every five minutes a plugin collects, and so looks how full its disk is."""
+"""Just over the interval at which a plugin measures its disk and collects."""
 
 
-def having(call: PublishCall, changes: Mapping[str, str | None]) -> PublishCall:
-    """Return a call with some of its volume context changed; None takes a key away."""
+def with_context(call: PublishCall, changes: Mapping[str, str | None]) -> PublishCall:
+    """Return a call with some of its volume context changed; None removes a key."""
     context = {**call.context, **changes}
     kept = {key: value for key, value in context.items() if value is not None}
     return replace(call, context=kept)
 
 
-def lose(files: Iterable[Path]) -> None:
+def remove_files(files: Iterable[Path]) -> None:
     """Remove files, from write-protected directories too."""
     for path in files:
         path.parent.chmod(0o755)
@@ -47,33 +47,34 @@ def lose(files: Iterable[Path]) -> None:
 
 
 class SpecNode:
-    """One node: kubelet's words to its plugin, and what can be seen of it from outside."""
+    """One node: its plugin, CSI socket, disk and NodeModelStore."""
 
-    def __init__(self, world: PodWorld, seat: Any, start: Callable[[Any], RunningPlugin]) -> None:
-        """Stand for an emulated node; `start` starts the plugin of such a node."""
+    def __init__(
+        self, world: PodWorld, emulated: Any, start: Callable[[Any], RunningPlugin]
+    ) -> None:
         self._world = world
-        self._seat = seat
+        self._emulated = emulated
         self._start = start
         self._plugin: RunningPlugin | None = None
-        self.name: str = seat.name
-        self.csi = CsiSocket(seat.csi_socket)
+        self.name: str = emulated.name
+        self.csi = CsiSocket(emulated.csi_socket)
 
-    # the plugin's life
+    # the plugin process
 
     def start_plugin(self) -> None:
         """Start the plugin; the socket may take a moment to answer."""
         assert self._plugin is None, f"{self.name} runs a plugin already"
-        self._plugin = self._start(self._seat)
+        self._plugin = self._start(self._emulated)
 
     def stop_plugin(self) -> None:
-        """Ask the plugin to end, and wait until it has."""
+        """Stop the plugin gracefully and wait for it."""
         if self._plugin is not None:
             plugin, self._plugin = self._plugin, None
             plugin.stop()
 
     def restart_kubelet(self) -> None:
         """Restart kubelet, which publishes the volumes of running Pods again."""
-        self._seat.restart_kubelet()
+        self._emulated.restart_kubelet()
 
     def restart_plugin(self) -> None:
         """Stop the plugin and start it again."""
@@ -81,12 +82,12 @@ class SpecNode:
         self.start_plugin()
 
     def kill_plugin(self) -> None:
-        """End the plugin as SIGKILL does: what lay on disk at that instant is what there is."""
+        """Kill the plugin as SIGKILL does."""
         assert self._plugin is not None, f"{self.name} runs no plugin"
         plugin, self._plugin = self._plugin, None
-        self._world.seat.kill_plugin(self._seat, plugin)
+        self._world.seat.kill_plugin(self._emulated, plugin)
 
-    # what kubelet says
+    # CSI calls
 
     def call(
         self,
@@ -139,22 +140,22 @@ class SpecNode:
             if answer.ok:
                 return call
             assert answer.code in {"ABORTED", "UNAVAILABLE"}, answer
-            pause = self._pause(artifact)
+            pause = self._retry_delay(artifact)
             backoffs += pause > 1
             if backoffs > _BACKOFFS:
                 break
             self._world.advance(pause)
         raise AssertionError(f"not mounted by kubelet's retries: {answer}")
 
-    def _pause(self, artifact: Artifact) -> float:
-        """Return how long the next try has to wait: for the end of a backoff, if one is told."""
+    def _retry_delay(self, artifact: Artifact) -> float:
+        """Return the seconds until the entry's retryTime, or 1 if it has none."""
         entry = self.entry(artifact.digest)
         if entry.get("state") != "Failed" or not entry.get("retryTime"):
             return 1
         retry_time = datetime.fromisoformat(entry["retryTime"]).timestamp()
         return max(retry_time - self._world.now() + 1, 1)
 
-    # what can be seen
+    # disk, mounts and metrics
 
     @property
     def pods_dir(self) -> Path:
@@ -164,41 +165,37 @@ class SpecNode:
     @property
     def kubelet_dir(self) -> Path:
         """Return kubelet's own directory."""
-        kubelet_dir: Path = self._seat.kubelet_dir
+        kubelet_dir: Path = self._emulated.kubelet_dir
         return kubelet_dir
 
     @property
     def cache_root(self) -> Path:
-        """Return the root of the cache, whose content is nobody's business but in bytes."""
-        cache_root: Path = self._seat.cache_root
+        """Return the cache directory, whose layout the contract does not specify."""
+        cache_root: Path = self._emulated.cache_root
         return cache_root
 
     @property
     def disk(self) -> Any:
-        """Return the emulated disk: how full it is, what was synced, what fails."""
-        return self._seat.disk
+        """Return the node's disk."""
+        return self._emulated.disk
 
-    def look_at_disk(self) -> None:
-        """Have the plugin look at its disk: in five minutes, or by a start where time is real."""
-        if self._world.seat.at_once_seconds < _COLLECTION_SECONDS:
+    def refresh_disk_usage(self) -> None:
+        """Make the plugin measure its disk: by waiting five minutes, or else by a restart."""
+        if self._world.seat.max_advance_seconds < _COLLECTION_SECONDS:
             self.restart_plugin()
             self._world.until(self.observed, "a status after the start", within_seconds=10)
         else:
             self._world.advance(_COLLECTION_SECONDS)
 
     def share_with_kubelet(self) -> None:
-        """Have the cache lie on kubelet's own filesystem.
-
-        Raises:
-            Unsupported: this target gives it one of its own.
-        """
+        """Raise Unsupported unless the cache is on kubelet's filesystem."""
         if self.disk.device(self.cache_root) != self.disk.device(self.kubelet_dir):
             raise Unsupported("the cache lies on a filesystem of its own, not on kubelet's")
 
     @property
     def mounts(self) -> Any:
         """Return the node's mount table."""
-        return self._seat.mounts
+        return self._emulated.mounts
 
     def mounted(self, call: PublishCall) -> list[Any]:
         """Return the live mounts on a target, stacked ones one by one."""
@@ -230,7 +227,7 @@ class SpecNode:
         """Return every file a container would see through the mount, with its content."""
         root = self.tree(call)
         return {
-            path.relative_to(root).as_posix(): self._seat.read_file(
+            path.relative_to(root).as_posix(): self._emulated.read_file(
                 call.target, path.relative_to(root).as_posix()
             )
             for path in root.rglob("*")
@@ -239,7 +236,7 @@ class SpecNode:
 
     def read_pod(self, pod: Pod, path: str) -> bytes:
         """Return a file as the container of a running Pod sees it."""
-        content: bytes = self._seat.read_file(pod.target, path)
+        content: bytes = self._emulated.read_file(pod.target, path)
         return content
 
     def cache(self) -> dict[str, str]:
@@ -256,20 +253,20 @@ class SpecNode:
         assert self._plugin is not None, f"{self.name} runs no plugin"
         return self._plugin.metrics_url
 
-    # what the node's object says
+    # the NodeModelStore
 
     def store(self) -> Json:
         """Return the node's NodeModelStore, or an empty object."""
         name = f"NodeModelStore {self.name}"
         try:
-            return Told(self._world.api.get(oracle.API, "NodeModelStore", self.name), name)
+            return StrictDict(self._world.api.get(oracle.API, "NodeModelStore", self.name), name)
         except ApiError as error:
             if error.code != 404:
                 raise
-            return Told({}, name)
+            return StrictDict({}, name)
 
     def observed(self) -> bool:
-        """Say whether the status is of the spec that is stored now."""
+        """Return whether status.observedGeneration is the current generation."""
         store = self.store()
         seen = store.get("status", {}).get("observedGeneration")
         return bool(seen == store["metadata"]["generation"])
@@ -277,24 +274,24 @@ class SpecNode:
     def entry(self, digest: str) -> Json:
         """Return the status entry of a digest, or an empty one."""
         models = self.store().get("status", {}).get("models") or []
-        none = Told({}, f"status.models of NodeModelStore {self.name}, entry {digest[:15]}…")
+        none = StrictDict({}, f"status.models of NodeModelStore {self.name}, entry {digest[:15]}…")
         return next((model for model in models if model.get("digest") == digest), none)
 
     def condition(self, kind: str) -> Json:
         """Return a condition of the NodeModelStore, or an empty one."""
         conditions = self.store().get("status", {}).get("conditions") or []
-        none = Told({}, f"condition {kind} of NodeModelStore {self.name}")
+        none = StrictDict({}, f"condition {kind} of NodeModelStore {self.name}")
         return next((condition for condition in conditions if condition.get("type") == kind), none)
 
     def summary(self) -> str:
-        """Return in one line what the node's object says of itself."""
+        """Return the node's status in one line."""
         status = self.store().get("status", {})
-        said = [
+        parts = [
             f"{condition.get('type')}={condition.get('status')} {condition.get('reason', '')}"
             for condition in status.get("conditions") or []
         ]
-        said += [
+        parts += [
             " ".join(str(model[key])[:15] for key in ("digest", "state", "reason") if key in model)
             for model in status.get("models") or []
         ]
-        return f"{self.name}: {', '.join(said[:8]) or 'no status'}"
+        return f"{self.name}: {', '.join(parts[:8]) or 'no status'}"

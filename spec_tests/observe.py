@@ -1,13 +1,4 @@
-"""How the suite looks at an implementation, one observer a boundary, and none of them from inside.
-
-- csi: `CsiSocket` calls the plugin as kubelet does and keeps code and message.
-- api: `ApiAs` speaks to the API server over HTTP as somebody in particular.
-- http: `read_metrics` and `fetch` ask the plugin's own port.
-- log: `LogTail` keeps what the implementation wrote while a world stood.
-- disk: `listing` and `holds_secret` read the cache root as files, and never ask what they are for.
-
-The hub's request log and, for the cluster's admin, the emulator's client are used as they are.
-"""
+"""Clients that observe an implementation from outside: CSI, the API, metrics, logs and files."""
 
 from __future__ import annotations
 
@@ -45,27 +36,26 @@ _MOUNT: Final = "mount"
 
 @dataclass(frozen=True, slots=True, repr=False)
 class CsiAnswer:
-    """What a CSI call came back with: the gRPC code's name and the message, empty for OK."""
+    """The result of a CSI call: the gRPC status code's name and the message."""
 
     code: str
     message: str = ""
 
     @property
     def ok(self) -> bool:
-        """Say whether the call succeeded."""
+        """Return whether the call succeeded."""
         return self.code == "OK"
 
     def __repr__(self) -> str:
-        """Return what a failed test says was seen: pytest shows an answer so."""
+        """Return the text that a failed assertion shows."""
         return f"answered {self.code}" + (f": {self.message}" if self.message else "")
 
 
 @dataclass(frozen=True, slots=True)
 class PublishCall:
-    """One NodePublishVolume, in kubelet's words.
+    """A NodePublishVolume request.
 
-    `capability` is `mount`, `block`, `unstated` for one that names neither, or empty for none at
-    all.
+    `capability` is `mount`, `block`, `unstated` (no access type) or "" (no capability).
     """
 
     volume_id: str
@@ -80,11 +70,6 @@ class CsiChannel:
     """A CSI client with one connection to a running plugin, until it is closed."""
 
     def __init__(self, socket: Path, deadline_seconds: float = _DEADLINE_SECONDS) -> None:
-        """Connect with the first call.
-
-        Args:
-            deadline_seconds: what each call is given.
-        """
         self._deadline_seconds = deadline_seconds
         self._channel = grpc.insecure_channel(f"unix:{socket}")
 
@@ -114,7 +99,7 @@ class CsiChannel:
         return self._call("NodeUnpublishVolume", request)
 
     def close(self) -> None:
-        """Give the connection up."""
+        """Close the connection."""
         self._channel.close()
 
     def _call(self, name: str, request: Any) -> CsiAnswer:
@@ -127,13 +112,9 @@ class CsiChannel:
 
 
 class CsiSocket:
-    """A CSI client on a node's socket, which may come and go while it lives.
-
-    A channel a call: a restarted plugin has a new socket under the old name.
-    """
+    """A CSI client that reconnects for each call, so that it survives plugin restarts."""
 
     def __init__(self, socket: Path) -> None:
-        """Remember the socket; nothing is opened before the first call."""
         self._socket = socket
 
     def publish(self, call: PublishCall) -> CsiAnswer:
@@ -167,7 +148,7 @@ def _open(request: str | Request, context: ssl.SSLContext | None, *handlers: Bas
 
 
 class _AnyStatus(HTTPErrorProcessor):
-    """Lets every status be an answer."""
+    """Returns error responses instead of raising."""
 
     def http_response(self, request: Any, response: Any) -> Any:
         """Return the response as it is."""
@@ -177,11 +158,7 @@ class _AnyStatus(HTTPErrorProcessor):
 
 
 class ApiAs:
-    """The API server, spoken to over HTTP by the cluster's admin as if somebody else were asking.
-
-    Impersonation lets a test choose every word of the requester's identity, the extras of a bound
-    token included, as a real cluster lets its admin do.
-    """
+    """An HTTP client of the API server that impersonates a user, token extras included."""
 
     def __init__(self, kubeconfig: Path, user: str, extra: Mapping[str, str]) -> None:
         """Read the admin's kubeconfig; an empty `user` is the admin, who has no extras."""
@@ -194,7 +171,7 @@ class ApiAs:
             "Authorization": f"Bearer {config['users'][0]['user']['token']}",
             "Content-Type": "application/json",
         }
-        self._headers.update(impersonated(user, extra))
+        self._headers.update(impersonation_headers(user, extra))
 
     def put(self, path: str, body: Mapping[str, Any]) -> tuple[int, str]:
         """Replace an object; return the HTTP status, and the Status message of a refusal."""
@@ -208,7 +185,7 @@ class ApiAs:
         return answer
 
     def read(self, path: str, accept: str = "application/json") -> dict[str, Any]:
-        """Return what a path answers to a GET, in the form that `accept` asks for."""
+        """Return the body of a successful GET."""
         status, answer = self.ask("GET", path, accept=accept)
         assert status == 200, f"GET {path} answered {status}: {answer}"
         return answer
@@ -222,7 +199,7 @@ class ApiAs:
         content_type: str = "application/json",
         accept: str = "application/json",
     ) -> tuple[int, dict[str, Any]]:
-        """Return status and body of any request; nothing is expected of either."""
+        """Send a request and return its status and body."""
         headers = {**self._headers, "Content-Type": content_type, "Accept": accept}
         data = None if body is None else json.dumps(body).encode()
         request = Request(self._server + path, data, headers, method=method)  # noqa: S310 - the API server
@@ -232,7 +209,7 @@ class ApiAs:
     def watched(
         self, path: str, count: int, accept: str = "application/json"
     ) -> list[dict[str, Any]]:
-        """Return the first events of a watch; the query that makes it one is the caller's."""
+        """Return the first events of a watch; `path` includes the watch query."""
         headers = {**self._headers, "Accept": accept}
         request = Request(self._server + path, headers=headers)  # noqa: S310 - the emulated API server
         with _open(request, self._context) as response:
@@ -243,8 +220,8 @@ class ApiAs:
         return self.read(path, "application/json;as=Table;v=v1;g=meta.k8s.io")
 
 
-def impersonated(user: str, extra: Mapping[str, str]) -> dict[str, str]:
-    """Return the headers by which an admin speaks as somebody; none for nobody."""
+def impersonation_headers(user: str, extra: Mapping[str, str]) -> dict[str, str]:
+    """Return the Impersonate-* headers of a user; none for an empty name."""
     if not user:
         return {}
     extras = {f"Impersonate-Extra-{quote(key, safe='')}": value for key, value in extra.items()}
@@ -252,7 +229,7 @@ def impersonated(user: str, extra: Mapping[str, str]) -> dict[str, str]:
 
 
 def _decoded(body: bytes) -> dict[str, Any]:
-    """Return an answer's object; plain text, as for an API that nobody serves, is a message."""
+    """Parse a JSON body; plain text becomes its `message`."""
     try:
         found: dict[str, Any] = json.loads(body)
     except ValueError:
@@ -267,7 +244,7 @@ class MetricsPage:
     samples: Mapping[tuple[str, frozenset[tuple[str, str]]], float]
 
     def value(self, name: str, **labels: str) -> float:
-        """Return a sample; 0.0 for a counter's child that nobody has touched yet."""
+        """Return a sample, or 0.0 if it is absent."""
         return self.samples.get((name, frozenset(labels.items())), 0.0)
 
     def labels(self) -> Iterator[tuple[str, str, str]]:
@@ -291,10 +268,9 @@ def read_metrics(base_url: str) -> MetricsPage:
 
 
 class LogTail(logging.Handler):
-    """What the implementation's own loggers said, tracebacks included."""
+    """A logging handler that keeps formatted records."""
 
     def __init__(self) -> None:
-        """Listen at every level."""
         super().__init__(logging.DEBUG)
         self.setFormatter(logging.Formatter("%(levelname)s %(name)s %(message)s"))
         self.lines: list[str] = []
@@ -305,12 +281,12 @@ class LogTail(logging.Handler):
 
     @property
     def text(self) -> str:
-        """Return all of it."""
+        """Return the log as one string."""
         return "\n".join(self.lines)
 
 
-def below(root: Path) -> Iterator[Path]:
-    """Yield everything below a folder; what goes while we look is left out."""
+def walk(root: Path) -> Iterator[Path]:
+    """Yield every path below a folder, tolerating concurrent deletion."""
     for folder, folders, files in os.walk(root):
         yield from (Path(folder, name) for name in (*folders, *files))
 
@@ -318,24 +294,24 @@ def below(root: Path) -> Iterator[Path]:
 def listing(root: Path) -> dict[str, str]:
     """Return everything below a folder: relative path, and kind, mode and size."""
     found: dict[str, str] = {}
-    for path in sorted(below(root)):
+    for path in sorted(walk(root)):
         with suppress(FileNotFoundError):
             facts = path.lstat()
             found[str(path.relative_to(root))] = f"{stat.filemode(facts.st_mode)} {facts.st_size}"
     return found
 
 
-def holds_secret(root: Path, secret: str) -> list[str]:
-    """Return the files below a folder that hold a planted secret, or bear it in their name."""
-    named = {path for path in below(root) if secret in path.name}
-    found = named.union(holding(root, secret.encode()))
+def files_with_secret(root: Path, secret: str) -> list[str]:
+    """Return the files below a folder that have a secret in their content or name."""
+    named = {path for path in walk(root) if secret in path.name}
+    found = named.union(files_containing(root, secret.encode()))
     return [str(path.relative_to(root)) for path in sorted(found)]
 
 
-def holding(root: Path, content: bytes) -> list[Path]:
-    """Return the files below a folder that hold some content, whatever they are called."""
+def files_containing(root: Path, content: bytes) -> list[Path]:
+    """Return the files below a folder that contain some bytes."""
     found = []
-    for path in below(root):
+    for path in walk(root):
         with suppress(FileNotFoundError):
             if path.is_file() and content in path.read_bytes():
                 found.append(path)

@@ -1,9 +1,7 @@
-"""What the suite knows for itself: digests, texts and names, worked out apart from any
-implementation.
+"""The contract's names, digests and message formats.
 
-An oracle that borrowed the code under test would agree with its mistakes, so everything here is
-written a second time and on purpose: the canonical manifest, the git blob hash, and the shape of
-the progress text.
+They are deliberately written a second time: code shared with the implementation would share its
+mistakes.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ PROGRESS: Final = re.compile(
     rf"materializing (?P<digest>sha256:[0-9a-f]{{4,64}})(?:…|\.\.\.)?:"
     rf" (?:listing.*|(?P<received>{_FIGURE}) of (?P<total>{_FIGURE}) received)"
 )
-"""The progress that a mount refused while materializing shows."""
+"""The message of a mount call while its download runs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +52,7 @@ class ExpectedFile:
 
 @dataclass(frozen=True, slots=True)
 class ExpectedTree:
-    """A set of files, and what the canonical manifest makes of it."""
+    """A set of files with its canonical manifest and digest."""
 
     files: tuple[ExpectedFile, ...]
 
@@ -84,11 +82,8 @@ class ExpectedTree:
         return ExpectedTree(tuple(file for file in self.files if file.path in paths))
 
 
-def may_mean(figure: str) -> tuple[float, float]:
-    """Return the fewest and the most bytes that a figure of a message may stand for.
-
-    It may have been rounded either way in its last decimal.
-    """
+def byte_bounds(figure: str) -> tuple[float, float]:
+    """Return the range of bytes that a rounded size such as "1.5 MiB" may stand for."""
     number, unit = re.findall(r"[\d.]+|[A-Za-z]+", figure)
     scale = 1024 ** ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB").index(unit)
     step = 0.1 ** len(number.partition(".")[2])
@@ -96,7 +91,7 @@ def may_mean(figure: str) -> tuple[float, float]:
 
 
 def pseudo_random(size_bytes: int, seed: int) -> bytes:
-    """Return bytes that no two seeds share and that do not compress, the same in every run."""
+    """Return incompressible bytes that depend only on the seed."""
     return hashlib.shake_128(b"%d" % seed).digest(size_bytes)
 
 

@@ -1,8 +1,4 @@
-"""Node-to-node sync as a spec test sees it: a client of plugins' peer ports, and peers that lie.
-
-`PeerClient` speaks to a plugin as another plugin would, or as somebody who should not. `Impostor`
-is a node whose Pod and status look like any plugin's and whose answers are the test's choice.
-"""
+"""A client of a plugin's peer port, and a fake peer whose responses a test controls."""
 
 from __future__ import annotations
 
@@ -22,7 +18,7 @@ from spec_tests.oracle import ExpectedTree
 from spec_tests.scenario import World
 
 PORT: Final = "peer-sync"
-"""What the port is called where a plugin's Pod declares it."""
+"""The name of the peer port in a plugin's Pod."""
 _DEADLINE_SECONDS: Final = 30.0
 
 
@@ -49,10 +45,9 @@ def file_path(digest: str, path: str) -> str:
 
 
 class PeerClient:
-    """Asks one node's peer port; the token is a plugin's unless another is given."""
+    """A client of one node's peer port, with a plugin's token by default."""
 
     def __init__(self, world: World, node: str) -> None:
-        """Find the plugin of a node."""
         self._world = world
         place = world.nodes[node].name
         (pod,) = [pod for pod in plugin_pods(world) if pod["spec"]["nodeName"] == place]
@@ -84,11 +79,11 @@ class PeerClient:
         """Return a connection; close it."""
         context = unverified_context()
         return http.client.HTTPSConnection(
-            self.address, self._world.shape.peer_port, context=context, timeout=_DEADLINE_SECONDS
+            self.address, self._world.options.peer_port, context=context, timeout=_DEADLINE_SECONDS
         )
 
     def headers(self, token: str | None = None) -> dict[str, str]:
-        """Return what a request brings; an empty token is none at all."""
+        """Return the Authorization header; none for an empty token."""
         shown = self.own_token if token is None else token
         return {"Authorization": f"Bearer {shown}"} if shown else {}
 
@@ -117,8 +112,8 @@ def listing_of(tree: ExpectedTree) -> Json:
     return {"digest": tree.digest, "entries": entries}
 
 
-class Impostor:
-    """A node that says it holds a tree, and answers as a test wants; honest in what is not said.
+class FakePeer:
+    """A node that reports a tree as Ready and serves it, with optional faults.
 
     Args:
         listing: changes the listing before it is sent.
@@ -139,7 +134,7 @@ class Impostor:
         self._tree = tree
         self._listing = listing
         self._files = {path: content(data) for path, data in tree.contents().items()}
-        self._left = dies_after
+        self._bytes_left = dies_after
         self._lock = threading.Lock()
         self.asked: list[str] = []
         self.sent_bytes = 0
@@ -147,25 +142,23 @@ class Impostor:
         address = _pod_address(world, name)
         self._server = Server(
             self._answer,
-            name=f"impostor-{name}",
+            name=f"fake-peer-{name}",
             host=address,
-            port=world.shape.peer_port,
+            port=world.options.peer_port,
             tls=server_context(Authority(name).issue("localhost")),
         )
         _claim(world, name, tree)
 
     def __enter__(self) -> Self:
-        """Begin to answer."""
         self._server.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop."""
         self._server.stop()
 
     def _answer(self, request: Request) -> Response:
         self.asked.append(request.path)
-        if self._left is not None and self._left <= 0:
+        if self._bytes_left is not None and self._bytes_left <= 0:
             return Response(500, [], b"gone")
         path = request.path
         if path == tree_path(self._tree.digest):
@@ -174,33 +167,33 @@ class Impostor:
         content = self._files[name]
         first, _, last = (request.headers.get("Range") or "").removeprefix("bytes=").partition("-")
         start, end = int(first or 0), min(int(last or len(content)) + 1, len(content))
-        told = [
+        headers = [
             ("Content-Range", f"bytes {start}-{end - 1}/{len(content)}"),
             ("Content-Length", str(end - start)),
         ]
-        return Response(206, told, self._pieces(content[start:end]))
+        return Response(206, headers, self._pieces(content[start:end]))
 
     def _pieces(self, content: bytes) -> Iterator[bytes]:
         step = 1 << 16
         for offset in range(0, len(content), step):
             piece = content[offset : offset + step]
             with self._lock:
-                if self._left is not None:
-                    if self._left <= 0:
+                if self._bytes_left is not None:
+                    if self._bytes_left <= 0:
                         raise ConnectionResetError
-                    self._left -= len(piece)
+                    self._bytes_left -= len(piece)
                 self.sent_bytes += len(piece)
             yield piece
 
 
 def _pod_address(world: World, node: str) -> str:
     """Put a plugin's Pod on a node, without a plugin in it, and return its address."""
-    (like, *_) = plugin_pods(world)
-    name = f"impostor-{node}"
-    labels = like["metadata"]["labels"]
+    (template, *_) = plugin_pods(world)
+    name = f"fake-peer-{node}"
+    labels = template["metadata"]["labels"]
     metadata = {"name": name, "namespace": oracle.OPERATOR_NAMESPACE, "labels": labels}
-    container = {"name": "main", "image": "impostor"}
-    declared = [{"name": PORT, "containerPort": world.shape.peer_port}]
+    container = {"name": "main", "image": "fake-peer"}
+    declared = [{"name": PORT, "containerPort": world.options.peer_port}]
     spec = {"nodeName": node, "containers": [{**container, "ports": declared}]}
     world.api.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 

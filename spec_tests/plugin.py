@@ -1,9 +1,9 @@
-"""The suite's pytest plugin: cited rules, missing needs by name, and whose fault a red test is.
+"""The suite's pytest plugin: options, markers and the outcome of each test by rule.
 
 Root conftest.py loads it, so that `needs` and `rule` mean the same in tests/ and in spec_tests/:
 
 - `@pytest.mark.rule("NS-AUT-05")` must name rules of the catalogue, and every test under spec_tests
-names one. A red test prints the sentence it broke.
+names one. A failed test prints the sentence it broke.
 - `@pytest.mark.needs("kubectl")` is not run where kubectl is missing, and the summary says so by
 name.
 - `@pytest.mark.feature("peer-sync")` is `unsupported` for an implementation that does not declare
@@ -38,10 +38,10 @@ from spec_tests.targets.manifest import ManifestError, ProgramManifest
 from spec_tests.targets.manifest import load as load_manifest
 from spec_tests.targets.rights import Rights
 
-_JUDGED: Final = pytest.StashKey[judging.Judged]()
+_JUDGED: Final = pytest.StashKey[judging.BlockResults]()
 
-_OF_A_WEBHOOK: Final = ("admission webhook ", "Internal error occurred: failed calling webhook ")
-"""How the API server begins to say that a webhook refused a write, or could not judge it."""
+_WEBHOOK_ERRORS: Final = ("admission webhook ", "Internal error occurred: failed calling webhook ")
+"""The prefixes of the API server's messages for a webhook's denial or failure."""
 
 _SUITE: Final = Path(__file__).resolve().parent
 
@@ -141,17 +141,17 @@ def _manifest(config: pytest.Config) -> ProgramManifest:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Check every citation, remember it on the test, and leave out what was not asked for."""
+    """Validate the markers, record each test's rules, and apply `--rule` and `--level`."""
     registry = config.stash[REGISTRY]
     expected = expected_failures(config)
     for item in items:
-        cited = tuple(dict.fromkeys(_names(item, "rule")))
+        cited = tuple(dict.fromkeys(_marker_args(item, "rule")))
         try:
             for identifier in cited:
                 registry.cite(identifier)
         except CatalogueError as error:
             raise pytest.UsageError(f"{item.nodeid}: {error}") from error
-        unknown = [need for need in _names(item, "needs") if need not in PROBES]
+        unknown = [need for need in _marker_args(item, "needs") if need not in PROBES]
         if unknown:
             raise pytest.UsageError(f"{item.nodeid}: no probe for {unknown} in spec_tests/needs.py")
         if _SUITE in item.path.parents:
@@ -171,11 +171,11 @@ def _select(config: pytest.Config, items: list[pytest.Item]) -> None:
     if not rules and not levels:
         return
     known = config.stash[REGISTRY].rules
-    if strange := [each for each in rules if not any(rule.startswith(each) for rule in known)]:
-        raise pytest.UsageError(f"--rule {strange[0]}: no rule begins so; docs/rules has them all")
+    if unknown := [each for each in rules if not any(rule.startswith(each) for rule in known)]:
+        raise pytest.UsageError(f"--rule {unknown[0]}: no rule begins so; docs/rules has them all")
 
     def wanted(item: pytest.Item) -> bool:
-        cited = _names(item, "rule")
+        cited = _marker_args(item, "rule")
         return any(rule.startswith(rules) or level_of(rule) in levels for rule in cited)
 
     left = [item for item in items if not wanted(item)]
@@ -185,21 +185,21 @@ def _select(config: pytest.Config, items: list[pytest.Item]) -> None:
 
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Tell the reporting process with each test how many tests its rules have in this run."""
-    of_rules = Counter(rule for item in session.items for rule in set(_names(item, "rule")))
+    of_rules = Counter(rule for item in session.items for rule in set(_marker_args(item, "rule")))
     for item in session.items:
-        counts = {rule: of_rules[rule] for rule in _names(item, "rule")}
+        counts = {rule: of_rules[rule] for rule in _marker_args(item, "rule")}
         item.user_properties.append(("tests-of-rules", counts))
         proves = inspect.getdoc(item.obj) or "" if isinstance(item, pytest.Function) else ""
         item.user_properties.append(("proves", proves.partition("\n\n")[0]))
 
 
-def _names(item: pytest.Item, marker: str) -> list[str]:
+def _marker_args(item: pytest.Item, marker: str) -> list[str]:
     return [str(name) for mark in item.iter_markers(marker) for name in mark.args]
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Leave out, by name, a test whose needs are not met here."""
-    absent = missing(tuple(_names(item, "needs")))
+    """Skip a test whose needs are not met, and record the reason."""
+    absent = missing(tuple(_marker_args(item, "needs")))
     if absent:
         reason = f"needs {', '.join(absent)}"
         item.user_properties.append(("not-run", reason))
@@ -208,7 +208,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
-    """Let a test go on after a rule that failed in a block of its own, and fail at its end."""
+    """Fail a test at its end if one of its `judging` blocks failed."""
     item.stash[_JUDGED] = judged = judging.begin(_unclaimed(item))
     yield
     judged.ended = True
@@ -224,10 +224,10 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the broken sentences and the world's state to a red report, and say whose fault it is."""
+    """Classify a failure, and attach the rules' sentences and the world's state."""
     report = yield
     judged = item.stash.get(_JUDGED, None)
-    if call.when == "call" and judged is not None and (judged.unclaimed or _named(item)):
+    if call.when == "call" and judged is not None and (judged.unclaimed or _block_rules(item)):
         found = _by_rule(item, judged, call.excinfo and call.excinfo.value)
         report.user_properties = [*report.user_properties, ("by-rule", found)]
     if call.excinfo is None or not (report.failed or hasattr(report, "wasxfail")):
@@ -239,13 +239,17 @@ def pytest_runtest_makereport(
     if not report.failed:
         return report
     registry = item.config.stash[REGISTRY]
-    for identifier in _names(item, "rule"):
+    for identifier in _marker_args(item, "rule"):
         rule = registry.cite(identifier)
         report.sections.append((f"rule {rule.id} ({rule.doc})", rule.text))
     if call.when != "teardown":
-        witness = getattr(item, "funcargs", {}).get("worlds")
-        report.sections.extend(witness.evidence() if witness is not None else ())
-    kind = TestOutcome.FAILED if _was_seen(call.excinfo.value) else TestOutcome.SUITE_ERROR
+        worlds = getattr(item, "funcargs", {}).get("worlds")
+        report.sections.extend(worlds.evidence() if worlds is not None else ())
+    kind = (
+        TestOutcome.FAILED
+        if _is_implementation_error(call.excinfo.value)
+        else TestOutcome.SUITE_ERROR
+    )
     report.user_properties = [*report.user_properties, ("kind", kind.value)]
     return report
 
@@ -253,7 +257,7 @@ def pytest_runtest_makereport(
 def _unclaimed(item: pytest.Item) -> Mapping[str, str]:
     """Return those of a test's rules whose levels the manifest does not claim, and why not."""
     manifest = item.config.stash.get(MANIFEST, None)
-    levels = {rule: level_of(rule) for rule in _names(item, "rule")} if manifest else {}
+    levels = {rule: level_of(rule) for rule in _marker_args(item, "rule")} if manifest else {}
     return {
         rule: f"the level {level} is not claimed"
         for rule, level in levels.items()
@@ -262,59 +266,68 @@ def _unclaimed(item: pytest.Item) -> Mapping[str, str]:
 
 
 def first_line(error: BaseException) -> str:
-    """Return what an error says at first: of an assertion, what was seen."""
+    """Return the first informative line of an error."""
     lines = str(error).strip().splitlines() or [type(error).__name__]
     bare = lines[0] in {"assert False", "assert not True"} and len(lines) > 1
     return lines[bare].strip(" +").removeprefix("where ")[:300]
 
 
-def _by_rule(item: pytest.Item, judged: judging.Judged, error: BaseException | None) -> ByRule:
-    """Return what became of the rules that a test judges in blocks, and of the others."""
-    elsewhere = (TestOutcome.PASSED.value, "")
+def _by_rule(
+    item: pytest.Item, judged: judging.BlockResults, error: BaseException | None
+) -> ByRule:
+    """Return the outcome of each rule of a test that uses `judging` blocks."""
+    outside_blocks = (TestOutcome.PASSED.value, "")
     if error is not None and not judged.ended:
         unsupported = isinstance(error, Unsupported)
-        kind = TestOutcome.FAILED if _was_seen(error) else TestOutcome.SUITE_ERROR
-        elsewhere = ((TestOutcome.UNSUPPORTED if unsupported else kind).value, first_line(error))
-    named = _named(item)
+        kind = TestOutcome.FAILED if _is_implementation_error(error) else TestOutcome.SUITE_ERROR
+        outside_blocks = (
+            (TestOutcome.UNSUPPORTED if unsupported else kind).value,
+            first_line(error),
+        )
+    named = _block_rules(item)
     found = {}
-    for rule in _names(item, "rule"):
+    for rule in _marker_args(item, "rule"):
         if rule in judged.unclaimed:
             found[rule] = (TestOutcome.UNSUPPORTED.value, judged.unclaimed[rule])
         elif rule in judged.found:
-            said = judged.found[rule]
-            kind = TestOutcome.UNSUPPORTED if isinstance(said, Unsupported) else TestOutcome.FAILED
-            found[rule] = (kind.value, first_line(said)) if said else (TestOutcome.PASSED.value, "")
+            failure = judged.found[rule]
+            kind = (
+                TestOutcome.UNSUPPORTED if isinstance(failure, Unsupported) else TestOutcome.FAILED
+            )
+            found[rule] = (
+                (kind.value, first_line(failure)) if failure else (TestOutcome.PASSED.value, "")
+            )
         elif rule in named and error is not None:
             found[rule] = (TestOutcome.NOT_RUN.value, f"the test ended before: {first_line(error)}")
         else:
-            found[rule] = elsewhere
+            found[rule] = outside_blocks
     return found
 
 
-def _named(item: pytest.Item) -> set[str]:
+def _block_rules(item: pytest.Item) -> set[str]:
     """Return those of a test's rules that it judges in blocks of their own."""
-    texts = _texts(item.function.__code__) if isinstance(item, pytest.Function) else ()
-    return set(texts) & set(_names(item, "rule"))
+    texts = _string_constants(item.function.__code__) if isinstance(item, pytest.Function) else ()
+    return set(texts) & set(_marker_args(item, "rule"))
 
 
-def _texts(code: CodeType) -> Iterator[str]:
-    """Yield the texts that a function holds: the rules that its blocks name are among them."""
+def _string_constants(code: CodeType) -> Iterator[str]:
+    """Yield a function's string constants, which include the rules of its blocks."""
     for constant in code.co_consts:
         if isinstance(constant, str):
             yield constant
         elif isinstance(constant, CodeType):
-            yield from _texts(constant)
+            yield from _string_constants(constant)
 
 
-def _was_seen(error: BaseException) -> bool:
-    """Say whether an error is the implementation's: it broke a sentence, or stopped a write."""
+def _is_implementation_error(error: BaseException) -> bool:
+    """Return whether an error is a failed assertion or comes from a webhook under test."""
     if isinstance(error, ApiError):
-        return error.message.startswith(_OF_A_WEBHOOK)
+        return error.message.startswith(_WEBHOOK_ERRORS)
     return isinstance(error, (AssertionError, pytest.fail.Exception))
 
 
 def _unsupported(report: pytest.TestReport, reason: str) -> pytest.TestReport:
-    """Turn a report into that of a test that was left out, and says why."""
+    """Turn a report into a skip with a reason."""
     file, line, _ = report.location
     report.outcome = "skipped"
     report.longrepr = (file, (line or 0) + 1, f"unsupported: {reason}")

@@ -1,8 +1,4 @@
-"""Artifacts and Pods, as a spec test speaks of them.
-
-An `Artifact` is what a Pod's author knows: name, UID and digest. A `Pod` is an object at the API
-server that the emulated kubelet runs, which calls the plugin in its own time.
-"""
+"""Artifacts and Pods as a spec test sees them."""
 
 from __future__ import annotations
 
@@ -18,14 +14,14 @@ from spec_tests.oracle import ExpectedTree
 
 Found = TypeVar("Found")
 VOLUME: Final = "model"
-_ANSWER: Final = re.compile(r"rpc error: code = (?P<code>\w+) desc = (?P<said>.*)", re.DOTALL)
-"""How kubelet tells in an event what a driver answered."""
-_LATER: Final = {"Aborted", "Unavailable", "DeadlineExceeded"}
+_ANSWER: Final = re.compile(r"rpc error: code = (?P<code>\w+) desc = (?P<desc>.*)", re.DOTALL)
+"""A CSI error as kubelet quotes it in an event."""
+_RETRYABLE: Final = {"Aborted", "Unavailable", "DeadlineExceeded"}
 """The answers after which the same mount may succeed."""
 
 
 class PodWorld(Protocol):
-    """What a node needs of the world it stands in."""
+    """The part of `World` that nodes and Pods use."""
 
     @property
     def api(self) -> Any:
@@ -33,14 +29,14 @@ class PodWorld(Protocol):
 
     @property
     def seat(self) -> Any:
-        """Return what the target gave the world to stand on."""
+        """Return the target's backend."""
 
     @property
     def planted(self) -> set[str]:
         """Return the tokens that were given to programs so far."""
 
     def advance(self, seconds: float) -> None:
-        """Move the clock and let everything come to rest."""
+        """Advance the clock and wait until everything is idle."""
 
     def now(self) -> float:
         """Return the world's time, in seconds since the epoch."""
@@ -48,12 +44,12 @@ class PodWorld(Protocol):
     def until(
         self, ask: Callable[[], Found | None], what: str, *, within_seconds: int = 0
     ) -> Found:
-        """Ask until the answer is something; move the clock at most so many seconds."""
+        """Poll until `ask` returns a true value."""
 
 
 @dataclass(frozen=True, slots=True)
 class Artifact:
-    """A ModelArtifact as a Pod's author knows it, and the tree that its digest stands for."""
+    """A ModelArtifact's identity and its expected files."""
 
     name: str
     namespace: str
@@ -67,17 +63,17 @@ class Artifact:
         """Return the volume attributes that mount it."""
         return {"artifact": self.name, "artifactUID": self.uid, "manifestDigest": self.digest}
 
-    def presenting(self, token: str) -> Artifact:
-        """Return the artifact with another token for kubelet to present."""
+    def with_token(self, token: str) -> Artifact:
+        """Return a copy with another token."""
         return replace(self, token=token)
 
-    def claiming(self, digest: str) -> Artifact:
-        """Return the artifact under another digest than its tree's."""
+    def with_digest(self, digest: str) -> Artifact:
+        """Return a copy with another digest."""
         return replace(self, digest=digest)
 
 
 class PodNode(Protocol):
-    """What a Pod needs of the node it runs on."""
+    """The part of a node that a Pod uses."""
 
     @property
     def pods_dir(self) -> Path:
@@ -88,7 +84,7 @@ class Pod:
     """A Pod at the API server, run by the emulated kubelet of its node."""
 
     def __init__(self, world: PodWorld, node: PodNode, manifest: Json) -> None:
-        """Create it."""
+        """Create the Pod."""
         self._world = world
         self._node = node
         self._created: Json = world.api.create(manifest)
@@ -121,9 +117,9 @@ class Pod:
         ]
 
     def refusals(self) -> list[str]:
-        """Return what the plugin said to the mounts that it refused for good, from the events."""
+        """Return the messages of the non-retryable CSI errors in its events."""
         answers = (_ANSWER.search(message) for message in self.failed_mounts())
-        return [found["said"] for found in answers if found and found["code"] not in _LATER]
+        return [found["desc"] for found in answers if found and found["code"] not in _RETRYABLE]
 
     def wait_until_running(self, within_seconds: int = 130) -> None:
         """Let time pass until kubelet's retries have brought the Pod up."""
@@ -134,12 +130,12 @@ class Pod:
         raise AssertionError(f"Pod {self.name} is {self.phase()}; events: {self.failed_mounts()}")
 
     def is_gone(self) -> bool:
-        """Say whether the object is no longer there."""
+        """Return whether the object is no longer there."""
         fields = f"metadata.name={self.name}"
         return not self._world.api.list("v1", "Pod", namespace=self.namespace, fields=fields)
 
     def delete(self) -> None:
-        """Ask for its end; kubelet unmounts before the object goes."""
+        """Delete the Pod; kubelet unmounts before the object disappears."""
         self._world.api.delete("v1", "Pod", self.name, namespace=self.namespace)
 
 

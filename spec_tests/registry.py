@@ -3,8 +3,6 @@
 The catalogue is data, in `rules/*.yaml`, one file a page. Tests cite a rule by its identifier, the
 report lists every rule with a verdict, and the documentation anchors it. `pending.txt` names the
 rules that have no test yet; it may only shrink.
-
-Called by `plugin` (markers, verdicts), by `report` (pages) and by the house tests.
 """
 
 from __future__ import annotations

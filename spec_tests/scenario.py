@@ -1,4 +1,4 @@
-"""What a spec test speaks: a world of namespaces, artifacts, Pods, nodes, a hub and a clock.
+"""`World`, the API of the spec tests: namespaces, artifacts, Pods, nodes, a hub and a clock.
 
     artifact = world.artifact()
     call = world.node.call(artifact)
@@ -26,47 +26,47 @@ from spec_tests.access import Access
 from spec_tests.nodes import SpecNode
 from spec_tests.oracle import ExpectedTree
 from spec_tests.pods import Artifact, Pod, pod_manifest
-from spec_tests.standin import StandIn
-from spec_tests.told import Told
+from spec_tests.stand_in import StandIn
+from spec_tests.strict_dict import StrictDict
 from spec_tests.waiting import SOON_SECONDS, TooLate, eventually
-from spec_tests.worlds import TINY, HubRepository, WorldOptions, WorldTarget
+from spec_tests.worlds import TINY, Backend, HubRepository, WorldOptions
 
 Found = TypeVar("Found")
-_LITTLE_SECONDS: Final = 5
-_WORDS: Final = str.maketrans("/-.", "___")
+_EXTRA_SECONDS: Final = 5
+_TO_UNDERSCORES: Final = str.maketrans("/-.", "___")
 
 
 class World(Access):
-    """One cluster with a hub, its nodes and their plugins, and what a test may do to them."""
+    """One cluster with a hub, nodes and their plugins."""
 
-    def __init__(self, seat: WorldTarget, shape: WorldOptions) -> None:
-        """Stand on a target's seat."""
-        self.seat = seat
-        self.shape = shape
-        self.api = seat.cluster.client
-        self.hub = seat.hub
-        self.log = seat.log
-        self.stand_in = StandIn(self.api, seat.hub.url, seat.clock.now)
+    def __init__(self, backend: Backend, options: WorldOptions) -> None:
+        """Add the nodes and wait until their plugins are registered."""
+        self.seat = backend
+        self.options = options
+        self.api = backend.cluster.client
+        self.hub = backend.hub
+        self.log = backend.log
+        self.stand_in = StandIn(self.api, backend.hub.url, backend.clock.now)
         self.nodes: dict[str, SpecNode] = {}
         self.planted: set[str] = set()
-        """The tokens that kubelet or a Secret has brought so far."""
-        self._usual: HubRepository | None = None
-        for name in shape.nodes:
-            self.nodes[name] = SpecNode(self, seat.add_node(name), seat.start_plugin)
-            if shape.disk_bytes:
+        """The hub tokens given to the programs so far."""
+        self._default_repository: HubRepository | None = None
+        for name in options.nodes:
+            self.nodes[name] = SpecNode(self, backend.add_node(name), backend.start_plugin)
+            if options.disk_bytes:
                 node = self.nodes[name]
-                node.disk.place(node.cache_root, "259:9", shape.disk_bytes)
-            if not shape.worker:
+                node.disk.place(node.cache_root, "259:9", options.disk_bytes)
+            if not options.worker:
                 self.stand_in.configure(name)
-            if shape.plugins:
+            if options.plugins:
                 self.nodes[name].start_plugin()
-        if shape.plugins:
+        if options.plugins:
             self.until(self._registered, "the driver is on every CSINode", within_seconds=60)
 
     @property
     def node(self) -> SpecNode:
         """Return the first node."""
-        return self.nodes[self.shape.nodes[0]]
+        return self.nodes[self.options.nodes[0]]
 
     def every_node(self) -> Json:
         """Return a selector of the world's nodes."""
@@ -75,12 +75,12 @@ class World(Access):
     # time
 
     def advance(self, seconds: float) -> None:
-        """Move the clock, and return when everything that became due has come to rest."""
+        """Advance the clock and wait until everything is idle."""
         self.seat.advance(seconds)
 
-    def linger(self, seconds: float) -> None:
-        """Let time pass in which nothing should happen; where it is real, as much as there is."""
-        self.seat.advance(min(seconds, self.seat.at_once_seconds))
+    def stay_idle(self, seconds: float) -> None:
+        """Let time pass in which nothing should happen, capped where time is real."""
+        self.seat.advance(min(seconds, self.seat.max_advance_seconds))
 
     def reconfigure(self, change: Callable[[Json], None]) -> None:
         """Change the node's configuration, and give its plugin time to see and apply it."""
@@ -97,13 +97,12 @@ class World(Access):
     def until(
         self, ask: Callable[[], Found | None], what: str, *, within_seconds: int = 0
     ) -> Found:
-        """Ask until the answer is something; move the clock at most so many seconds.
+        """Poll until `ask` returns a true value, advancing the clock by up to `within_seconds`.
 
-        A program that looks at things now and then by a clock that stands still would never look:
-        before patience is over the clock moves a little, whatever was said.
+        Before giving up it advances a few seconds more, for programs that poll on the clock.
 
         Raises:
-            TooLate: it did not come.
+            TooLate: the condition never held.
         """
 
         def instead() -> str:
@@ -116,7 +115,7 @@ class World(Access):
             self.advance(1)
         with suppress(TooLate):
             return eventually(ask, what, patience_seconds=SOON_SECONDS)
-        for _ in range(_LITTLE_SECONDS):
+        for _ in range(_EXTRA_SECONDS):
             self.advance(1)
             if answer := ask():
                 return answer
@@ -134,9 +133,9 @@ class World(Access):
     ) -> HubRepository:
         """Put a repository on the hub; a private or gated one has a token that reads it."""
         for file in tree.files:
-            # The oracle and the hub must agree on what LFS is, or every digest would be off.
+            # The test and the hub must agree on what LFS is, or every digest would be off.
             assert LfsRule().covers(file.path, len(file.content)) == file.lfs, file.path
-        token = f"hf_{name.translate(_WORDS)}_token" if private or gated else ""
+        token = f"hf_{name.translate(_TO_UNDERSCORES)}_token" if private or gated else ""
         if token:
             self.hub.add_token(token, user=name)
         found = self.hub.add_repository(
@@ -144,11 +143,11 @@ class World(Access):
         )
         return HubRepository(name, found.resolve("main").id, tree, found, token)
 
-    def usual_repository(self) -> HubRepository:
-        """Return the repository that tests share which do not care, putting it there once."""
-        if self._usual is None:
-            self._usual = self.repository()
-        return self._usual
+    def default_repository(self) -> HubRepository:
+        """Return the repository of `TINY`, creating it on first use."""
+        if self._default_repository is None:
+            self._default_repository = self.repository()
+        return self._default_repository
 
     def another_hub(self, **options: Any) -> HuggingFaceHub:
         """Return a hub beside the first, which serves within its `with` block."""
@@ -161,7 +160,7 @@ class World(Access):
     # objects
 
     def namespace(self, name: str) -> str:
-        """Make a namespace if it is not there yet, and return its name."""
+        """Create a namespace if it is not there yet, and return its name."""
         self.create_if_absent({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
         return name
 
@@ -187,19 +186,19 @@ class World(Access):
         spec: Json | None = None,
         digest: str = "",
     ) -> Artifact:
-        """Make an artifact of a repository, the usual one unless told, and have it resolved.
+        """Create an artifact and wait until it is resolved.
 
         Args:
             keep: the paths that the patterns in `spec` leave; all of them when empty.
             spec: laid over the artifact's spec, its source included.
-            digest: what the status claims instead of the truth; only without a worker.
+            digest: a wrong digest for the status; only without a worker.
         """
-        source = repository or self.usual_repository()
+        source = repository or self.default_repository()
         tree = source.tree.only(*keep) if keep else source.tree
         artifact = self.unresolved(name, source, namespace=namespace, spec=spec, tree=tree)
         if digest:
-            artifact = artifact.claiming(digest)
-        if self.shape.worker:
+            artifact = artifact.with_digest(digest)
+        if self.options.worker:
             self.until(
                 lambda: self.resolved(artifact).get("manifestDigest"),
                 f"{name} is resolved",
@@ -219,7 +218,7 @@ class World(Access):
         spec: Json | None = None,
         tree: ExpectedTree | None = None,
     ) -> Artifact:
-        """Make an artifact and wait for nothing."""
+        """Create an artifact without waiting for its resolution."""
         self.namespace(namespace)
         source: Json = {"repository": repository.name, "revision": "main"}
         if repository.token:
@@ -248,11 +247,11 @@ class World(Access):
         found = self.api.get(
             oracle.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
         )
-        return Told(found, f"ModelArtifact {artifact.name}")
+        return StrictDict(found, f"ModelArtifact {artifact.name}")
 
     def resolved(self, artifact: Artifact) -> Json:
         """Return status.resolved of an artifact, or an empty object."""
-        none = Told({}, f"status.resolved of ModelArtifact {artifact.name}")
+        none = StrictDict({}, f"status.resolved of ModelArtifact {artifact.name}")
         found: Json = self.stored(artifact).get("status", {}).get("resolved", none)
         return found
 
@@ -277,7 +276,7 @@ class World(Access):
         node: SpecNode | None = None,
         attributes: Mapping[str, str] | None = None,
     ) -> Pod:
-        """Write a Pod by hand that mounts an artifact, and leave it to kubelet."""
+        """Create a Pod that mounts an artifact."""
         space = self.namespace(namespace or artifact.namespace)
         place = node or self.node
         manifest = pod_manifest(
@@ -286,7 +285,7 @@ class World(Access):
         return self.run(manifest, place)
 
     def run(self, manifest: Json, node: SpecNode) -> Pod:
-        """Return the Pod that a manifest becomes on a node."""
+        """Create a Pod from a manifest."""
         return Pod(self, node, manifest)
 
     def set_setting(self, name: str, value: str | None) -> None:
@@ -307,17 +306,17 @@ class World(Access):
             within_seconds=120,
         )
 
-    # what is left when the test ends
+    # after the test
 
     def evidence(self) -> list[tuple[str, str]]:
-        """Return what the world looks like now, for a reader who was not there."""
+        """Return the world's state, for a failure report."""
         return evidence.of(self)
 
     def leaks(self) -> Mapping[str, list[str]]:
-        """Return by broken rule where a secret was written."""
+        """Return the leaked secrets, by the rule they break."""
         signatures = [entry.query for entry in self.hub.requests.entries(host="cdn")]
         secrets = {*self.planted, *self.seat.secrets, *leaks.signatures(signatures)} - {""}
-        said = [
+        exposed = [
             *leaks.in_text(self.log.text, "the log", secrets),
             *leaks.in_objects(self.api, secrets),
         ]
@@ -326,12 +325,12 @@ class World(Access):
             for node in self.nodes.values()
             for leak in leaks.in_files(node.cache_root, self.planted - {""})
         ]
-        return leaks.broken(said, stored)
+        return leaks.by_rule(exposed, stored)
 
     def _registered(self) -> bool:
-        return all(self._drives(name) for name in self.nodes)
+        return all(self._has_driver(name) for name in self.nodes)
 
-    def _drives(self, name: str) -> bool:
+    def _has_driver(self, name: str) -> bool:
         try:
             found = self.api.get("storage.k8s.io/v1", "CSINode", name)
         except ApiError:
@@ -340,6 +339,7 @@ class World(Access):
         return any(driver["name"] == oracle.DRIVER for driver in drivers)
 
     def create_if_absent(self, body: Json) -> bool:
+        """Create an object; return False if it already exists."""
         try:
             self.api.create(body)
         except ApiError as error:

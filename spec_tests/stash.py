@@ -1,4 +1,4 @@
-"""What the suite's pytest plugin, its fixtures and its report leave for each other."""
+"""The pytest stash keys that the plugin, the fixtures and the report share."""
 
 from __future__ import annotations
 
@@ -7,16 +7,15 @@ from typing import Final
 import pytest
 
 from spec_tests.registry import RuleCatalogue
-from spec_tests.report.about import About
+from spec_tests.report.run_info import RunInfo
 from spec_tests.targets.manifest import ProgramManifest
 from spec_tests.targets.rights import Rights
 
 REGISTRY: Final = pytest.StashKey[RuleCatalogue]()
-ABOUT: Final = pytest.StashKey[About]()
-"""Who is under test; the `target` fixture fills it in."""
+RUN_INFO: Final = pytest.StashKey[RunInfo]()
+"""Set by the `target` fixture."""
 MANIFEST: Final = pytest.StashKey[ProgramManifest]()
-"""What the `processes` target starts."""
+"""Set for the targets `processes` and `cluster`."""
 RIGHTS: Final = pytest.StashKey[Rights]()
-"""What the accounts under test were granted and used, as far as it was seen."""
 WORKER_RIGHTS: Final = "rights"
-"""Under which name a worker of pytest-xdist tells the reporting process the rights it saw."""
+"""The key of the recorded permissions in a pytest-xdist worker's output."""

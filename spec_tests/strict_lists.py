@@ -1,4 +1,4 @@
-"""The lists that a run is held to: rules known to fail, and rights known to be idle."""
+"""Reads the lists of expected failures and of unused permissions."""
 
 from __future__ import annotations
 

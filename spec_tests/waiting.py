@@ -1,9 +1,4 @@
-"""The one place where the suite waits in real time.
-
-A manual clock stands still while a test looks, but sockets, threads and processes do not: what they
-bring about is waited for here, by asking again, and never by sleeping for as long as something is
-hoped to take.
-"""
+"""Real-time polling, for sockets, threads and processes, which do not follow a manual clock."""
 
 from __future__ import annotations
 
@@ -13,21 +8,21 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 PATIENCE_SECONDS: Final = 20.0
-"""How long anything may take in real time; it has no meaning for conformance."""
+"""The default timeout; it is no part of the contract."""
 
 SOON_SECONDS: Final = 5.0
-"""How long what is under way already takes at most on a machine that has nothing else to do."""
+"""The timeout for work that is already in progress."""
 
 Found = TypeVar("Found")
 
 
 def pause(seconds: float) -> None:
-    """Let real time pass, for targets whose clock nobody moves."""
+    """Sleep in real time."""
     threading.Event().wait(seconds)
 
 
 class TooLate(AssertionError):
-    """What a test waited for did not come; the message says what there was instead."""
+    """A wait timed out."""
 
 
 def eventually(
@@ -38,10 +33,10 @@ def eventually(
     patience_seconds: float = PATIENCE_SECONDS,
     interval_seconds: float = 0.002,
 ) -> Found:
-    """Ask until the answer is something, neither None nor nothing nor False, and return it.
+    """Poll until `ask` returns a true value, and return that value.
 
     Raises:
-        TooLate: patience ran out.
+        TooLate: on timeout; the message includes the result of `instead`.
     """
     give_up = time.monotonic() + patience_seconds
     while True:

@@ -1,11 +1,4 @@
-"""What a spec test speaks when it warms nodes: pools, grants, prefetches and what becomes of them.
-
-warming = Warming(world)
-warming.store()
-warming.binding()
-warming.prefetch(artifact)
-warming.wait("warm", "Available")
-"""
+"""Helpers for ModelStores, ModelStoreBindings, ModelPrefetches and warm-up Pods."""
 
 from __future__ import annotations
 
@@ -25,14 +18,13 @@ NAMESPACE: Final = "team-a"
 
 
 class PrefetchWorld:
-    """The objects of the prefetch pages in one world."""
+    """Creates and reads the prefetch objects of one world."""
 
     def __init__(self, world: World) -> None:
-        """Warm this world's nodes."""
         self.world = world
         self.api = world.api
 
-    # what is asked for
+    # writing
 
     def store(
         self, name: str = "pool", labels: Mapping[str, str] | None = None, **spec: Any
@@ -94,7 +86,7 @@ class PrefetchWorld:
         return self._create("Instance", name, artifact.namespace, {"additionalVolumes": volumes})
 
     def change(self, kind: str, name: str, namespace: str = NAMESPACE, **spec: Any) -> None:
-        """Change fields of an object's spec; None takes one away."""
+        """Change fields of an object's spec; None removes one."""
         space = "" if kind == "ModelStore" else namespace
         self.api.patch(oracle.API, kind, name, {"spec": spec}, namespace=space)
 
@@ -103,7 +95,7 @@ class PrefetchWorld:
         self.api.delete(oracle.API, kind, name, namespace="" if kind == "ModelStore" else namespace)
 
     def refused(self, act: Callable[..., object], *given: Any, **named: Any) -> str:
-        """Do what must be refused at admission, and return the message."""
+        """Call a function, expect an API error, and return its message."""
         with pytest.raises(ApiError) as refusal:
             act(*given, **named)
         return str(refusal.value.message)
@@ -125,13 +117,13 @@ class PrefetchWorld:
         self.world.advance(0)
 
     def label(self, node: str, labels: Mapping[str, str | None]) -> None:
-        """Label a node; None takes a label away."""
+        """Label a node; None removes a label."""
         self.api.patch(
             "v1", "Node", self.world.nodes[node].name, {"metadata": {"labels": dict(labels)}}
         )
         self.world.advance(0)
 
-    # what became of it
+    # reading
 
     def get(self, kind: str, name: str, namespace: str = NAMESPACE) -> Json:
         """Return an object."""
@@ -162,12 +154,12 @@ class PrefetchWorld:
     ) -> Json:
         """Let time pass until a condition has a reason, and return it."""
 
-        def asked() -> Json | None:
+        def poll() -> Json | None:
             found = self.condition(condition, name, kind)
             return found if found.get("reason") == reason else None
 
         return self.world.until(
-            asked, f"{condition} of {name} is {reason}", within_seconds=within_seconds
+            poll, f"{condition} of {name} is {reason}", within_seconds=within_seconds
         )
 
     def pods(self, prefetch: str = "warm", namespace: str = NAMESPACE) -> list[Json]:
@@ -183,16 +175,16 @@ class PrefetchWorld:
     def rendered(self, count: int, prefetch: str = "warm") -> list[Json]:
         """Wait for so many warm-up Pods, and return them."""
 
-        def asked() -> list[Json] | None:
+        def poll() -> list[Json] | None:
             found = self.pods(prefetch)
             return found if len(found) >= count else None
 
-        return self.world.until(asked, f"{count} warm-up Pods", within_seconds=60)
+        return self.world.until(poll, f"{count} warm-up Pods", within_seconds=60)
 
-    def held(
+    def entry(
         self, artifact: Artifact, state: str = "Ready", *, unused_hours: int = 0, **more: Any
     ) -> Json:
-        """Return what a node's status lists of an artifact, last used some hours ago."""
+        """Return a status.models entry for an artifact."""
         entry: Json = {"digest": artifact.digest, "state": state, **more}
         if state == "Ready":
             used = self.world.now() // 3600 * 3600 - unused_hours * 3600
@@ -206,7 +198,7 @@ class PrefetchWorld:
         return found
 
     def used(self, name: str = "grant", namespace: str = NAMESPACE) -> int | None:
-        """Return the bytes that a binding's status measures, None while there is no figure."""
+        """Return a binding's status.usedBytes, or None if it is absent."""
         amount = self.status(name, "ModelStoreBinding", namespace=namespace).get("usedBytes")
         return None if amount is None else bytes_of(amount)
 
@@ -278,7 +270,7 @@ def node_of(pod: Mapping[str, Any]) -> str:
 
 
 def bytes_of(quantity: str | int) -> int:
-    """Return a quantity in bytes, as far as statuses write them: whole, with a binary suffix."""
+    """Parse an integer quantity with an optional binary suffix."""
     text = str(quantity)
     for power, suffix in enumerate(("Ki", "Mi", "Gi", "Ti"), 1):
         if text.endswith(suffix):

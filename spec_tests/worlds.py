@@ -1,4 +1,4 @@
-"""How a world is built, and what a target gives it to stand on."""
+"""The options of a world, and the backend that a target provides for it."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ TINY: Final = ExpectedTree(
         ExpectedFile("tokenizer/vocab.txt", pseudo_random(5_000, seed=2), lfs=False),
     )
 )
-"""The repository that a test gets when it does not care which."""
+"""The files of the default repository."""
 
-ELSEWHERE: Final = "127.0.0.3"
+OTHER_HOST: Final = "127.0.0.3"
 """Another host than the hub's."""
 
 HEARTBEAT_SECONDS: Final = 900.0
-"""How often kubelets renew their Leases where tests move the clock, by days at times."""
+"""Kubelets' Lease interval on a manual clock: long, so that advancing a day is cheap."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class WorldOptions:
 
 
 class Log(Protocol):
-    """What the implementation wrote while the world stood."""
+    """The implementation's log output."""
 
     @property
     def lines(self) -> list[str]:
@@ -58,11 +58,11 @@ class Log(Protocol):
 
     @property
     def text(self) -> str:
-        """Return all of it."""
+        """Return the log as one string."""
 
 
-class WorldTarget(Protocol):
-    """What a target gives a world to stand on."""
+class Backend(Protocol):
+    """The cluster, hub, clock and programs behind a `World`."""
 
     cluster: Any
     hub: Any
@@ -70,15 +70,15 @@ class WorldTarget(Protocol):
     clock: Any
     plugin_user: str
     worker_user: str
-    at_once_seconds: float
-    """How much time may pass at once."""
+    max_advance_seconds: float
+    """The longest step that `advance` supports."""
 
     @property
     def secrets(self) -> Collection[str]:
-        """Return the tokens by which the programs under test speak to others."""
+        """Return the programs' own tokens."""
 
     def advance(self, seconds: float) -> None:
-        """Move the clock and let everything come to rest."""
+        """Advance the clock and wait until everything is idle."""
 
     def add_node(self, name: str) -> Any:
         """Add an emulated node."""
@@ -92,7 +92,7 @@ class WorldTarget(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class HubRepository:
-    """A repository on the emulated hub, its commit, and the tree the oracle knows it to hold."""
+    """A repository on the emulated hub, with its commit and expected files."""
 
     name: str
     commit: str

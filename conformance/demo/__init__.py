@@ -1,8 +1,6 @@
-"""The main job on the embedded cluster, told on a terminal: one real model, delivered and mounted.
+"""The `demo` command: delivers a real model to Pods on the embedded cluster.
 
-`model` opens the folder to deliver, `cluster` holds the cluster and what stands on it, `story` acts
-it out, `screen` draws it. Only `command`, which runs it, needs the packages of the extra `demo`:
-the flags are explained without them.
+`command` is imported late, so that `--help` works without the extra `demo`.
 """
 
 from __future__ import annotations
@@ -38,5 +36,5 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Play the demo; return 0 when its outcome is as promised."""
+    """Run the demo; return 0 if all its checks pass."""
     return import_command("conformance.demo.command").run(args)

@@ -1,4 +1,4 @@
-"""The demo's stage: an emulated cluster with two nodes and a hub, and this implementation on it.
+"""The demo's emulated cluster: two nodes, the hubs and this implementation.
 
 As root the nodes mount with the kernel, in a mount namespace of this process's own; otherwise in
 an emulated table that answers the same questions.
@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 
 class DemoCluster:
-    """Everything the story needs, from entering to leaving; nothing is left behind."""
+    """A context manager that starts the cluster and removes it on exit."""
 
     def __init__(self) -> None:
         self.kernel_mounts = _may_mount()
@@ -120,7 +120,7 @@ class DemoCluster:
         """Keep everything as it is, until a KeyboardInterrupt."""
         condition = threading.Condition()
         with condition:
-            while True:  # in steps: an interrupt that another thread took wakes nobody here
+            while True:  # a signal delivered to another thread would not end the wait
                 self._clock.wait(condition, _STAY_SECONDS)
 
     def table(self, path: str) -> Json:
@@ -152,7 +152,7 @@ class DemoCluster:
         return self.until(ask, f"{path} answers", ANSWER_SECONDS)
 
     def metrics(self, node: str) -> str:
-        """Return what a node's plugin tells a scraper."""
+        """Return a plugin's metrics page."""
         return str(self._ask_plugin(node, "/metrics"), "utf-8")
 
     def downloads(self, node: str) -> list[Json]:

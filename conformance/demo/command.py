@@ -1,7 +1,6 @@
-"""Runs the `demo` command: a story on the terminal, and on request its outcome as JSON.
+"""Runs the `demo` command.
 
-The exit status follows the outcome: 0 when everything the contract promises was seen, 1 when not, 2
-for a folder that cannot be served. With `--stay` the cluster outlives the story until a signal.
+The exit status is 0 if all checks pass, 1 if one fails, and 2 for an unusable model folder.
 """
 
 from __future__ import annotations
@@ -18,40 +17,40 @@ from rich.console import Console
 from conformance.demo.cluster import DemoCluster
 from conformance.demo.model import open_folder, packaged_model
 from conformance.demo.screen import Screen
-from conformance.demo.story import REPOSITORY, tell
+from conformance.demo.steps import REPOSITORY, run_steps
 from gpustack_delivery.adapters.shutdown import interruptible
 
 
 def run(args: argparse.Namespace) -> int:
-    """Play the demo; return 0 when its outcome is as promised."""
+    """Run the demo; return 0 if all its checks pass."""
     folder = open_folder(Path(args.model_dir) if args.model_dir else packaged_model())
-    # The screen tells the story; what the processes log would only tear it apart.
+    # Log lines would break up the progress display.
     logging.getLogger("gpustack_delivery").setLevel(logging.CRITICAL)
     if isinstance(sys.stdout, TextIOWrapper):
-        # A terminal without the marks and bars gets question marks, and the story all the same.
+        # A terminal that cannot encode the marks and bars gets question marks.
         sys.stdout.reconfigure(errors="replace")
     console = Console(highlight=False)
-    with interruptible(), DemoCluster() as stage:
+    with interruptible(), DemoCluster() as demo:
         screen = Screen(console)
-        outcome = tell(stage, folder, screen)
+        outcome = run_steps(demo, folder, screen)
         try:
             if args.stay:
-                _invite(stage, screen)
+                _print_usage(demo, screen)
             if args.json:
                 console.file.write(json.dumps(outcome.to_wire()) + "\n")
             console.file.flush()
             if args.stay:
-                stage.stay()
+                demo.stay()
         except KeyboardInterrupt:
             if not args.stay:
                 raise
     return 0 if outcome.ok else 1
 
 
-def _invite(stage: DemoCluster, screen: Screen) -> None:
-    """Say how the cluster is used while it stays."""
+def _print_usage(demo: DemoCluster, screen: Screen) -> None:
+    """Print how to use the cluster that `--stay` keeps."""
     screen.chapter("The cluster stays until Ctrl-C; in another terminal")
-    screen.say(f"export KUBECONFIG={stage.cluster.kubeconfig()}")
+    screen.say(f"export KUBECONFIG={demo.cluster.kubeconfig()}")
     screen.say("kubectl get mart,nms,pods -A")
     screen.say(f"{REPOSITORY} is what its Hugging Face and its ModelScope have")
     screen.say("READY and DOWNLOADING of `kubectl get mart` may be half a minute old")

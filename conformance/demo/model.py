@@ -34,10 +34,10 @@ class ModelFolder:
 
 @dataclass(frozen=True, slots=True)
 class Tensors:
-    """What a safetensors file holds.
+    """A summary of a safetensors file.
 
-    `mean` is that of `largest`, the largest tensor that numpy can hold: only reading its bytes
-    gives it. Both are empty for a file of types that numpy has no word for, such as bfloat16.
+    `mean` is that of `largest`, the largest tensor that numpy can read. Both are empty if numpy
+    supports none of the file's types, such as bfloat16.
     """
 
     file: str
@@ -86,7 +86,7 @@ def open_folder(path: Path) -> ModelFolder:
 
 
 def read_tensors(path: Path) -> Tensors | None:
-    """Read a safetensors file through the mount it lies under; None when it is none inside."""
+    """Summarize a safetensors file; None if it is invalid."""
     try:
         return _read_tensors(path)
     except SafetensorError:

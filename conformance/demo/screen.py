@@ -1,4 +1,4 @@
-"""How the demo looks: chapters, findings, progress and tables."""
+"""The demo's terminal output."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ class ProgressBar(Protocol):
 
 
 class Screen:
-    """Draws on one console; knows nothing of clusters."""
+    """Prints headings, checks, progress bars and tables."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
         self._chapters = 0
 
     def chapter(self, title: str) -> None:
-        """Begin a numbered part of the story."""
+        """Print a numbered heading."""
         self._chapters += 1
         self._console.print()
         self._console.print(Text(f"{self._chapters}. {title}", style="bold"))
@@ -37,7 +37,7 @@ class Screen:
         self._console.print(Text("   " + text), soft_wrap=True)
 
     def check(self, text: str, *, ok: bool) -> None:
-        """Print a promise and whether it was kept."""
+        """Print a check and whether it passed."""
         mark, style = ("✔", "green") if ok else ("✘", "bold red")
         self._console.print(Text.assemble("   ", (mark, style), " ", text), soft_wrap=True)
 
@@ -73,7 +73,7 @@ class Screen:
         widths = [max(map(cell_len, column)) for column in zip(*lines, strict=True)]
         for line in lines:
             cells = (set_cell_size(*cell) for cell in zip(line, widths, strict=True))
-            # Whoever pastes the lines elsewhere wants no blanks at their ends.
+            # Trailing blanks get in the way when lines are pasted.
             self.say("   ".join(cells).rstrip())
 
 

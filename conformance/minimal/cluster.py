@@ -1,4 +1,4 @@
-"""What the plugin reads from the API server, and the status that it writes there."""
+"""The plugin's API client and its status reports."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from conformance.minimal.delivery import Cache, Json
 GROUP = "/apis/worker.gpustack.ai/v1alpha1"
 
 
-class Unreadable(Exception):
-    """The API server did not say what was asked for."""
+class ApiUnavailable(Exception):
+    """An API request failed."""
 
 
 class Api:
-    """An API server, and the account that speaks to it."""
+    """A client of the API server."""
 
     def __init__(self, kubeconfig: str) -> None:
         config = yaml.safe_load(Path(kubeconfig).read_text("utf-8"))
@@ -32,8 +32,8 @@ class Api:
         self._server, self._authority = cluster["server"], authority.name
         self._token = config["users"][0]["user"]["token"]
 
-    def ask(self, method: str, path: str, body: Json | None = None) -> Json | None:
-        """Return the object that a request is answered with, or None when there is none."""
+    def request(self, method: str, path: str, body: Json | None = None) -> Json | None:
+        """Return the response's object, or None for a 404."""
         try:
             answer = requests.request(
                 method,
@@ -44,36 +44,40 @@ class Api:
                 timeout=10,
             )
         except requests.RequestException as error:
-            raise Unreadable(f"no answer from the API server: {type(error).__name__}") from error
+            raise ApiUnavailable(
+                f"no answer from the API server: {type(error).__name__}"
+            ) from error
         if answer.status_code == 404:
             return None
         if not answer.ok:
-            raise Unreadable(f"the API server answered {answer.status_code} for {path}")
+            raise ApiUnavailable(f"the API server answered {answer.status_code} for {path}")
         return dict(answer.json())
 
     def readable(self) -> bool:
         try:
-            return self.ask("GET", "modelartifacts?limit=1") is not None
-        except Unreadable:
+            return self.request("GET", "modelartifacts?limit=1") is not None
+        except ApiUnavailable:
             return False
 
 
 def report_forever(api: Api, node: str, cache: Cache, mounted: Callable[[], set[str]]) -> None:
-    """Look at every piece of news and every second; write what differs from what is stored."""
+    """Write the status if it differs, after every change and once a second."""
     while True:
         try:
-            store = api.ask("GET", f"nodemodelstores/{node}")
+            store = api.request("GET", f"nodemodelstores/{node}")
             if store is not None:
-                status = facts(store, cache, mounted())
+                status = current_status(store, cache, mounted())
                 if status != store.get("status"):
-                    api.ask("PUT", f"nodemodelstores/{node}/status", {**store, "status": status})
-        except Unreadable as error:
+                    api.request(
+                        "PUT", f"nodemodelstores/{node}/status", {**store, "status": status}
+                    )
+        except ApiUnavailable as error:
             print(error)  # noqa: T201 - the log
-        cache.clock.wait_for_news(1)
+        cache.clock.wait_for_change(1)
 
 
-def facts(store: Json, cache: Cache, mounted: set[str]) -> Json:
-    """Return the status that is true now."""
+def current_status(store: Json, cache: Cache, mounted: set[str]) -> Json:
+    """Compute the node's status."""
     disk = os.statvfs(cache.root)
     sizes = {path: path.stat().st_size for path in cache.root.rglob("*") if path.is_file()}
     models: dict[str, Json] = {}

@@ -26,7 +26,7 @@ class Failure(Exception):
 
 @dataclass
 class Attempt:
-    """What is known of the last attempt for a digest."""
+    """The latest attempt for a digest."""
 
     state: str = "Downloading"
     size: int = 0
@@ -53,8 +53,8 @@ class Cache:
         marked = (folder / "digest").is_file() or self.broken == "marker"
         return folder / "tree" if marked and (folder / "tree").is_dir() else None
 
-    def ask_for(self, digest: str, source: Source) -> Attempt:
-        """Start an attempt, or join the one that runs or waits for its time."""
+    def start_or_join(self, digest: str, source: Source) -> Attempt:
+        """Start an attempt, or return the one that is running or backing off."""
         with self.lock:
             last = self.attempts.get(digest, Attempt("Failed"))
             waits = last.retry_at > self.clock.now()
@@ -79,7 +79,7 @@ class Source:
         self.revision = self.artifact["status"]["resolved"]["revision"]
 
     def wants(self, path: str) -> bool:
-        """Say whether the artifact's patterns keep a file."""
+        """Return whether the artifact's patterns keep a file."""
 
         def matches(key: str) -> bool:
             patterns = self.artifact["spec"].get(key, [])
@@ -108,7 +108,7 @@ def run(cache: Cache, digest: str, source: Source, attempt: Attempt) -> None:
         attempt.message += f" for {source.repository}" if cache.broken == "tenant" else ""
         attempt.retry_at = cache.clock.now() + min(60 * 2**attempt.failures, 3600)
         attempt.state, attempt.failures = "Failed", attempt.failures + 1
-    cache.clock.news.set()
+    cache.clock.changed.set()
 
 
 def deliver(cache: Cache, digest: str, source: Source, attempt: Attempt, partial: Path) -> None:
@@ -126,7 +126,7 @@ def deliver(cache: Cache, digest: str, source: Source, attempt: Attempt, partial
     if listed != digest and cache.broken != "manifest":
         raise Failure("IntegrityMismatch", "the listing is not what was resolved")
     attempt.size = sum(size for _, size, _ in entries)
-    cache.clock.news.set()
+    cache.clock.changed.set()
     for entry in entries:
         download(cache, hub, source, attempt, entry, partial / "tree" / entry[2])
     (partial / "digest").write_text(digest, "ascii")
@@ -180,7 +180,7 @@ def download(
 
 
 def checked(answer: requests.Response) -> requests.Response:
-    """Return an answer that is one, or fail as the contract calls it."""
+    """Return a 200 response, or raise a Failure with the contract's reason."""
     if answer.status_code == 200:
         return answer
     denied = answer.status_code in {401, 403, 404}

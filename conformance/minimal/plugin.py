@@ -29,7 +29,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from conformance.minimal.clock import Clock
-from conformance.minimal.cluster import Api, Unreadable, report_forever
+from conformance.minimal.cluster import Api, ApiUnavailable, report_forever
 from conformance.minimal.delivery import Cache, Json, Source
 
 Call = dict[int, list[Any]]
@@ -38,7 +38,7 @@ VOLUME, TARGET, CAPABILITY, SECRETS, CONTEXT = 1, 4, 5, 7, 8
 POD: Final = "csi.storage.k8s.io"
 
 
-class Answer(Exception):
+class CsiError(Exception):
     """An answer that is not OK: a gRPC code and a message."""
 
 
@@ -61,7 +61,7 @@ class Node:
 
 
 def fields(message: bytes) -> Call:
-    """Read a protobuf message that nobody described: a number or bytes for each field."""
+    """Parse a protobuf message without its schema."""
     found: Call = {}
     unknown: Any = UnknownFieldSet(Empty.FromString(message))
     for field in unknown:
@@ -88,15 +88,15 @@ def authorize(node: Node, call: Call) -> Json:
     """Return the artifact that a Pod may mount, or refuse; nothing on disk is written or read."""
     context, target = table(call, CONTEXT), Path(text(call, TARGET))
     if not (text(call, VOLUME) and text(call, TARGET) and call.get(CAPABILITY)):
-        raise Answer("INVALID_ARGUMENT", "volume id, target path and capability are required")
+        raise CsiError("INVALID_ARGUMENT", "volume id, target path and capability are required")
     below = target.parent.resolve().is_relative_to(node.pods.resolve())
     inside = below and ".." not in target.parts
     namespace, name = context.get(f"{POD}/pod.namespace"), context.get("artifact")
     path = f"namespaces/{namespace}/modelartifacts/{name}"
-    artifact = node.api.ask("GET", path) if namespace and name else None
-    if artifact is None and node.broken == "namespace":  # whoever has it will do
-        everybodys = (node.api.ask("GET", "modelartifacts") or {})["items"]
-        artifact = next((each for each in everybodys if each["metadata"]["name"] == name), None)
+    artifact = node.api.request("GET", path) if namespace and name else None
+    if artifact is None and node.broken == "namespace":  # accept any namespace's
+        everywhere = (node.api.request("GET", "modelartifacts") or {})["items"]
+        artifact = next((each for each in everywhere if each["metadata"]["name"] == name), None)
     found = artifact or {"metadata": {}, "spec": {"source": {}}}
     status = found.get("status", {})
     conditions = {each["type"]: each["status"] for each in status.get("conditions", [])}
@@ -112,7 +112,7 @@ def authorize(node: Node, call: Call) -> Json:
         ("digest", digest == context.get("manifestDigest"), "the digest must be the artifact's"),
     ):
         if not kept and (node.broken != promise or not promise):
-            raise Answer("PERMISSION_DENIED", "no" if node.broken == "message" else rule)
+            raise CsiError("PERMISSION_DENIED", "no" if node.broken == "message" else rule)
     return found
 
 
@@ -124,29 +124,29 @@ def publish(node: Node, call: Call) -> bytes:
         return b""
     artifact = authorize(node, call)
     if shown:
-        raise Answer("ALREADY_EXISTS", "the target shows another tree")
+        raise CsiError("ALREADY_EXISTS", "the target shows another tree")
     if tree := node.cache.tree(digest):
         Path(target).mkdir(parents=True, exist_ok=True)
         how = "bind" if node.broken == "writable" else "bind,ro"
         subprocess.run(["mount", "-o", how, str(tree), target], check=True)  # noqa: S603, S607
         return b""
-    if (store := node.api.ask("GET", f"nodemodelstores/{node.name}")) is None:
-        raise Answer("UNAVAILABLE", "the node has no configuration yet")
+    if (store := node.api.request("GET", f"nodemodelstores/{node.name}")) is None:
+        raise CsiError("UNAVAILABLE", "the node has no configuration yet")
     endpoint = store["spec"]["hub"]["huggingFaceEndpoint"]
     source = Source(endpoint, artifact, table(call, SECRETS).get("token", ""))
-    attempt = node.cache.ask_for(digest, source)
+    attempt = node.cache.start_or_join(digest, source)
     if attempt.state == "Failed":
-        raise Answer("UNAVAILABLE", f"{attempt.reason}: {attempt.message}")
+        raise CsiError("UNAVAILABLE", f"{attempt.reason}: {attempt.message}")
     received, size = (f"{count / 2**20:.1f} MiB" for count in (attempt.received, attempt.size))
     progress = f"{received} of {size} received" if attempt.size else "listing"
-    raise Answer("ABORTED", f"materializing {digest}: {progress}")
+    raise CsiError("ABORTED", f"materializing {digest}: {progress}")
 
 
 def unpublish(node: Node, call: Call) -> bytes:
-    """Take away whatever is mounted at a path, and the path."""
+    """Unmount the target and remove it."""
     target = text(call, 2)
     if target not in node.mounts() and node.broken == "unmount":
-        raise Answer("NOT_FOUND", "nothing is mounted there")
+        raise CsiError("NOT_FOUND", "nothing is mounted there")
     while target in node.mounts():
         subprocess.run(["umount", target], check=True)  # noqa: S603, S607
     if Path(target).is_dir():
@@ -160,11 +160,11 @@ METHODS: Final = {
     "/csi.v1.Node/NodePublishVolume": publish,
     "/csi.v1.Node/NodeUnpublishVolume": unpublish,
 }
-"""What is answered with more than an empty message."""
+"""All other methods return an empty message."""
 
 
 class Calls(grpc.GenericRpcHandler):  # type: ignore[misc]  # the library has no types
-    """Kubelet's calls, whatever their names."""
+    """Dispatches every gRPC method through `METHODS`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -175,21 +175,21 @@ class Calls(grpc.GenericRpcHandler):  # type: ignore[misc]  # the library has no
         def answer(request: bytes, context: grpc.ServicerContext) -> bytes:
             try:
                 return bytes(function(self._node, fields(request)))
-            except Answer as said:
-                context.abort(grpc.StatusCode[said.args[0]], said.args[1])
-            except Unreadable as error:
+            except CsiError as error:
+                context.abort(grpc.StatusCode[error.args[0]], error.args[1])
+            except ApiUnavailable as error:
                 early = self._node.broken == "early"
                 code = "PERMISSION_DENIED" if early else "UNAVAILABLE"
                 context.abort(grpc.StatusCode[code], str(error))
             finally:
-                self._node.cache.clock.news.set()
+                self._node.cache.clock.changed.set()
             return b""
 
         return grpc.unary_unary_rpc_method_handler(answer)
 
 
 def serve_health(host: str, port: int, api: Api) -> None:
-    """Say over HTTPS whether the plugin lives and is ready; it has no metrics to tell."""
+    """Serve the health endpoints and an empty metrics page over HTTPS."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

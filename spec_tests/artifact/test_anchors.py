@@ -1,4 +1,4 @@
-"""artifact#resolution-and-revalidation: the digest that an administrator wrote down beforehand."""
+"""artifact#resolution-and-revalidation: artifacts anchored by spec.expectedDigest."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def world(world: World) -> World:
 def anchored(
     world: World, digest: str = TINY.digest, repository: HubRepository | None = None
 ) -> Artifact:
-    """Make an artifact that names its digest, and wait for nothing."""
-    source = repository or world.usual_repository()
+    """Create an artifact that names its digest, without waiting."""
+    source = repository or world.default_repository()
     return world.unresolved("a", source, spec={"expectedDigest": digest})
 
 
@@ -43,7 +43,7 @@ def message(world: World, artifact: Artifact) -> str:
 
 @pytest.mark.rule("AR-ANC-01")
 def test_another_digest_than_expected_is_a_mismatch(world: World) -> None:
-    """The artifact is not resolved, and its message has what is there and what should be."""
+    """The artifact is not resolved, and its message names both digests."""
     artifact = anchored(world, OTHER)
     assert decided(world, artifact) == ("False", "DigestMismatch")
     assert world.resolved(artifact) == {}
@@ -64,8 +64,8 @@ def test_another_digest_on_model_scope_is_a_mismatch(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-01")
-def test_the_expected_digest_resolves_as_the_hubs(world: World) -> None:
-    """What the hub lists as expected is the hub's word, with all that belongs to it."""
+def test_a_matching_digest_resolves_from_the_hub(world: World) -> None:
+    """A matching listing resolves with digestSource Hub and a file count."""
     artifact = anchored(world)
     healthy(world, artifact)
     resolved = world.resolved(artifact)
@@ -91,7 +91,7 @@ def test_two_outages_a_minute_apart_make_the_anchor_the_resolution(world: World)
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_an_outage_asked_about_twice_within_the_minute_is_one(world: World) -> None:
+def test_an_early_retry_does_not_confirm_an_outage(world: World) -> None:
     """A pass that comes early, because the Secret changed, does not make the minute shorter."""
     repository = world.repository("acme/private", private=True)
     rule = world.hub.faults.add(DOWN, at="info")
@@ -109,16 +109,16 @@ def test_an_outage_asked_about_twice_within_the_minute_is_one(world: World) -> N
 
 @pytest.mark.rule("AR-ANC-02")
 def test_an_outage_alone_resolves_nothing(world: World) -> None:
-    """Without an expected digest there is nothing to hold on to, however long it lasts."""
+    """Without an expected digest an artifact stays unresolved during an outage."""
     world.hub.faults.add(DOWN, at="any")
-    artifact = world.unresolved("a", world.usual_repository())
+    artifact = world.unresolved("a", world.default_repository())
     world.advance(300)
     assert world.resolution(artifact) == ("False", "SourceUnavailable")
     assert world.resolved(artifact) == {}
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_an_outage_that_ends_in_time_leaves_the_hubs_word(world: World) -> None:
+def test_a_short_outage_resolves_from_the_hub(world: World) -> None:
     """The second pass that reaches the hub resolves from it, and no anchor is needed."""
     rule = world.hub.faults.add(DOWN, at="any")
     artifact = anchored(world)
@@ -129,8 +129,8 @@ def test_an_outage_that_ends_in_time_leaves_the_hubs_word(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_a_refusal_is_never_anchored_around(world: World) -> None:
-    """A hub that says no has answered: however often, the artifact stays unresolved."""
+def test_a_refusal_never_falls_back_to_the_anchor(world: World) -> None:
+    """An artifact that the hub refuses stays unresolved after retries."""
     rule = world.hub.faults.add(REFUSED, at="info")
     artifact = anchored(world)
     assert decided(world, artifact) == ("False", "AccessDenied")
@@ -162,8 +162,8 @@ def test_a_refusal_between_two_outages_begins_the_minute_again(world: World) -> 
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_another_digest_is_never_anchored_around(world: World) -> None:
-    """A hub that lists something else, and then goes away, has answered too."""
+def test_a_mismatch_never_falls_back_to_the_anchor(world: World) -> None:
+    """A digest mismatch persists past the minute that would confirm an outage."""
     artifact = anchored(world, OTHER)
     assert decided(world, artifact) == ("False", "DigestMismatch")
     world.advance(120)
@@ -193,7 +193,7 @@ def listings(world: World, commit: str) -> list[Any]:
 @pytest.mark.rule("AR-ANC-03")
 def test_an_anchored_artifact_is_listed_again(world: World) -> None:
     """Its whole tree, at the resolved commit, also when the branch moved; nothing is probed."""
-    repository = world.usual_repository()
+    repository = world.default_repository()
     artifact = anchored(world)
     healthy(world, artifact)
     before = world.resolved(artifact)

@@ -11,7 +11,7 @@ from spec_tests.worlds import TINY, HubRepository
 
 
 def claimed(world: World) -> Artifact:
-    """Make an artifact of the claim `weights`, and wait for nothing."""
+    """Create an artifact of the claim `weights`, without waiting."""
     source = {"persistentVolumeClaim": {"claimName": "weights", "path": "models/tiny"}}
     return world.unresolved("a", HubRepository("", "", TINY, None), spec={"source": source})
 
@@ -62,8 +62,8 @@ def test_a_claim_that_does_not_exist_is_not_found(world: World) -> None:
 
 
 @pytest.mark.rule("AR-CLM-01")
-def test_a_claim_that_goes_takes_the_resolution_with_it(world: World) -> None:
-    """As soon as it is gone, and until it is back."""
+def test_deleting_the_claim_revokes_the_resolution(world: World) -> None:
+    """The artifact is unresolved until the claim is created again."""
     make_claim(world)
     artifact = claimed(world)
     healthy(world, artifact)

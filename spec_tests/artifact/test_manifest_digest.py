@@ -48,7 +48,7 @@ def listing(lines: str) -> list[dict[str, Any]]:
 
 @pytest.mark.rule("AR-DIG-01")
 def test_the_digest_is_the_canonical_manifests(world: World) -> None:
-    """Digest, file count and size are what the oracle works out, for LFS and git files together."""
+    """Digest, file count and size match the canonical manifest, for LFS and git files."""
     artifact = world.artifact()
     resolved = world.resolved(artifact)
     assert resolved["manifestDigest"] == TINY.digest
@@ -137,7 +137,7 @@ def test_one_bad_path_fails_the_whole(world: World, name: str) -> None:
 def resolution(world: World, change: Callable[[Any], Any]) -> tuple[str, str]:
     """Return how an artifact resolves whose listing says something else."""
     world.hub.faults.add(Rewrite(change), at="tree")
-    artifact = world.unresolved("odd", world.usual_repository())
+    artifact = world.unresolved("odd", world.default_repository())
     return decided(world, artifact)
 
 

@@ -1,4 +1,4 @@
-"""artifact#resolution-and-revalidation: what ModelScope says, and what git must say as well."""
+"""artifact#resolution-and-revalidation: ModelScope, whose API is checked against git."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_a_branch_or_tag_becomes_the_commit_that_hub_and_git_name(
 
 @pytest.mark.rule("AR-MS-01")
 def test_a_full_commit_is_taken_as_it_is(scope: ModelScopeWorld) -> None:
-    """Nobody is asked which commit a commit is, also when a branch has moved on."""
+    """A full commit hash needs no lookup, even after the branch has moved."""
     repository = scope.repository()
     repository.hub.commit({"config.json": b"later"}, branch="master")
     artifact = scope.unresolved("a", repository, revision=repository.commit)
@@ -69,7 +69,7 @@ def naming(commit: str) -> Rewrite:
 
 @pytest.mark.rule("AR-MS-01")
 def test_a_disagreement_is_an_outage(scope: ModelScopeWorld) -> None:
-    """Hub and git that name two commits are believed neither, until they agree again."""
+    """While the API and git name different commits, the source is unavailable."""
     repository = scope.repository()
     other = repository.hub.commit({"config.json": b"dev"}, branch="dev")
     rule = scope.hub.faults.add(naming(other), at="info")
@@ -98,7 +98,7 @@ def test_an_unknown_ref_is_not_the_default_branch(world: World) -> None:
 @pytest.mark.rule("AR-MS-01")
 @pytest.mark.parametrize("status", [401, 404, 500])
 def test_git_that_does_not_answer_is_an_outage(scope: ModelScopeWorld, status: int) -> None:
-    """Without git's word nothing resolves, whatever its refusal is."""
+    """Any error from git makes the source unavailable."""
     scope.hub.faults.add(Status(status), at="git")
     artifact = scope.unresolved("a", scope.repository())
     assert decided(scope.world, artifact) == ("False", "SourceUnavailable")
@@ -229,7 +229,7 @@ ANSWERS: Final[dict[str, tuple[Fault, str]]] = {
 @pytest.mark.rule("AR-MS-03")
 @pytest.mark.parametrize("place", ["info", "tree"])
 @pytest.mark.parametrize("name", ANSWERS)
-def test_what_an_answer_means(scope: ModelScopeWorld, name: str, place: str) -> None:
+def test_hub_errors_map_to_reasons(scope: ModelScopeWorld, name: str, place: str) -> None:
     """The envelope's code counts first, then the status, and all else is SourceUnavailable."""
     fault, reason = ANSWERS[name]
     scope.hub.faults.add(fault, at=place)
@@ -239,7 +239,7 @@ def test_what_an_answer_means(scope: ModelScopeWorld, name: str, place: str) -> 
 
 @pytest.mark.rule("AR-MS-03")
 @pytest.mark.parametrize("kind", ["missing", "private"])
-def test_a_repository_that_one_may_not_read(scope: ModelScopeWorld, kind: str) -> None:
+def test_an_unreadable_repository_is_access_denied(scope: ModelScopeWorld, kind: str) -> None:
     """Missing and private both read AccessDenied to somebody without a token."""
     if kind == "private":
         scope.repository("acme/closed", private=True)
@@ -248,7 +248,7 @@ def test_a_repository_that_one_may_not_read(scope: ModelScopeWorld, kind: str) -
 
 
 @pytest.mark.rule("AR-MS-03")
-def test_a_revision_nobody_knows(scope: ModelScopeWorld) -> None:
+def test_an_unknown_revision_is_not_found(scope: ModelScopeWorld) -> None:
     """The hub's code for an unknown revision is RevisionNotFound."""
     artifact = scope.unresolved("a", scope.repository(), revision="no-such-branch")
     assert decided(scope.world, artifact) == ("False", "RevisionNotFound")

@@ -1,4 +1,4 @@
-"""artifact#resolution-and-revalidation: from a revision to a commit, and what a no means."""
+"""artifact#resolution-and-revalidation: revisions and errors on Hugging Face."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from emulator.hubs.wrong_answers import HtmlPage, NextLink, Rewrite, Status, mas
 from spec_tests.conditions import decided
 from spec_tests.oracle import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World
-from spec_tests.worlds import ELSEWHERE, TINY, HubRepository
+from spec_tests.worlds import OTHER_HOST, TINY, HubRepository
 
 
 @pytest.mark.rule("AR-HF-01")
@@ -50,7 +50,7 @@ def test_the_whole_tree_is_listed_on_every_page(world: World) -> None:
 @pytest.mark.rule("AR-HF-01")
 def test_nothing_follows_the_branch_afterwards(world: World) -> None:
     """A branch that moves changes neither commit nor digest, after the next checks either."""
-    repository = world.usual_repository()
+    repository = world.default_repository()
     world.set_setting("model-artifact-revalidate-interval", "1m")
     artifact = world.artifact()
     before = world.resolved(artifact)
@@ -66,7 +66,7 @@ def test_nothing_follows_the_branch_afterwards(world: World) -> None:
 @pytest.mark.rule("AR-HF-01")
 def test_the_default_revision_is_main(world: World) -> None:
     """An artifact without a revision is given main when it is stored."""
-    repository = world.usual_repository()
+    repository = world.default_repository()
     source = {"huggingFace": {"repository": repository.name}}
     artifact = world.unresolved("a", repository, spec={"source": source})
     assert world.stored(artifact)["spec"]["source"]["huggingFace"]["revision"] == "main"
@@ -75,9 +75,9 @@ def test_the_default_revision_is_main(world: World) -> None:
 
 
 @pytest.mark.rule("AR-HF-02")
-def test_a_revision_nobody_knows(world: World) -> None:
+def test_an_unknown_revision_is_not_found(world: World) -> None:
     """404 with RevisionNotFound is RevisionNotFound, and the artifact has no digest."""
-    repository = world.usual_repository()
+    repository = world.default_repository()
     source = {"huggingFace": {"repository": repository.name, "revision": "no-such-branch"}}
     artifact = world.unresolved("a", repository, spec={"source": source})
     assert decided(world, artifact) == ("False", "RevisionNotFound")
@@ -86,7 +86,7 @@ def test_a_revision_nobody_knows(world: World) -> None:
 
 @pytest.mark.rule("AR-HF-02")
 @pytest.mark.parametrize("kind", ["missing", "private", "gated"])
-def test_a_repository_that_one_may_not_read(world: World, kind: str) -> None:
+def test_an_unreadable_repository_is_access_denied(world: World, kind: str) -> None:
     """Missing, private and gated all read AccessDenied to somebody without a token."""
     if kind != "missing":
         world.repository("acme/closed", private=kind == "private", gated=kind == "gated")
@@ -119,21 +119,21 @@ ANSWERS: Final[dict[str, tuple[Fault, str]]] = {
 @pytest.mark.rule("AR-HF-02")
 @pytest.mark.parametrize("place", ["info", "tree"])
 @pytest.mark.parametrize("name", ANSWERS)
-def test_what_an_answer_means(world: World, name: str, place: str) -> None:
+def test_hub_errors_map_to_reasons(world: World, name: str, place: str) -> None:
     """Refusals are AccessDenied, a missing revision is itself, all else is SourceUnavailable."""
     fault, reason = ANSWERS[name]
     world.hub.faults.add(fault, at=place)
     if place == "tree":  # nor does the hub answer otherwise from then on
         world.hub.faults.add(fault, at="info", skip=1)
-    artifact = world.unresolved("a", world.usual_repository())
+    artifact = world.unresolved("a", world.default_repository())
     assert decided(world, artifact) == ("False", reason)
 
 
 @pytest.mark.rule("AR-HF-02")
 def test_masked_digests_are_a_refusal(world: World) -> None:
-    """A tree whose LFS digests are starred out means that the files are not for us."""
+    """A listing whose LFS digests are masked with asterisks is AccessDenied."""
     world.hub.faults.add(Rewrite(mask_digests), at="tree")
-    artifact = world.unresolved("a", world.usual_repository())
+    artifact = world.unresolved("a", world.default_repository())
     assert decided(world, artifact) == ("False", "AccessDenied")
 
 
@@ -141,7 +141,7 @@ def test_masked_digests_are_a_refusal(world: World) -> None:
 def test_a_hub_that_comes_back_resolves(world: World) -> None:
     """An outage is asked again within minutes, and then all is well."""
     rule = world.hub.faults.add(Status(503), at="info")
-    artifact = world.unresolved("a", world.usual_repository())
+    artifact = world.unresolved("a", world.default_repository())
     assert decided(world, artifact) == ("False", "SourceUnavailable")
     assert world.resolution(artifact, "Degraded")[0] == "True"
     world.hub.faults.remove(rule)
@@ -157,7 +157,7 @@ def test_a_next_page_elsewhere_is_not_followed(world: World, user: str) -> None:
     """A link to another host is refused: nothing is asked there, and the token stays here."""
     repository = world.repository("acme/private", private=True)
     before = user.format(host=urlsplit(world.hub.url).netloc)
-    with HuggingFaceHub(clock=world.seat.clock, host=ELSEWHERE) as elsewhere:
+    with HuggingFaceHub(clock=world.seat.clock, host=OTHER_HOST) as elsewhere:
         elsewhere.add_repository("acme/private", TINY.contents())
         place = before + urlsplit(elsewhere.url).netloc
         link = f"http://{place}/api/models/acme/private/tree/main?recursive=true&cursor=x"

@@ -1,4 +1,4 @@
-"""artifact#the-resource: what an artifact may say, and that it says the same for ever."""
+"""artifact#the-resource: validation, defaults and immutability."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DIGEST: Final = "sha256:" + "0123456789abcdef" * 4
 
 @pytest.fixture
 def world(world: World) -> World:
-    """Give a world of a worker, whose webhooks judge."""
+    """Give a world with a worker and the namespace team-a."""
     world.namespace("team-a")
     return world
 
@@ -34,7 +34,7 @@ def create(world: World, spec: Json, name: str = "a") -> Json:
 
 
 def refusal(act: Callable[[], object]) -> str:
-    """Do what must be refused as invalid, and return the message."""
+    """Call a function, expect a 422, and return its message."""
     with pytest.raises(ApiError) as refused:
         act()
     assert refused.value.code == 422
@@ -58,7 +58,7 @@ def of_hub(**fields: Any) -> Json:
 
 
 @pytest.mark.rule("AR-RES-01")
-def test_the_kind_is_as_people_know_it(world: World) -> None:
+def test_discovery_lists_scope_short_name_and_category(world: World) -> None:
     """Namespaced, `mart` for short, and one of `kubectl get gpustack`."""
     listed = world.admin.read(f"/apis/{oracle.API}")["resources"]
     found = [entry for entry in listed if entry["name"] == "modelartifacts"]
@@ -110,7 +110,7 @@ def test_no_field_of_the_spec_can_change(world: World) -> None:
 
 @pytest.mark.rule("AR-RES-02")
 def test_an_unchanged_spec_is_not_judged_again(world: World) -> None:
-    """An artifact that came in before a rule did still takes labels, and can be let go."""
+    """An artifact that predates a validation rule can still be labelled and deleted."""
     version, kind = "admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration"
     (guard,) = world.api.list(version, kind)
     world.api.delete(version, kind, guard["metadata"]["name"])
@@ -195,7 +195,7 @@ GOOD: Final[dict[str, Json]] = {
 
 @pytest.mark.rule("AR-RES-04", "AR-RES-05", "AR-RES-06")
 def test_good_syntax_is_taken(world: World) -> None:
-    """What stands at the edges of the rules is inside."""
+    """Values at the limits are accepted."""
     for number, spec in enumerate(GOOD.values()):
         create(world, spec, f"good-{number}")
 
@@ -221,6 +221,6 @@ def test_an_expected_digest_is_a_sha256(world: World) -> None:
     "extra", [{"expectedDigest": DIGEST}, {"allowPatterns": ["*"]}, {"ignorePatterns": ["*"]}]
 )
 def test_patterns_and_digest_are_for_hub_sources(world: World, extra: Json) -> None:
-    """A claim has neither."""
+    """Patterns and an expected digest are refused on a claim source."""
     (field,) = extra
     assert field in refused(world, {"source": CLAIM, **extra})

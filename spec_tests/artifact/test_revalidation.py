@@ -1,4 +1,4 @@
-"""artifact#resolution-and-revalidation: access that is asked for again, lost, and given back."""
+"""artifact#resolution-and-revalidation: periodic checks, revocation and recovery."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def world(world: World) -> World:
 
 
 @dataclass
-class Held:
+class PrivateArtifact:
     """A private artifact that is resolved, and the hub that it came from."""
 
     world: World
@@ -55,18 +55,18 @@ class Held:
         degraded = self.world.resolution(self.artifact, "Degraded")
         return self.world.resolution(self.artifact)[0], *degraded
 
-    def is_so(self, resolved: str, degraded: str, reason: str) -> bool:
+    def wait_for_state(self, resolved: str, degraded: str, reason: str) -> bool:
         """Wait until the conditions are these."""
         return self.world.until(
             lambda: self.state() == (resolved, degraded, reason), f"{resolved} {degraded} {reason}"
         )
 
-    def close(self) -> None:
+    def revoke_access(self) -> None:
         """Take the right to read from the token."""
         self.repository.hub.readers.clear()
 
-    def reopen(self) -> None:
-        """Give it back."""
+    def restore_access(self) -> None:
+        """Let the token read the repository again."""
         self.repository.hub.readers.add(self.repository.name)
 
 
@@ -76,47 +76,47 @@ class Held:
         pytest.param("model scope", marks=pytest.mark.feature("modelscope")),
     ]
 )
-def held(world: World, request: pytest.FixtureRequest) -> Held:
+def resolved(world: World, request: pytest.FixtureRequest) -> PrivateArtifact:
     """Give a resolved artifact of a private repository, on each hub."""
     if request.param == "hugging face":
-        return hold(world)
+        return resolve_private(world)
     scope = ModelScopeWorld(world)
     repository = scope.repository("acme/weights", WEIGHTS, private=True)
     artifact = scope.unresolved("a", repository)
     healthy(world, artifact)
-    return Held(world, scope.hub, repository, artifact)
+    return PrivateArtifact(world, scope.hub, repository, artifact)
 
 
-def hold(world: World) -> Held:
+def resolve_private(world: World) -> PrivateArtifact:
     """Return a resolved artifact of a private repository on Hugging Face."""
     repository = world.repository("acme/weights", WEIGHTS, private=True)
     artifact = world.artifact("a", repository=repository)
     healthy(world, artifact)
-    return Held(world, world.hub, repository, artifact)
+    return PrivateArtifact(world, world.hub, repository, artifact)
 
 
 @pytest.mark.rule("AR-REV-01")
-def test_access_is_checked_again_by_one_head(held: Held) -> None:
+def test_access_is_checked_again_by_one_head(resolved: PrivateArtifact) -> None:
     """Nothing before the time; then one HEAD at the commit, whose redirect is not followed."""
-    world, before = held.world, held.world.resolved(held.artifact)
-    asked = held.asked()
+    world, before = resolved.world, resolved.world.resolved(resolved.artifact)
+    asked = resolved.asked()
     world.advance(PERIOD - 30)
-    assert held.asked() == asked
+    assert resolved.asked() == asked
     world.advance(60)
-    assert len(held.heads()) == 1
-    head = held.heads()[0]
+    assert len(resolved.heads()) == 1
+    head = resolved.heads()[0]
     target = f"{head.path}?{head.query}"
-    assert held.repository.commit in target
+    assert resolved.repository.commit in target
     assert "model.safetensors" in target
     assert head.status == 302
-    assert not held.hub.requests.entries("*", host="cdn")
-    assert head.carries(held.repository.token)
-    after = world.resolved(held.artifact)
+    assert not resolved.hub.requests.entries("*", host="cdn")
+    assert head.carries(resolved.repository.token)
+    after = world.resolved(resolved.artifact)
     assert after.pop("lastValidatedTime") > before.pop("lastValidatedTime")
     assert after == before
-    healthy(world, held.artifact)
+    healthy(world, resolved.artifact)
     world.advance(2 * PERIOD)
-    assert len(held.heads()) == 3
+    assert len(resolved.heads()) == 3
 
 
 @pytest.mark.rule("AR-REV-01")
@@ -126,67 +126,67 @@ def test_the_interval_is_a_day_unless_set(worlds: Worlds) -> None:
     The check is dated back instead of letting a day pass, which takes minutes even here.
     """
     world = worlds(nodes=(), worker=True)
-    held = hold(world)
+    resolved = resolve_private(world)
     path = f"/apis/{oracle.API}/namespaces/team-a/modelartifacts/a"
-    stored = world.stored(held.artifact)
+    stored = world.stored(resolved.artifact)
     moment = datetime.fromtimestamp(int(world.now()) - 86_400 + 120, UTC)
     stored["status"]["resolved"]["lastValidatedTime"] = moment.strftime("%Y-%m-%dT%H:%M:%SZ")
     code, message = world.as_user(world.seat.worker_user, {}).put(f"{path}/status", stored)
     assert code == 200, message
     world.advance(90)
-    assert held.heads() == []
+    assert resolved.heads() == []
     world.advance(60)
-    assert len(held.heads()) == 1
+    assert len(resolved.heads()) == 1
 
 
 @pytest.mark.rule("AR-REV-01")
-def test_a_changed_secret_is_checked_at_once(held: Held) -> None:
+def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
     """The new token is asked with, without waiting for the day's end."""
-    world = held.world
-    held.hub.add_token("another_token", user=held.repository.name)
+    world = resolved.world
+    resolved.hub.add_token("another_token", user=resolved.repository.name)
     world.secret("a-token", "another_token", namespace="team-a")
-    world.until(held.heads, "a check with the new token")
-    assert [head.carries("another_token") for head in held.heads()] == [True]
-    healthy(world, held.artifact)
+    world.until(resolved.heads, "a check with the new token")
+    assert [head.carries("another_token") for head in resolved.heads()] == [True]
+    healthy(world, resolved.artifact)
 
 
 @pytest.mark.rule("AR-REV-01")
-def test_other_changes_ask_nothing(held: Held) -> None:
+def test_other_changes_ask_nothing(resolved: PrivateArtifact) -> None:
     """Another Secret, labels and the worker's own writes are no reason to ask a hub."""
-    world, asked = held.world, held.asked()
+    world, asked = resolved.world, resolved.asked()
     world.secret("unrelated", "a_token", namespace="team-a")
     labels = {"metadata": {"labels": {"team": "a"}}}
     world.api.patch(oracle.API, "ModelArtifact", "a", labels, namespace="team-a")
     world.advance(PERIOD - 30)
-    assert held.asked() == asked
+    assert resolved.asked() == asked
 
 
-def later(held: Held) -> None:
-    """Let the next check come; what it finds is up to the test."""
-    held.world.advance(PERIOD + 15)
+def pass_next_check(resolved: PrivateArtifact) -> None:
+    """Advance past the next revalidation."""
+    resolved.world.advance(PERIOD + 15)
 
 
 @pytest.mark.rule("AR-REV-02")
-def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(held: Held) -> None:
+def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(resolved: PrivateArtifact) -> None:
     """First Degraded alone, a minute later Resolved=False, and access given back restores all."""
-    world, before = held.world, held.world.resolved(held.artifact)
-    held.close()
+    world, before = resolved.world, resolved.world.resolved(resolved.artifact)
+    resolved.revoke_access()
     world.advance(PERIOD - 15)
-    assert held.state() == ("True", "False", "Healthy")
+    assert resolved.state() == ("True", "False", "Healthy")
     first = world.until(
-        lambda: held.state()[1] == "True" and world.now(), "Degraded", within_seconds=60
+        lambda: resolved.state()[1] == "True" and world.now(), "Degraded", within_seconds=60
     )
-    assert held.state() == ("True", "True", "AccessDenied")
+    assert resolved.state() == ("True", "True", "AccessDenied")
     world.advance(55)
-    assert held.state() == ("True", "True", "AccessDenied")
-    world.until(lambda: held.state()[0] == "False", "it is revoked", within_seconds=10)
+    assert resolved.state() == ("True", "True", "AccessDenied")
+    world.until(lambda: resolved.state()[0] == "False", "it is revoked", within_seconds=10)
     assert 58 <= world.now() - first <= 65
-    assert world.resolution(held.artifact) == ("False", "AccessDenied")
-    assert world.resolved(held.artifact) == before, "what it was resolved to is not forgotten"
-    held.reopen()
+    assert world.resolution(resolved.artifact) == ("False", "AccessDenied")
+    assert world.resolved(resolved.artifact) == before, "what it was resolved to is not forgotten"
+    resolved.restore_access()
     world.advance(600)
-    healthy(world, held.artifact, within_seconds=60)
-    after = world.resolved(held.artifact)
+    healthy(world, resolved.artifact, within_seconds=60)
+    after = world.resolved(resolved.artifact)
     assert after.pop("lastValidatedTime") > before.pop("lastValidatedTime")
     assert after == before
 
@@ -194,57 +194,57 @@ def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(held: Held) -> Non
 @pytest.mark.rule("AR-REV-02")
 def test_a_refusal_that_is_taken_back_revokes_nothing(world: World) -> None:
     """Access that is there again a minute later was never lost."""
-    held = hold(world)
-    rule = held.hub.faults.add(Status(403), at="resolve", times=1)
+    resolved = resolve_private(world)
+    rule = resolved.hub.faults.add(Status(403), at="resolve", times=1)
     world.advance(PERIOD - 15)
     world.until(lambda: rule.hits == 1, "the refusal", within_seconds=60)
-    held.is_so("True", "True", "AccessDenied")
-    healthy(world, held.artifact, within_seconds=70)
+    resolved.wait_for_state("True", "True", "AccessDenied")
+    healthy(world, resolved.artifact, within_seconds=70)
 
 
 @pytest.mark.rule("AR-REV-02")
 def test_another_refusal_begins_a_minute_of_its_own(world: World) -> None:
     """Two different refusals confirm nothing; the second one has to be repeated too."""
-    held = hold(world)
+    resolved = resolve_private(world)
     gone = Status(404, headers=(("X-Error-Code", "RevisionNotFound"),))
-    denied = held.hub.faults.add(Status(403), at="resolve", times=1)
-    held.hub.faults.add(gone, at="resolve")
+    denied = resolved.hub.faults.add(Status(403), at="resolve", times=1)
+    resolved.hub.faults.add(gone, at="resolve")
     world.advance(PERIOD - 15)
     world.until(lambda: denied.hits == 1, "the first refusal", within_seconds=60)
-    held.is_so("True", "True", "AccessDenied")
+    resolved.wait_for_state("True", "True", "AccessDenied")
     world.advance(62)
-    held.is_so("True", "True", "RevisionNotFound")
+    resolved.wait_for_state("True", "True", "RevisionNotFound")
     world.advance(50)
-    assert held.state()[0] == "True"
+    assert resolved.state()[0] == "True"
     world.advance(15)
-    held.is_so("False", "True", "RevisionNotFound")
+    resolved.wait_for_state("False", "True", "RevisionNotFound")
 
 
 @pytest.mark.rule("AR-REV-03")
-def test_an_outage_never_revokes(held: Held) -> None:
+def test_an_outage_never_revokes(resolved: PrivateArtifact) -> None:
     """Only Degraded says so, the hub is asked every minute, and then all is well."""
-    world = held.world
-    rule = held.hub.faults.add(Status(503), at="any")
-    later(held)
-    held.is_so("True", "True", "SourceUnavailable")
+    world = resolved.world
+    rule = resolved.hub.faults.add(Status(503), at="any")
+    pass_next_check(resolved)
+    resolved.wait_for_state("True", "True", "SourceUnavailable")
     hits = rule.hits
     world.advance(600)
-    assert held.state() == ("True", "True", "SourceUnavailable")
+    assert resolved.state() == ("True", "True", "SourceUnavailable")
     assert 9 <= rule.hits - hits <= 11
-    held.hub.faults.remove(rule)
-    healthy(world, held.artifact, within_seconds=70)
+    resolved.hub.faults.remove(rule)
+    healthy(world, resolved.artifact, within_seconds=70)
 
 
 @pytest.mark.rule("AR-REV-03")
 def test_a_hub_that_is_not_there_never_revokes(world: World) -> None:
     """Refused connections are an outage like any other."""
-    held = hold(world)
-    held.hub.stop()
-    later(held)
+    resolved = resolve_private(world)
+    resolved.hub.stop()
+    pass_next_check(resolved)
     world.advance(130)
-    assert held.state() == ("True", "True", "SourceUnavailable")
-    held.hub.start()
-    healthy(world, held.artifact, within_seconds=70)
+    assert resolved.state() == ("True", "True", "SourceUnavailable")
+    resolved.hub.start()
+    healthy(world, resolved.artifact, within_seconds=70)
 
 
 @contextmanager
@@ -268,14 +268,14 @@ def secrets_unreadable(world: World) -> Iterator[None]:
         else rule
         for rule in role["rules"]
     ]
-    change(world, role["metadata"]["name"], rules)
+    set_rules(world, role["metadata"]["name"], rules)
     try:
         yield
     finally:
-        change(world, role["metadata"]["name"], role["rules"])
+        set_rules(world, role["metadata"]["name"], role["rules"])
 
 
-def change(world: World, role: str, rules: list[Json]) -> None:
+def set_rules(world: World, role: str, rules: list[Json]) -> None:
     """Replace a ClusterRole's rules."""
     version, kind = "rbac.authorization.k8s.io/v1", "ClusterRole"
     found = world.api.get(version, kind, role)
@@ -285,16 +285,16 @@ def change(world: World, role: str, rules: list[Json]) -> None:
 
 @pytest.mark.rule("AR-REV-03")
 def test_an_unreadable_secret_is_an_outage(world: World) -> None:
-    """Whoever may not look cannot say that access is gone: only Degraded, asked every minute."""
-    held = hold(world)
-    asked = held.asked()
+    """A Secret that the worker may not read degrades the artifact and does not revoke it."""
+    resolved = resolve_private(world)
+    asked = resolved.asked()
     with secrets_unreadable(world):
-        later(held)
-        held.is_so("True", "True", "SourceUnavailable")
+        pass_next_check(resolved)
+        resolved.wait_for_state("True", "True", "SourceUnavailable")
         world.advance(180)
-        assert held.state() == ("True", "True", "SourceUnavailable")
-        assert held.asked() == asked, "without its token nobody is asked"
-    healthy(world, held.artifact, within_seconds=70)
+        assert resolved.state() == ("True", "True", "SourceUnavailable")
+        assert resolved.asked() == asked, "without its token nobody is asked"
+    healthy(world, resolved.artifact, within_seconds=70)
 
 
 WITHOUT_TOKEN: Final[dict[str, Json | None]] = {
@@ -305,7 +305,7 @@ WITHOUT_TOKEN: Final[dict[str, Json | None]] = {
 }
 
 
-def leave(world: World, data: Json | None) -> None:
+def replace_secret(world: World, data: Json | None) -> None:
     """Delete the artifact's Secret, or leave it with other data."""
     if data is None:
         world.api.delete("v1", "Secret", "a-token", namespace="team-a")
@@ -318,17 +318,17 @@ def leave(world: World, data: Json | None) -> None:
 @pytest.mark.parametrize("how", WITHOUT_TOKEN)
 def test_a_secret_that_is_gone_revokes_at_once(world: World, how: str) -> None:
     """Without a minute's grace and without asking the hub; its return restores everything."""
-    held = hold(world)
-    before, asked = world.resolved(held.artifact), held.asked()
-    leave(world, WITHOUT_TOKEN[how])
+    resolved = resolve_private(world)
+    before, asked = world.resolved(resolved.artifact), resolved.asked()
+    replace_secret(world, WITHOUT_TOKEN[how])
     world.until(
-        lambda: world.resolution(held.artifact) == ("False", "SecretNotFound"), "it is revoked"
+        lambda: world.resolution(resolved.artifact) == ("False", "SecretNotFound"), "it is revoked"
     )
-    assert world.resolution(held.artifact, "Degraded") == ("True", "SecretNotFound")
-    assert held.asked() == asked
-    world.secret("a-token", held.repository.token, namespace="team-a")
-    healthy(world, held.artifact, within_seconds=0)
-    after = world.resolved(held.artifact)
+    assert world.resolution(resolved.artifact, "Degraded") == ("True", "SecretNotFound")
+    assert resolved.asked() == asked
+    world.secret("a-token", resolved.repository.token, namespace="team-a")
+    healthy(world, resolved.artifact, within_seconds=0)
+    after = world.resolved(resolved.artifact)
     assert after.pop("lastValidatedTime") >= before.pop("lastValidatedTime")
     assert after == before
 

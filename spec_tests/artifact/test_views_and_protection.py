@@ -1,4 +1,4 @@
-"""artifact#the-resource: what an artifact shows of the nodes, and who keeps it from going."""
+"""artifact#the-resource: node counts and deletion protection."""
 
 from __future__ import annotations
 
@@ -20,34 +20,34 @@ def warming(worlds: Worlds) -> PrefetchWorld:
     return registered(worlds, NODES)
 
 
-def shows(warming: PrefetchWorld, artifact: Artifact, **counts: int) -> None:
+def wait_for_counts(warming: PrefetchWorld, artifact: Artifact, **counts: int) -> None:
     """Wait until an artifact's status counts so many nodes."""
 
-    def asked() -> bool:
+    def matches() -> bool:
         found: dict[str, Any] = warming.world.stored(artifact)["status"].get("nodes", {})
         return {name: count for name, count in found.items() if count} == counts
 
-    warming.world.until(asked, f"{artifact.name} counts {counts}", within_seconds=60)
+    warming.world.until(matches, f"{artifact.name} counts {counts}", within_seconds=60)
 
 
 def downloading(warming: PrefetchWorld, artifact: Artifact, percent: int) -> dict[str, Any]:
     """Return the entry of a download that is so far."""
-    return warming.held(artifact, "Downloading", sizeBytes=1000, downloadedBytes=percent * 10)
+    return warming.entry(artifact, "Downloading", sizeBytes=1000, downloadedBytes=percent * 10)
 
 
 @pytest.mark.rule("AR-RES-07")
 def test_nodes_are_counted_by_their_state(warming: PrefetchWorld) -> None:
     """Ready, Downloading and Failed nodes are counted, and counted out again when they go."""
     artifact = warming.world.artifact()
-    other = warming.held(artifact.claiming("sha256:" + "cd" * 32))
-    warming.report("node-a", warming.held(artifact), other)
+    other = warming.entry(artifact.with_digest("sha256:" + "cd" * 32))
+    warming.report("node-a", warming.entry(artifact), other)
     warming.report("node-b", downloading(warming, artifact, 42))
     failed = {"digest": artifact.digest, "state": "Failed", "reason": "SourceUnavailable"}
     warming.report("node-c", failed)
-    shows(warming, artifact, ready=1, downloading=1, failed=1, downloadingPercent=40)
+    wait_for_counts(warming, artifact, ready=1, downloading=1, failed=1, downloadingPercent=40)
     warming.report("node-a")
-    warming.report("node-c", warming.held(artifact))
-    shows(warming, artifact, ready=1, downloading=1, downloadingPercent=40)
+    warming.report("node-c", warming.entry(artifact))
+    wait_for_counts(warming, artifact, ready=1, downloading=1, downloadingPercent=40)
 
 
 @pytest.mark.rule("AR-RES-07")
@@ -56,8 +56,8 @@ def test_the_percentage_is_the_downloads_mean_in_steps_of_five(warming: Prefetch
     artifact = warming.world.artifact()
     warming.report("node-a", downloading(warming, artifact, 34))
     warming.report("node-b", downloading(warming, artifact, 45))
-    warming.report("node-c", warming.held(artifact))
-    shows(warming, artifact, ready=1, downloading=2, downloadingPercent=35)
+    warming.report("node-c", warming.entry(artifact))
+    wait_for_counts(warming, artifact, ready=1, downloading=2, downloadingPercent=35)
 
 
 @pytest.mark.rule("AR-RES-07")
@@ -66,17 +66,17 @@ def test_only_numbers_cross_namespaces(warming: PrefetchWorld) -> None:
     world = warming.world
     mine = world.artifact("mine", namespace="team-a")
     theirs = world.artifact("theirs", namespace="team-b")
-    warming.report("node-a", warming.held(mine))
+    warming.report("node-a", warming.entry(mine))
     for artifact in (mine, theirs):
-        shows(warming, artifact, ready=1)
+        wait_for_counts(warming, artifact, ready=1)
         status = world.stored(artifact)["status"]
         assert all(isinstance(value, int) for value in status["nodes"].values())
         assert "node-a" not in str(status)
     assert "team-a" not in str(world.stored(theirs))
 
 
-def is_there(world: World, artifact: Artifact) -> bool:
-    """Say whether an artifact is still there, in Terminating."""
+def is_terminating(world: World, artifact: Artifact) -> bool:
+    """Return whether an artifact is still there, in Terminating."""
     found = world.api.list("worker.gpustack.ai/v1alpha1", "ModelArtifact", namespace="team-a")
     names = [one["metadata"]["name"] for one in found if one["metadata"].get("deletionTimestamp")]
     return artifact.name in names
@@ -99,9 +99,9 @@ def test_a_referenced_artifact_is_held(warming: PrefetchWorld, kind: str) -> Non
     )
     world.delete(artifact)
     world.advance(60)
-    assert is_there(world, artifact)
+    assert is_terminating(world, artifact)
     warming.delete(kind, "consumer", "team-a")
-    world.until(lambda: not is_there(world, artifact), "it is gone", within_seconds=60)
+    world.until(lambda: not is_terminating(world, artifact), "it is gone", within_seconds=60)
 
 
 @pytest.mark.rule("AR-RES-08")
@@ -118,4 +118,4 @@ def test_others_do_not_hold_an_artifact(warming: PrefetchWorld) -> None:
     warming.binding()
     warming.prefetch(artifact)
     world.delete(artifact)
-    world.until(lambda: not is_there(world, artifact), "it is gone", within_seconds=30)
+    world.until(lambda: not is_terminating(world, artifact), "it is gone", within_seconds=30)

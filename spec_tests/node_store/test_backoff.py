@@ -10,7 +10,7 @@ from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import failed, ready, retry_at, stalled
 from spec_tests.judging import judging
-from spec_tests.nodes import lose
+from spec_tests.nodes import remove_files
 from spec_tests.oracle import large, one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
@@ -26,7 +26,7 @@ def unavailable(world: World) -> Any:
 
 
 def slow(world: World, seconds: int) -> Artifact:
-    """Make an artifact whose download takes so long under the node's bandwidth limit."""
+    """Create an artifact whose download takes so long under the node's bandwidth limit."""
     tree = one_file(MODEL, large(10, seed=6))
     world.reconfigure(
         lambda spec: spec["download"].update(bytesPerSecond=tree.size_bytes // seconds)
@@ -82,7 +82,7 @@ def test_a_success_resets_the_backoff(world: World) -> None:
         raise Unsupported("no file beside the tree names the digest, so none can be taken away")
     assert world.node.unpublish(call).ok
     world.node.stop_plugin()
-    lose(found)
+    remove_files(found)
     unavailable(world)
     world.node.start_plugin()
     world.advance(5)
@@ -135,7 +135,7 @@ def test_a_corrected_secret_succeeds_after_the_backoff(world: World) -> None:
     """A refused credential backs off; the call after that brings the new one."""
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
-    wrong = artifact.presenting("hf_wrong")
+    wrong = artifact.with_token("hf_wrong")
     world.node.publish(world.node.call(wrong))
     entry = failed(world, artifact)
     with judging("NS-FR-02"):
@@ -147,7 +147,7 @@ def test_a_corrected_secret_succeeds_after_the_backoff(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-29", "NS-FR-06", "NS-DL-28", "NS-MET-04")
-def test_an_attempt_that_nobody_wants_is_canceled(world: World) -> None:
+def test_an_attempt_without_mount_calls_is_canceled(world: World) -> None:
     """Five minutes without a mount end the attempt; the next mount resumes it at once."""
     artifact = slow(world, seconds=1200)
     call = world.node.call(artifact)
@@ -235,9 +235,9 @@ def test_a_pod_starts_at_kubelets_next_retry(world: World) -> None:
     world.hub.faults.clear()
     ready(world, artifact)
 
-    def told_to_wait() -> float:
+    def pending_mounts() -> float:
         return world.node.metrics().value("gpustack_model_manager_mounts_total", result="pending")
 
-    before = told_to_wait()
+    before = pending_mounts()
     pod.wait_until_running(within_seconds=130)
-    assert told_to_wait() == before
+    assert pending_mounts() == before

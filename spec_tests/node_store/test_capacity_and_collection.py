@@ -32,7 +32,7 @@ def roomy(worlds: Worlds) -> World:
 
 
 def model(world: World, name: str, size_bytes: int) -> Artifact:
-    """Make an artifact of one file."""
+    """Create an artifact of one file."""
     content = pseudo_random(size_bytes, seed=sum(name.encode()))
     tree = one_file("model.bin", content)
     return world.artifact(name, repository=world.repository(f"acme/{name}", tree))
@@ -55,7 +55,7 @@ def failure(world: World, artifact: Artifact) -> str:
 
 
 @pytest.mark.rule("NS-DL-06", "NS-FR-05")
-def test_what_does_not_fit_is_refused(small: World) -> None:
+def test_an_oversized_model_is_refused(small: World) -> None:
     """A model larger than the room under the high watermark fails before it downloads a file."""
     artifact = model(small, "huge", 9 * MEGABYTE)
     assert failure(small, artifact) == "InsufficientCapacity"
@@ -162,7 +162,7 @@ def test_passing_the_high_watermark_collects_to_the_low_one(small: World) -> Non
 
 
 @pytest.mark.rule("NS-GC-03", "NS-GC-06")
-def test_what_is_used_or_fresh_is_no_candidate(small: World) -> None:
+def test_referenced_and_recent_trees_are_not_collected(small: World) -> None:
     """A referenced tree and one unreferenced for less than ten minutes survive a full disk."""
     used, fresh = model(small, "used", MEGABYTE), model(small, "fresh", MEGABYTE)
     small.node.mount(used, pod="holder")
@@ -217,7 +217,7 @@ def test_a_partial_goes_after_a_day_without_a_mount(roomy: World) -> None:
 
 
 def large_partial(world: World) -> Artifact:
-    """Make an artifact large enough to be kept in part, whose download stops near its end."""
+    """Create an artifact large enough to be kept in part, whose download stops near its end."""
     tree = one_file("model.bin", large(60, seed=7))
     world.hub.faults.add(Stall(offset=58 * 2**20))
     return world.artifact("partial", repository=world.repository("acme/partial", tree))
@@ -245,17 +245,17 @@ def test_a_failure_is_forgotten_after_a_day(small: World) -> None:
 def refuse(world: World, artifact: Artifact, bundle: str) -> None:
     """Have a mount fail because the spec names a CA bundle that is not there, and mend the spec."""
 
-    def said(ready: str) -> None:
+    def wait_for_ready(ready: str) -> None:
         world.until(lambda: world.node.condition("Ready").get("status") == ready, f"Ready={ready}")
 
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap=bundle))
-    said("False")
+    wait_for_ready("False")
     call = world.node.call(artifact)
     answer = world.node.publish(call)
     assert "InvalidRequest" in answer.message, answer
     world.node.unpublish(call)  # a plugin may go on by itself for a Pod that waits
     world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
-    said("True")
+    wait_for_ready("True")
 
 
 @pytest.mark.rule("NS-REF-06")
@@ -274,7 +274,7 @@ def test_a_partial_survives_a_restart_for_its_resume(roomy: World) -> None:
 
 @pytest.mark.rule("NS-REF-06")
 def test_a_partial_of_no_attempt_goes_at_the_start(small: World) -> None:
-    """What lies beside a partial like another one, and is no digest's, is removed."""
+    """A directory among the partials that belongs to no digest is removed."""
     artifact = model(small, "partial", MEGABYTE)
     small.hub.faults.add(Stall(offset=1000))
     small.node.publish(small.node.call(artifact))
@@ -295,15 +295,15 @@ def test_saturation_is_reported(world: World) -> None:
     """Above the high watermark with every tree in use CapacityLow says NothingToRemove."""
     artifact = world.artifact()
     world.node.mount(artifact)
-    said = {}
+    reported = {}
     for percent in (10, 75, 90, 50):
         world.node.disk.fill(percent)
-        world.node.look_at_disk()
+        world.node.refresh_disk_usage()
         low = world.node.condition("CapacityLow")
-        said[percent] = (low.get("status"), low.get("reason"))
+        reported[percent] = (low.get("status"), low.get("reason"))
         with judging("NS-GC-06"):
             assert world.node.entry(artifact.digest)["state"] == "Ready", f"gone at {percent}%"
     with judging("NS-RES-24"):
-        assert said.pop(90) == ("True", "NothingToRemove")
+        assert reported.pop(90) == ("True", "NothingToRemove")
     with judging("NS-RES-25"):
-        assert set(said.values()) == {("False", "WithinWatermarks")}, said
+        assert set(reported.values()) == {("False", "WithinWatermarks")}, reported

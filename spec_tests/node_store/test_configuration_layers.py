@@ -7,7 +7,7 @@ from typing import Any, Final
 import pytest
 
 from spec_tests.scenario import World, Worlds
-from spec_tests.targets import Ended
+from spec_tests.targets import ProgramExited
 from spec_tests.warming import PrefetchWorld
 
 HALF_AN_HOUR: Final = 1800
@@ -27,7 +27,7 @@ def spec(world: World) -> dict[str, Any]:
     return found
 
 
-def machine(world: World) -> Any:
+def emulated_node(world: World) -> Any:
     """Return the emulated node, whose kubelet can be told what to answer."""
     (found,) = world.seat.cluster.nodes
     return found
@@ -106,8 +106,8 @@ def test_a_value_that_fails_its_check_is_never_written(world: World, name: str, 
 def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
     """They come from configz, and a change of them arrives without anybody asking."""
     assert spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 85
-    machine(world).configuration["imageGCHighThresholdPercent"] = 70
-    machine(world).configuration["evictionHard"] = {"nodefs.available": "20%"}
+    emulated_node(world).configuration["imageGCHighThresholdPercent"] = 70
+    emulated_node(world).configuration["evictionHard"] = {"nodefs.available": "20%"}
     world.advance(HALF_AN_HOUR)
     world.advance(60)
     assert spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 70
@@ -116,8 +116,8 @@ def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
 
 @pytest.mark.rule("NS-OWN-06")
 def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -> None:
-    """What a kubelet is set to now stands beside a new configuration, long before half an hour."""
-    kubelet = machine(world).configuration
+    """A spec update rereads kubelet's thresholds without waiting half an hour."""
+    kubelet = emulated_node(world).configuration
     assert spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 85
     kubelet["imageGCHighThresholdPercent"] = 70
     world.set_setting("model-store-download-concurrency", "4")
@@ -133,7 +133,7 @@ def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -
 def test_a_failed_reading_keeps_the_last(world: World) -> None:
     """A kubelet that does not answer for an hour changes nothing."""
     before = spec(world)["kubelet"]
-    machine(world).stop_kubelet()
+    emulated_node(world).stop_kubelet()
     world.advance(2 * HALF_AN_HOUR)
     world.set_setting("model-store-download-concurrency", "4")
     world.advance(60)
@@ -143,9 +143,9 @@ def test_a_failed_reading_keeps_the_last(world: World) -> None:
 
 @pytest.mark.rule("NS-OWN-07")
 def test_a_node_that_was_never_read_has_no_thresholds(worlds: Worlds) -> None:
-    """Its object comes all the same."""
+    """The NodeModelStore is created without spec.kubelet."""
     world = worlds(worker=True, plugins=False)
-    machine(world).stop_kubelet()
+    emulated_node(world).stop_kubelet()
     PrefetchWorld(world).register("node-a")
     assert spec(world)["watermarks"]["highPercent"] == 80
     assert "kubelet" not in spec(world)
@@ -200,6 +200,6 @@ def test_the_worker_learns_who_it_is(worlds: Worlds, unserved: tuple[str, ...]) 
 @pytest.mark.rule("NS-OWN-19")
 def test_a_worker_that_cannot_learn_who_it_is_does_not_start(worlds: Worlds) -> None:
     """With neither review it ends, and says why."""
-    with pytest.raises(Ended) as end:
+    with pytest.raises(ProgramExited) as end:
         worlds(worker=True, plugins=False, unserved=("selfsubjectreviews", "tokenreviews"))
     assert "SelfSubjectReview" in str(end.value)

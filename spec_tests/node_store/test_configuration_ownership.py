@@ -1,4 +1,4 @@
-"""node-store#configuration-ownership: who writes what, and what becomes of others who try."""
+"""node-store#configuration-ownership: the object's lifecycle and the status webhooks."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def stored(world: World, node: str = "node-a") -> dict[str, Any]:
 
 
 def plugin_pod(world: World, node: str, name: str = "plugin") -> dict[str, str]:
-    """Make a Pod of the plugin's account on a node; return the extras of a token bound to it."""
+    """Create a Pod of the plugin's account on a node; return the extras of a token bound to it."""
     pod = world.api.create(
         {
             "apiVersion": "v1",
@@ -127,7 +127,7 @@ def test_the_object_goes_with_its_node(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-03")
-def test_without_the_driver_object_there_is_none(world: World) -> None:
+def test_deleting_the_csi_driver_removes_every_store(world: World) -> None:
     """Deleting the CSIDriver removes every object, and none is created while it is away."""
     stored(world)
     world.api.delete("storage.k8s.io/v1", "CSIDriver", oracle.DRIVER)
@@ -245,7 +245,7 @@ def test_a_tokens_node_name_decides_alone(world: World) -> None:
 
 @pytest.mark.rule("NS-OWN-17", "NS-REQ-01")
 @pytest.mark.parametrize("kubernetes", ["1.29", "1.30"])
-def test_real_tokens_of_both_shapes_are_accepted(worlds: Worlds, kubernetes: str) -> None:
+def test_tokens_with_and_without_a_node_name_are_accepted(worlds: Worlds, kubernetes: str) -> None:
     """A plugin's own token passes the guard with the node's name in it and without."""
     world = worlds(worker=True, kubernetes=kubernetes)
     world.until(

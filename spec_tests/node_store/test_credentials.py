@@ -13,12 +13,12 @@ from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.wrong_answers import Delay, Redirect, Status
 from spec_tests.authorities import trust
 from spec_tests.conditions import failed, ready, stalled
-from spec_tests.observe import holds_secret
+from spec_tests.observe import files_with_secret
 from spec_tests.oracle import one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
-from spec_tests.worlds import ELSEWHERE, TINY, HubRepository
+from spec_tests.worlds import OTHER_HOST, TINY, HubRepository
 
 HEADER: Final = re.compile(r"authorization\W{1,4}(bearer|basic) +\w", re.IGNORECASE)
 MODEL: Final = "model.safetensors"
@@ -38,7 +38,7 @@ def test_a_credential_is_never_written(world: World) -> None:
     answers = [world.node.publish(call)]
     stalled(world)
     answers.append(world.node.publish(call))
-    assert holds_secret(world.node.cache_root, repository.token) == [], "while it runs"
+    assert files_with_secret(world.node.cache_root, repository.token) == [], "while it runs"
     world.hub.faults.remove(stall)
     world.hub.faults.add(Status(500), path="*")
     world.hub.faults.release()
@@ -74,7 +74,7 @@ def test_each_repository_sees_its_own_credential_alone(world: World) -> None:
 def _deliver_beside_a_wrong_token(world: World, mine: Artifact, theirs: Artifact) -> None:
     """Have one artifact refused for its token while another waits for the same digest."""
     refused = world.hub.faults.add(Delay(), at="any", path="*", times=1)
-    world.node.publish(world.node.call(mine.presenting("hf_wrong")))
+    world.node.publish(world.node.call(mine.with_token("hf_wrong")))
     world.until(lambda: refused.hits == 1, "the wrong token is being judged", within_seconds=5)
     world.node.publish(world.node.call(theirs))
     world.hub.faults.release()
@@ -127,7 +127,7 @@ def test_no_kind_of_redirect_carries_it(world: World, status: int) -> None:
     """Whatever the status of the redirect, the other host gets no credential."""
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
-    with world.another_hub(host=ELSEWHERE) as content:
+    with world.another_hub(host=OTHER_HOST) as content:
         asked = redirected(world, artifact, content, status=status)
     assert asked
     assert not [entry for entry in asked if entry.authorized]

@@ -28,9 +28,9 @@ def test_the_first_mount_starts_one_attempt_and_says_how_far_it_is(world: World)
     call = world.node.call(artifact)
     first = world.node.publish(call)
     assert first.code == "ABORTED", first
-    said = oracle.PROGRESS.search(first.message)
-    assert said, first.message
-    assert artifact.digest.startswith(said["digest"])
+    reported = oracle.PROGRESS.search(first.message)
+    assert reported, first.message
+    assert artifact.digest.startswith(reported["digest"])
     world.until(lambda: world.hub.faults.gate.waiting, "the download is held up")
     world.advance(1)
     later = world.node.publish(call)
@@ -38,9 +38,9 @@ def test_the_first_mount_starts_one_attempt_and_says_how_far_it_is(world: World)
     assert later.code == "ABORTED"
     assert figures is not None, later.message
     assert figures["total"], f"no figures, though the download is under way: {later.message}"
-    fewest, most = oracle.may_mean(figures["total"])
+    fewest, most = oracle.byte_bounds(figures["total"])
     assert fewest < TINY.size_bytes < most, later.message
-    assert oracle.may_mean(figures["received"])[1] > 1000, f"nothing received: {later.message}"
+    assert oracle.byte_bounds(figures["received"])[1] > 1000, f"nothing received: {later.message}"
 
 
 @pytest.mark.rule("NS-DL-02")

@@ -17,7 +17,7 @@ from spec_tests.waiting import TooLate
 @pytest.mark.rule("NS-FR-03")
 @pytest.mark.parametrize("status", [429, 500, 504])
 @pytest.mark.parametrize("where", [{"at": "tree"}, {"path": "config.json"}])
-def test_a_hub_that_cannot_now_is_no_refusal(
+def test_throttling_and_server_errors_are_source_unavailable(
     world: World, status: int, where: dict[str, str]
 ) -> None:
     """A throttling or broken hub is SourceUnavailable, for a listing as for a file."""
@@ -31,20 +31,20 @@ def test_a_hub_that_cannot_now_is_no_refusal(
 def test_a_masked_listing_is_a_refusal(world: World) -> None:
     """A gated repository that lists its files and hides their digests refuses the credential."""
     artifact = world.artifact(repository=world.repository("acme/gated", gated=True))
-    world.node.publish(world.node.call(artifact.presenting("")))
+    world.node.publish(world.node.call(artifact.with_token("")))
     assert failed(world, artifact)["reason"] == "AccessDenied"
 
 
 @pytest.mark.rule("NS-DL-28", "NS-FR-01")
-def test_a_mended_configuration_is_tried_at_once(world: World) -> None:
-    """What only the configuration stood in the way of does not back off."""
+def test_a_corrected_configuration_is_tried_at_once(world: World) -> None:
+    """A failure caused by an invalid spec has no backoff."""
     call = world.node.call(world.artifact())
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="none"))
     answer = world.node.publish(call)
     with suppress(TooLate):  # an attempt may have to begin before it fails
         answer = world.until(
             lambda: found if (found := world.node.publish(call)).code != "ABORTED" else None,
-            "an answer that is no promise",
+            "an answer other than Aborted",
         )
     with judging("NS-FR-01"):
         assert answer.code == "UNAVAILABLE"

@@ -1,4 +1,4 @@
-"""node-store: how many requests and bytes a node asks for, by which way, and how full is full."""
+"""node-store: download limits, proxies and CAs, watermarks, and the size of the status."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def shards(count: int, size_bytes: int) -> ExpectedTree:
 
 
 def ready(world: World, artifact: Artifact) -> bool:
-    """Say whether the node holds an artifact's digest Ready."""
+    """Return whether the node holds an artifact's digest Ready."""
     return bool(world.node.entry(artifact.digest).get("state") == "Ready")
 
 
@@ -91,7 +91,7 @@ def test_one_byte_limit_holds_over_all_downloads(world: World) -> None:
     )
 
 
-# the way to the hub
+# proxies and CAs
 
 
 def tiny_on(hub: HuggingFaceHub) -> HubRepository:
@@ -103,7 +103,7 @@ def tiny_on(hub: HuggingFaceHub) -> HubRepository:
 
 
 def behind_a_proxy(world: World, hub: HuggingFaceHub, hub_settings: Mapping[str, str]) -> Artifact:
-    """Make an artifact on a hub that only its name in a certificate is known of."""
+    """Create an artifact on a hub whose host name only the proxy resolves."""
     port = hub.url.rpartition(":")[2]
     repository = tiny_on(hub)
     endpoint = f"https://{NAME}:{port}"
@@ -156,7 +156,7 @@ def test_requests_take_the_proxy_unless_the_list_says_not(
 
 
 @pytest.mark.rule("NS-DL-11")
-def test_an_authority_that_nobody_named_is_not_trusted(world: World) -> None:
+def test_an_unconfigured_ca_is_not_trusted(world: World) -> None:
     """The same hub without its CA bundle is unavailable, and nothing is downloaded from it."""
     authority = Authority("a private authority")
     with world.another_hub(authority=authority) as hub:
@@ -173,11 +173,11 @@ def test_an_authority_that_nobody_named_is_not_trusted(world: World) -> None:
         assert hub.requests.entries() == []
 
 
-# how full is full
+# watermarks
 
 
 def collects_above(world: World, cap: int, artifact: Artifact) -> None:
-    """Hold that an unused tree survives just below a cap and goes just above it."""
+    """Check that an unused tree survives just below a cap and is collected just above it."""
     world.node.unpublish(world.node.mount(artifact))
     world.advance(3600)
     world.node.disk.fill(cap - 0.5)
@@ -201,7 +201,7 @@ CAPS: Final = (
 
 
 @pytest.mark.rule("NS-GC-10", "OP-CAP-02", "NS-RES-21")
-def test_the_high_watermark_stays_below_kubelets_line(world: World) -> None:
+def test_the_high_watermark_stays_below_kubelets_thresholds(world: World) -> None:
     """On kubelet's own filesystem the watermarks give way to its thresholds, without a restart."""
     world.node.share_with_kubelet()
     world.node.disk.resize(1000 * GIBIBYTE)
@@ -213,15 +213,15 @@ def test_the_high_watermark_stays_below_kubelets_line(world: World) -> None:
 
         world.reconfigure(change)
         world.until(world.node.observed, "the spec is applied", within_seconds=30)
-        said = world.node.condition("Ready")
-        assert (said["status"], said["reason"]) == ("True", "Serving")
-        assert f"{cap}" in said["message"], (kubelet, said["message"])
+        reported = world.node.condition("Ready")
+        assert (reported["status"], reported["reason"]) == ("True", "Serving")
+        assert f"{cap}" in reported["message"], (kubelet, reported["message"])
     collects_above(world, cap, world.artifact())
 
 
 @pytest.mark.rule("NS-GC-10")
 def test_a_filesystem_of_its_own_keeps_its_watermarks(world: World) -> None:
-    """Where kubelet has no say the configured watermark holds."""
+    """On a separate filesystem kubelet's thresholds do not cap the watermark."""
     world.node.disk.place(world.node.cache_root, "259:9", GIBIBYTE // 2)
     world.reconfigure(lambda spec: spec.update(watermarks={"highPercent": 95, "lowPercent": 90}))
     # Which filesystem the cache lies on is looked at when the plugin starts.
@@ -252,7 +252,7 @@ def test_usage_counts_everything_on_the_filesystem(world: World) -> None:
     collects_above(world, 80, artifact)
 
 
-# what a collection and a list must not lose
+# referenced trees
 
 
 @pytest.mark.rule("NS-REF-02")

@@ -106,8 +106,8 @@ def test_the_gauges_agree_with_the_status(world: World) -> None:
 
     def agree() -> bool:
         capacity, metrics = world.node.store()["status"]["capacity"], world.node.metrics()
-        told = (capacity["storedBytes"], capacity["totalBytes"])
-        return told == (
+        reported = (capacity["storedBytes"], capacity["totalBytes"])
+        return reported == (
             metrics.value(f"{PREFIX}_stored_bytes"),
             metrics.value(f"{PREFIX}_capacity_bytes"),
         )
@@ -123,6 +123,6 @@ def test_collected_bytes_are_counted(world: World) -> None:
     world.advance(900)
     world.node.disk.resize(1_000_000)
     world.node.disk.fill(90)
-    world.node.look_at_disk()
+    world.node.refresh_disk_usage()
     world.until(lambda: not world.node.entry(artifact.digest), "the tree is collected")
     assert world.node.metrics().value(f"{PREFIX}_gc_removed_bytes_total") == TINY.size_bytes

@@ -11,7 +11,7 @@ import pytest
 
 from spec_tests import oracle
 from spec_tests.judging import judging
-from spec_tests.nodes import having
+from spec_tests.nodes import with_context
 from spec_tests.observe import CsiAnswer, PublishCall
 from spec_tests.oracle import one_file
 from spec_tests.scenario import World
@@ -19,10 +19,10 @@ from spec_tests.scenario import World
 Change = Callable[[PublishCall], PublishCall]
 
 NOT_EPHEMERAL: Final[dict[str, Change]] = {
-    "false": lambda call: having(call, {oracle.EPHEMERAL: "false"}),
-    "absent": lambda call: having(call, {oracle.EPHEMERAL: None}),
-    "empty": lambda call: having(call, {oracle.EPHEMERAL: ""}),
-    "capitalised": lambda call: having(call, {oracle.EPHEMERAL: "True"}),
+    "false": lambda call: with_context(call, {oracle.EPHEMERAL: "false"}),
+    "absent": lambda call: with_context(call, {oracle.EPHEMERAL: None}),
+    "empty": lambda call: with_context(call, {oracle.EPHEMERAL: ""}),
+    "capitalised": lambda call: with_context(call, {oracle.EPHEMERAL: "True"}),
 }
 
 
@@ -78,7 +78,7 @@ def test_a_target_outside_kubelets_directory_is_refused(world: World, name: str)
 def test_the_artifact_must_exist(world: World, name: str) -> None:
     """A name that no artifact of the namespace bears, or no name, is refused."""
     call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(having(call, {"artifact": name})))
+    assert_refused(world.node.publish(with_context(call, {"artifact": name})))
 
 
 @pytest.mark.rule("NS-AUT-04")
@@ -90,9 +90,9 @@ def test_an_artifact_of_another_namespace_does_not_count(world: World) -> None:
 
 @pytest.mark.rule("NS-AUT-04")
 def test_a_call_without_the_pods_namespace_is_refused(world: World) -> None:
-    """Without the namespace that kubelet adds there is nobody to judge for."""
+    """A call without the pod.namespace attribute is refused."""
     call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(having(call, {oracle.POD_NAMESPACE: None})))
+    assert_refused(world.node.publish(with_context(call, {oracle.POD_NAMESPACE: None})))
 
 
 @pytest.mark.rule("NS-AUT-05")
@@ -100,7 +100,7 @@ def test_a_call_without_the_pods_namespace_is_refused(world: World) -> None:
 def test_the_uid_must_match(world: World, uid: str) -> None:
     """Another UID, or none, is refused."""
     call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(having(call, {"artifactUID": uid})))
+    assert_refused(world.node.publish(with_context(call, {"artifactUID": uid})))
 
 
 @pytest.mark.rule("NS-AUT-05")
@@ -144,7 +144,7 @@ def test_an_unresolved_artifact_is_refused(world: World, status: str | None) -> 
 def test_the_digest_must_match(world: World, digest: str) -> None:
     """A digest that is not the artifact's is refused, whatever it is."""
     call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(having(call, {"manifestDigest": digest})))
+    assert_refused(world.node.publish(with_context(call, {"manifestDigest": digest})))
 
 
 @pytest.mark.rule("NS-AUT-08", "NS-AUT-10")
@@ -159,7 +159,7 @@ def test_another_artifacts_digest_is_refused(world: World) -> None:
             one_file("only.bin", b"other"),
         ),
     )
-    call = having(world.node.call(other, pod="thief"), {"manifestDigest": held.digest})
+    call = with_context(world.node.call(other, pod="thief"), {"manifestDigest": held.digest})
     assert_refused(world.node.publish(call))
 
 
@@ -196,12 +196,12 @@ def test_an_unresolved_namesake_is_no_permission(world: World) -> None:
 
 
 REFUSALS: Final[dict[str, Change]] = {
-    "not ephemeral": lambda call: having(call, {oracle.EPHEMERAL: "false"}),
+    "not ephemeral": lambda call: with_context(call, {oracle.EPHEMERAL: "false"}),
     "block": lambda call: replace(call, capability="block"),
-    "no artifact": lambda call: having(call, {"artifact": "nobody"}),
-    "another uid": lambda call: having(call, {"artifactUID": "x"}),
-    "another digest": lambda call: having(call, {"manifestDigest": "sha256:" + "f" * 64}),
-    "another namespace": lambda call: having(call, {oracle.POD_NAMESPACE: "team-b"}),
+    "no artifact": lambda call: with_context(call, {"artifact": "nobody"}),
+    "another uid": lambda call: with_context(call, {"artifactUID": "x"}),
+    "another digest": lambda call: with_context(call, {"manifestDigest": "sha256:" + "f" * 64}),
+    "another namespace": lambda call: with_context(call, {oracle.POD_NAMESPACE: "team-b"}),
 }
 
 
@@ -226,7 +226,7 @@ def test_a_refusal_leaves_no_trace(world: World) -> None:
             assert answer.code == "PERMISSION_DENIED", f"{name}: {answer}"
         messages = {answers[name].message for name in OF_THREE_RULES}
         assert len(messages) == 3, f"three rules failed, and their messages are {messages}"
-    world.linger(60)
+    world.stay_idle(60)
     assert folders(world) == before
     assert list(call.target.parent.iterdir()) == []
     assert world.node.mounts.table() == mounts
@@ -239,8 +239,8 @@ def test_a_refusal_reaches_the_pod(world: World) -> None:
     artifact = world.artifact(namespace="team-a")
     refused = world.node.publish(world.node.call(artifact, namespace="team-b"))
     pod = world.pod(artifact, namespace="team-b")
-    said = world.until(pod.refusals, "the refusal is an event of the Pod", within_seconds=30)
-    assert refused.message in said[0]
+    reported = world.until(pod.refusals, "the refusal is an event of the Pod", within_seconds=30)
+    assert refused.message in reported[0]
 
 
 @pytest.mark.rule("NS-AUT-13")
@@ -278,7 +278,7 @@ def test_mounts_wait_until_the_artifacts_are_read(world: World) -> None:
         world.node.start_plugin()
         answer = world.node.publish(world.node.call(artifact, pod="early"))
         assert answer.code == "UNAVAILABLE", answer
-        stranger = having(world.node.call(artifact, pod="early"), {"artifact": "nobody"})
+        stranger = with_context(world.node.call(artifact, pod="early"), {"artifact": "nobody"})
         assert world.node.publish(stranger).code == "UNAVAILABLE"
     world.node.mount(artifact, pod="early")
 

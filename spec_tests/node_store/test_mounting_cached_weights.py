@@ -70,7 +70,7 @@ def test_the_driver_object_says_how_it_mounts(world: World) -> None:
 
 
 @pytest.mark.rule("NS-MNT-05")
-def test_the_tree_is_read_only_and_anybodys_to_read(world: World) -> None:
+def test_the_tree_is_read_only_and_world_readable(world: World) -> None:
     """The mount is read-only; files are readable and folders passable to all."""
     artifact = world.artifact()
     call = world.node.mount(artifact)

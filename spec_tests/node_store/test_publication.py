@@ -11,8 +11,8 @@ import pytest
 from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.wrong_answers import Rewrite, Status
 from spec_tests.conditions import failed, stalled
-from spec_tests.nodes import lose
-from spec_tests.observe import holding
+from spec_tests.nodes import remove_files
+from spec_tests.observe import files_containing
 from spec_tests.oracle import large, one_file
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
@@ -23,20 +23,22 @@ MODEL: Final = "model.safetensors"
 
 def assert_discarded(world: World, content: bytes) -> None:
     """Check that the cache loses a file, by a part of its content."""
-    world.until(lambda: not holding(world.node.cache_root, content), "the file is discarded")
+    world.until(
+        lambda: not files_containing(world.node.cache_root, content), "the file is discarded"
+    )
 
 
-SPOILT: Final = {
+CORRUPTIONS: Final = {
     "a flipped byte of an LFS file": (MODEL, Flip(offset=123_456)),
     "a flipped byte of a git file": ("tokenizer/vocab.txt", Flip(offset=77)),
 }
 
 
 @pytest.mark.rule("NS-DL-16", "NS-FR-04")
-@pytest.mark.parametrize("name", SPOILT)
+@pytest.mark.parametrize("name", CORRUPTIONS)
 def test_a_file_that_does_not_match_is_discarded(world: World, name: str) -> None:
     """A wrong hash or size fails the attempt as IntegrityMismatch, and the file is not kept."""
-    path, fault = SPOILT[name]
+    path, fault = CORRUPTIONS[name]
     world.hub.faults.add(fault, path=path)
     artifact = world.artifact()
     call = world.node.call(artifact)
@@ -85,7 +87,7 @@ def test_a_large_file_that_does_not_match_is_discarded(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-16")
-def test_a_mended_hub_delivers_after_the_backoff(world: World) -> None:
+def test_a_recovered_hub_delivers_after_the_backoff(world: World) -> None:
     """What was refused once is fetched again, verified and mounted."""
     rule = world.hub.faults.add(Flip(offset=1000), path=MODEL)
     artifact = world.artifact()
@@ -114,7 +116,7 @@ def test_nothing_is_read_back_to_verify(world: World) -> None:
     stalled(world)
     world.advance(1)
     mark = 10 * 2**20
-    (partial,) = holding(world.node.cache_root, content[mark : mark + 4096])
+    (partial,) = files_containing(world.node.cache_root, content[mark : mark + 4096])
     with partial.open("r+b") as file:
         file.seek(mark)
         file.write(bytes([content[mark] ^ 0xFF]))
@@ -191,7 +193,7 @@ def test_a_tree_without_its_marker_is_not_mounted(world: World) -> None:
         raise Unsupported("no file beside the tree names the digest, so none can be taken away")
     assert world.node.unpublish(call).ok
     world.node.stop_plugin()
-    lose(found)
+    remove_files(found)
     world.hub.faults.add(Status(503), at="any", path="*")  # so that nothing is delivered again
     world.node.start_plugin()
     for _ in range(5):  # the first answers of a plugin that has just started may be to wait

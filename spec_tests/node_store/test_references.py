@@ -10,7 +10,7 @@ import pytest
 
 from spec_tests.judging import judging
 from spec_tests.scenario import World
-from spec_tests.told import plain
+from spec_tests.strict_dict import plain
 from spec_tests.worlds import TINY
 
 
@@ -27,7 +27,7 @@ def test_referenced_follows_mount_and_unmount(world: World) -> None:
     second = world.node.mount(artifact, pod="second")
     world.until(lambda: referenced(world, artifact.digest), "the mounted digest is referenced")
     assert world.node.unpublish(first).ok
-    world.linger(5)
+    world.stay_idle(5)
     assert referenced(world, artifact.digest), "one Pod still mounts it"
     assert world.node.unpublish(second).ok
     world.until(lambda: not referenced(world, artifact.digest), "nothing mounts it any more")
@@ -123,7 +123,7 @@ def test_references_are_rebuilt_from_the_mounts(world: World) -> None:
 
 
 @pytest.mark.rule("NS-REF-05")
-def test_a_mount_that_went_while_nobody_looked_is_no_reference(world: World) -> None:
+def test_an_unmount_during_a_restart_drops_the_reference(world: World) -> None:
     """What was unmounted while the plugin was away is not referenced when it comes back."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
@@ -146,7 +146,7 @@ def test_a_mounted_pod_reads_on_through_a_restart(world: World) -> None:
     world.node.stop_plugin()
     assert world.node.read_all(call) == TINY.contents()
     world.node.start_plugin()
-    world.linger(30)
+    world.stay_idle(30)
     assert world.node.read_all(call) == TINY.contents()
     assert len(world.node.mounted(call)) == 1
     assert world.node.publish(call).ok
@@ -155,11 +155,11 @@ def test_a_mounted_pod_reads_on_through_a_restart(world: World) -> None:
 
 @pytest.mark.rule("NS-REF-07")
 def test_a_mounted_pod_reads_on_when_the_plugin_was_killed(world: World) -> None:
-    """A plugin that dies without a word leaves the mount as it is."""
+    """The mount stays readable after SIGKILL and after the restart."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
     world.node.kill_plugin()
     assert world.node.read_all(call) == TINY.contents()
     world.node.start_plugin()
-    world.linger(30)
+    world.stay_idle(30)
     assert world.node.read_all(call) == TINY.contents()

@@ -1,4 +1,4 @@
-"""node-store#the-resource: what a node's object says, to whom, and how often."""
+"""node-store#the-resource: the content of a node's status and when it is written."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_kubectl_would_print_ready_used_and_age(world: World) -> None:
         lambda: world.node.condition("Ready").get("status") == "True", "Ready", within_seconds=30
     )
     world.node.disk.fill(42)
-    world.node.look_at_disk()
+    world.node.refresh_disk_usage()
     table = world.admin.table(f"/apis/{oracle.API}/nodemodelstores")
     names = [column["name"] for column in table["columnDefinitions"]]
     assert names == ["Name", "Ready", "Used", "Age"]
@@ -70,7 +70,7 @@ def test_the_status_follows_the_specs_generation(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-05")
-def test_capacity_tells_size_and_stored_bytes(world: World) -> None:
+def test_capacity_reports_size_and_stored_bytes(world: World) -> None:
     """totalBytes is the filesystem's size; storedBytes grows by the tree that was published."""
     artifact = world.artifact()
     world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
@@ -92,17 +92,17 @@ def test_capacity_tells_size_and_stored_bytes(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-06")
-@pytest.mark.parametrize(("filled", "said"), [(1, 0), (4.9, 0), (42, 40), (59.99, 55), (60, 60)])
-def test_used_percent_is_rounded_down_to_five(world: World, filled: float, said: int) -> None:
+@pytest.mark.parametrize(("filled", "percent"), [(1, 0), (4.9, 0), (42, 40), (59.99, 55), (60, 60)])
+def test_used_percent_is_rounded_down_to_five(world: World, filled: float, percent: int) -> None:
     """usedPercent is the whole filesystem's usage in steps of five, rounded down."""
     world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
     world.node.disk.fill(filled)
-    world.node.look_at_disk()
-    assert world.node.store()["status"]["capacity"]["usedPercent"] == said
+    world.node.refresh_disk_usage()
+    assert world.node.store()["status"]["capacity"]["usedPercent"] == percent
 
 
 @pytest.mark.rule("NS-RES-08")
-def test_last_use_is_told_to_the_hour(world: World) -> None:
+def test_last_use_is_truncated_to_the_hour(world: World) -> None:
     """lastUsedTime is the hour of the last use and no finer."""
     artifact = world.artifact()
     world.advance(2345)
@@ -142,7 +142,7 @@ def test_a_download_is_listed_with_its_size_and_bytes(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-05", "NS-RES-09")
-def test_what_an_earlier_attempt_left_counts(world: World) -> None:
+def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
     """A partial download is part of storedBytes, and of downloadedBytes as soon as it goes on."""
     tree = ExpectedTree(
         tuple(ExpectedFile(f"{n}.bin", pseudo_random(300_000, seed=n), lfs=True) for n in range(2))
@@ -178,7 +178,7 @@ def test_what_an_earlier_attempt_left_counts(world: World) -> None:
 
 @pytest.mark.rule("NS-RES-11")
 def test_a_tree_from_before_the_field_has_no_source(world: World) -> None:
-    """What is not known of an old tree is not told, and not guessed either."""
+    """A tree whose marker has no source is listed without one."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
     assert ready(world, artifact)["source"] == "Hub"
@@ -220,8 +220,8 @@ def test_nothing_names_a_tenant(world: World) -> None:
     store = world.node.store()
     tenants = ("tenant-x", "quiet", "loud", "shy-pod", "secretive", "hidden", "other-file")
     with judging("NS-RES-13"):
-        said = str(store["spec"]) + str(store["status"])
-        assert [name for name in tenants if name in said] == []
+        reported = str(store["spec"]) + str(store["status"])
+        assert [name for name in tenants if name in reported] == []
     with judging("NS-MET-08"):
         labels = str(list(world.node.metrics().labels()))
         assert [name for name in tenants if name in labels] == []
@@ -270,44 +270,47 @@ def test_progress_is_written_on_thresholds(world: World, seconds: int) -> None:
 
 @pytest.mark.rule("NS-RES-18")
 @pytest.mark.feature("clock")
-def test_news_is_written_at_once_with_the_progress_of_the_moment(world: World) -> None:
-    """An unmounted tree is told within the thirty seconds, and with it how far a download is."""
+def test_a_change_is_written_at_once_with_current_progress(world: World) -> None:
+    """An unmount is written without the 30-second delay, and includes current progress."""
     call = world.node.mount(world.artifact("mounted"))
     tree = one_file("slow.bin", large(2, seed=8))
     slow = world.artifact("slow", repository=world.repository("acme/slow", tree))
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=10_000))
     world.node.publish(world.node.call(slow))
 
-    def told() -> int:
+    def downloaded() -> int:
         return int(world.node.entry(slow.digest).get("downloadedBytes", 0))
 
-    begun = world.until(told, "a first figure", within_seconds=60)
+    begun = world.until(downloaded, "a first figure", within_seconds=60)
     before = world.until(
-        lambda: now if (now := told()) > begun else 0, "progress was written", within_seconds=60
+        lambda: now if (now := downloaded()) > begun else 0,
+        "progress was written",
+        within_seconds=60,
     )
     world.advance(5)
-    assert told() == before, "progress alone waits"
+    assert downloaded() == before, "progress alone waits"
     assert world.node.unpublish(call).ok
     world.until(
         lambda: not any(m.get("referenced") for m in world.node.store()["status"]["models"]),
         "nothing is referenced",
     )
-    assert told() > before
+    assert downloaded() > before
 
 
 @pytest.mark.rule("NS-RES-18")
-def test_a_changed_usage_is_news(world: World) -> None:
-    """How full the disk is gets told when the plugin has looked, with no other change."""
+def test_a_changed_usage_is_written(world: World) -> None:
+    """A change of usedPercent alone causes a status write."""
     world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
     world.node.disk.fill(52)
-    world.node.look_at_disk()
+    world.node.refresh_disk_usage()
     world.until(
-        lambda: world.node.store()["status"]["capacity"]["usedPercent"] == 50, "the usage is told"
+        lambda: world.node.store()["status"]["capacity"]["usedPercent"] == 50,
+        "the usage is reported",
     )
 
 
-def assert_invalid(world: World) -> None:
-    """Leave what is said of an invalid spec undecided where the plugin takes it for a valid one."""
+def require_invalid(world: World) -> None:
+    """Raise Unsupported if the plugin accepts the spec as valid."""
     if world.node.condition("Ready").get("status") == "True":
         raise Unsupported("the plugin is ready under a spec whose CA bundle does not exist")
 
@@ -333,12 +336,12 @@ def test_an_invalid_spec_stops_downloads_and_collection(world: World) -> None:
         assert not answer.ok
         assert len(world.hub_requests()) == asked, "a download started"
     with judging("NS-RES-23"):
-        assert_invalid(world)
+        require_invalid(world)
         assert world.node.publish(world.node.call(held, pod="again")).ok, "published content mounts"
     world.node.unpublish(world.node.call(held, pod="again"))
     world.node.disk.fill(95)
     with judging("NS-GC-08", "NS-GC-09"):
-        assert_invalid(world)
+        require_invalid(world)
         world.advance(3600)
         assert world.node.entry(held.digest)["state"] == "Ready", "the old watermarks are in force"
     with judging("NS-GC-08"):

@@ -1,11 +1,11 @@
-"""operations#where-the-configuration-comes-from: seeds fill what nobody set, and must be right."""
+"""operations#where-the-configuration-comes-from: defaults from the worker's environment."""
 
 from __future__ import annotations
 
 import pytest
 
 from spec_tests.scenario import Worlds
-from spec_tests.targets import Ended
+from spec_tests.targets import ProgramExited
 from spec_tests.warming import PrefetchWorld
 
 CONCURRENCY = "GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY"
@@ -24,8 +24,8 @@ CONCURRENCY = "GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY"
 def test_a_wrong_seed_stops_the_worker_and_is_named(
     worlds: Worlds, variable: str, wrong: str
 ) -> None:
-    """The worker ends at its start, and its last words name the variable and not its value."""
-    with pytest.raises(Ended) as end:
+    """The worker exits at startup, and its log names the variable but not the value."""
+    with pytest.raises(ProgramExited) as end:
         worlds(worker=True, plugins=False, seeds={variable: wrong})
     assert variable in str(end.value)
     assert "user:word" not in str(end.value)

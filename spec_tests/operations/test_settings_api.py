@@ -118,7 +118,7 @@ def test_node_delivery_needs_the_driver(world: World) -> None:
 
 @pytest.mark.rule("OP-SET-01")
 def test_verbs_rights_and_versions(world: World) -> None:
-    """Nothing is made or deleted, rights are asked for, and an old reading overwrites nothing."""
+    """Create and delete are not served, RBAC applies, and a stale update conflicts."""
     admin = world.admin
     name = "model-store-download-concurrency"
     path = f"{SETTINGS}/{name}"
@@ -137,8 +137,8 @@ def test_verbs_rights_and_versions(world: World) -> None:
 
 
 @pytest.mark.rule("OP-SET-01")
-def test_a_watch_tells_of_an_edit(world: World) -> None:
-    """Whoever edits, through the API or in the Secret, the Setting that moved is told."""
+def test_a_watch_reports_an_edit(world: World) -> None:
+    """An edit of the Secret appears as a MODIFIED event of that Setting."""
     admin = world.admin
     version = admin.read(SETTINGS)["metadata"]["resourceVersion"]
     world.set_setting("model-store-download-concurrency", "7")

@@ -38,11 +38,11 @@ def test_the_objects_go_with_the_driver_and_the_cache_stays(worlds: Worlds) -> N
     world.api.create(driver)
     for node in world.nodes.values():
         node.start_plugin()
-        picked_up(world, node, artifact)
+        wait_and_mount(world, node, artifact)
     assert world.hub_requests("*", host="cdn") == [], "nothing was downloaded again"
 
 
-def picked_up(world: World, node: SpecNode, artifact: Artifact) -> None:
+def wait_and_mount(world: World, node: SpecNode, artifact: Artifact) -> None:
     """Wait until a node reports its copy again, and mount it."""
     world.until(
         lambda: node.entry(artifact.digest).get("state") == "Ready",

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from spec_tests.peers import Impostor
+from spec_tests.peers import FakePeer
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
@@ -38,7 +38,9 @@ def test_an_anchored_tree_comes_from_a_peer_alone(worlds: Worlds) -> None:
     first.mount(world.artifact("resolved", namespace="team-b"))
     artifact = anchored(world)
     world.until(
-        lambda: first.entry(artifact.digest).get("state") == "Ready", "it is told", within_seconds=9
+        lambda: first.entry(artifact.digest).get("state") == "Ready",
+        "the entry is Ready",
+        within_seconds=9,
     )
     asked = len(world.hub_requests())
     call = second.mount(artifact)
@@ -53,9 +55,9 @@ def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
     artifact = anchored(world)
     asked = len(world.hub_requests())
     with (
-        Impostor(world, "liar-1", TINY, listing=_other_files),
-        Impostor(world, "liar-2", TINY, listing=_other_files),
-        Impostor(world, "honest", TINY) as honest,
+        FakePeer(world, "liar-1", TINY, listing=_other_files),
+        FakePeer(world, "liar-2", TINY, listing=_other_files),
+        FakePeer(world, "honest", TINY) as honest,
     ):
         call = world.node.mount(artifact)
         assert honest.sent_bytes == TINY.size_bytes
@@ -74,7 +76,7 @@ def test_without_a_true_peer_it_fails_and_the_hub_is_not_asked(
     artifact = anchored(world)
     asked = len(world.hub_requests())
     if lied:
-        with Impostor(world, "liar", TINY, listing=_other_files):
+        with FakePeer(world, "liar", TINY, listing=_other_files):
             _expect_failure(world, artifact)
     else:
         _expect_failure(world, artifact)
@@ -83,7 +85,7 @@ def test_without_a_true_peer_it_fails_and_the_hub_is_not_asked(
 
 @pytest.mark.rule("NS-DL-05")
 def test_an_anchored_tree_cannot_come_where_peer_sync_is_off(worlds: Worlds) -> None:
-    """There is nobody else to ask."""
+    """Without peers the attempt fails, and the hub is not asked."""
     world = worlds()
     artifact = anchored(world)
     asked = len(world.hub_requests())
@@ -94,7 +96,7 @@ def test_an_anchored_tree_cannot_come_where_peer_sync_is_off(worlds: Worlds) -> 
 def _expect_failure(world: World, artifact: Artifact) -> None:
     world.node.publish(world.node.call(artifact))
     entry = world.until(
-        lambda: _failed(world, artifact.digest), "the failure is told", within_seconds=60
+        lambda: _failed(world, artifact.digest), "the failure is reported", within_seconds=60
     )
     assert entry["reason"] == "SourceUnavailable"
     assert artifact.digest in entry["message"]

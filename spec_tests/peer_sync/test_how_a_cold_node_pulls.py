@@ -13,7 +13,7 @@ from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import ready
 from spec_tests.nodes import SpecNode
 from spec_tests.oracle import one_file, pseudo_random
-from spec_tests.peers import Impostor, sent_by_hub, tree_path
+from spec_tests.peers import FakePeer, sent_by_hub, tree_path
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
@@ -50,16 +50,16 @@ def test_a_cold_node_takes_the_tree_from_a_peer(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
-def test_a_hub_that_is_away_is_replaced_and_one_that_refuses_is_not(worlds: Worlds) -> None:
+def test_peers_replace_an_unavailable_hub_but_not_a_refusing_one(worlds: Worlds) -> None:
     """A peer's listing stands in for a hub that cannot answer, never for one that says no."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
-    with Impostor(world, "honest", TINY) as peer:
+    with FakePeer(world, "honest", TINY) as peer:
         world.hub.faults.add(Status(403), at="tree")
         world.node.publish(world.node.call(artifact))
         world.until(
             lambda: world.node.entry(artifact.digest).get("reason") == "AccessDenied",
-            "the refusal is told",
+            "the refusal is reported",
             within_seconds=30,
         )
         assert peer.sent_bytes == 0
@@ -112,7 +112,7 @@ def flipped(content: bytes) -> bytes:
     return content[:middle] + bytes([content[middle] ^ 1]) + content[middle + 1 :]
 
 
-LIES: Final[dict[str, dict[str, Any]]] = {
+PEER_FAULTS: Final[dict[str, dict[str, Any]]] = {
     "forged": {"listing": forged},
     "truncated": {"listing": truncated},
     "no-listing": {"listing": lambda listing: {"digest": listing["digest"]}},
@@ -121,7 +121,7 @@ LIES: Final[dict[str, dict[str, Any]]] = {
 
 
 @pytest.mark.rule("PS-CLI-01")
-@pytest.mark.parametrize("lie", LIES)
+@pytest.mark.parametrize("lie", PEER_FAULTS)
 def test_a_lying_peer_is_refused_and_the_next_one_takes_over(worlds: Worlds, lie: str) -> None:
     """Two liars and an honest peer: the tree is right, and it costs the hub nothing more."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
@@ -131,18 +131,18 @@ def test_a_lying_peer_is_refused_and_the_next_one_takes_over(worlds: Worlds, lie
     sent = sent_by_hub(world)
     with ExitStack() as stack:
         for name in ("liar-1", "liar-2", "liar-3"):
-            stack.enter_context(Impostor(world, name, TINY, **LIES[lie]))
+            stack.enter_context(FakePeer(world, name, TINY, **PEER_FAULTS[lie]))
         call = second.mount(artifact)
     assert second.read_all(call) == TINY.contents()
     assert sent_by_hub(world) == sent
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
-def test_the_hub_is_left_when_every_peer_lies(worlds: Worlds) -> None:
+def test_the_hub_is_used_when_every_peer_lies(worlds: Worlds) -> None:
     """Nothing of a liar reaches a mount, and each is asked for its listing only once."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
-    with Impostor(world, "liar", TINY, listing=forged) as liar:
+    with FakePeer(world, "liar", TINY, listing=forged) as liar:
         call = world.node.mount(artifact)
         assert liar.asked == [tree_path(TINY.digest)]
     assert world.node.read_all(call) == TINY.contents()
@@ -154,7 +154,7 @@ def test_a_peer_that_failed_is_left_alone_for_a_minute(worlds: Worlds) -> None:
     """Another tree is not asked of it meanwhile, and is afterwards."""
     world = worlds(peer_port=free_port())
     other = one_file("other.bin", pseudo_random(1000, seed=9))
-    with Impostor(world, "liar", TINY, listing=forged) as liar:
+    with FakePeer(world, "liar", TINY, listing=forged) as liar:
         world.node.mount(world.artifact())
         assert len(liar.asked) == 1
         again = world.artifact("again", repository=world.repository("acme/other", other))
@@ -174,24 +174,24 @@ def test_a_peer_that_failed_is_left_alone_for_a_minute(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-02")
-@pytest.mark.parametrize("heir", ["hub", "peer"])
-def test_a_peer_that_dies_mid_file_is_resumed(worlds: Worlds, heir: str) -> None:
-    """Whoever comes next sends only what follows the last checkpoint, 64 MiB apart at most."""
+@pytest.mark.parametrize("fallback", ["hub", "peer"])
+def test_a_peer_that_dies_mid_file_is_resumed(worlds: Worlds, fallback: str) -> None:
+    """The next source resumes at the last checkpoint, at most 64 MiB back."""
     world = worlds(peer_port=free_port())
     tree = one_file("big.safetensors", pseudo_random(MIB, seed=11) * 100)
     artifact = world.artifact(repository=world.repository("acme/big", tree))
-    names = ("mortal",) if heir == "hub" else ("mortal", "second")
+    names = ("mortal",) if fallback == "hub" else ("mortal", "second")
     with ExitStack() as stack:
         # Each has 80 of the 100 MiB in it: whichever is asked first dies before the end.
         peers = [
-            stack.enter_context(Impostor(world, name, tree, dies_after=80 * MIB)) for name in names
+            stack.enter_context(FakePeer(world, name, tree, dies_after=80 * MIB)) for name in names
         ]
         call = world.node.mount(artifact)
         from_peers = sum(peer.sent_bytes for peer in peers)
     assert world.node.read_all(call) == tree.contents()
     from_hub = sent_by_hub(world)
     assert from_peers >= 80 * MIB
-    assert from_hub <= (36 * MIB if heir == "hub" else 0)
+    assert from_hub <= (36 * MIB if fallback == "hub" else 0)
     assert from_hub + from_peers <= tree.size_bytes + 64 * MIB
 
 
@@ -202,7 +202,7 @@ def test_bad_bytes_of_a_peer_are_not_blamed_on_the_hub(worlds: Worlds) -> None:
     content = pseudo_random(MIB, seed=12) * 24
     tree = one_file("big.safetensors", content)
     artifact = world.artifact(repository=world.repository("acme/big", tree))
-    with Impostor(world, "liar", tree, content=lambda c: b"x" + c[1:], dies_after=17 * MIB):
+    with FakePeer(world, "liar", tree, content=lambda c: b"x" + c[1:], dies_after=17 * MIB):
         call = world.node.mount(artifact)
     assert world.node.read_all(call) == tree.contents()
     failed = world.node.metrics().value(
@@ -212,11 +212,11 @@ def test_bad_bytes_of_a_peer_are_not_blamed_on_the_hub(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01")
-def test_a_node_that_claims_to_download_for_ever_delays_nobody_for_ever(worlds: Worlds) -> None:
+def test_a_stalled_peer_download_is_not_awaited_for_ever(worlds: Worlds) -> None:
     """A download that does not move is waited for five minutes, and then the hub is asked."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
-    with Impostor(world, "sleeper", TINY):
+    with FakePeer(world, "sleeper", TINY):
         claim = world.api.get("worker.gpustack.ai/v1alpha1", "NodeModelStore", "sleeper")
         claim["status"]["models"][0] |= {"state": "Downloading", "downloadedBytes": 1}
         world.api.update_status(claim)

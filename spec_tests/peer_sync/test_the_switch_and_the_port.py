@@ -6,7 +6,7 @@ import pytest
 
 from spec_tests import oracle
 from spec_tests.conditions import ready
-from spec_tests.peers import Impostor, PeerClient, plugin_pods, sent_by_hub, tree_path
+from spec_tests.peers import FakePeer, PeerClient, plugin_pods, sent_by_hub, tree_path
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Unsupported
 from spec_tests.targets.loopback import free_port
@@ -18,11 +18,11 @@ pytestmark = pytest.mark.feature("peer-sync")
 def applied(world: World, *, enabled: bool) -> None:
     """Wait until every node's specification says so, and its plugin has read it."""
 
-    def told() -> bool:
+    def reported() -> bool:
         specs = [node.store()["spec"] for node in world.nodes.values()]
         return all(spec.get("peerSyncEnabled", True) is enabled for spec in specs)
 
-    world.until(told, "the Setting reaches every node", within_seconds=90)
+    world.until(reported, "the Setting reaches every node", within_seconds=90)
     world.advance(1)
 
 
@@ -33,7 +33,7 @@ def test_the_setting_keeps_the_listener_and_pulls_from_the_hub(worlds: Worlds) -
     world.stand_in.reconfigure("node-a", lambda spec: spec.update(peerSyncEnabled=False))
     world.advance(1)
     artifact = world.artifact()
-    with Impostor(world, "honest", TINY) as peer:
+    with FakePeer(world, "honest", TINY) as peer:
         world.node.mount(artifact)
         assert peer.asked == []
     assert sent_by_hub(world) == TINY.size_bytes
@@ -48,7 +48,7 @@ def test_the_setting_applies_without_a_restart(worlds: Worlds) -> None:
     world.advance(1)
     world.stand_in.reconfigure("node-a", lambda spec: spec.pop("peerSyncEnabled"))
     world.advance(1)
-    with Impostor(world, "honest", TINY) as peer:
+    with FakePeer(world, "honest", TINY) as peer:
         world.node.mount(world.artifact())
         assert peer.sent_bytes == TINY.size_bytes
     assert sent_by_hub(world) == 0
@@ -78,7 +78,7 @@ def test_the_setting_goes_through_the_worker_to_every_node(worlds: Worlds) -> No
 def test_port_zero_switches_everything_off(worlds: Worlds) -> None:
     """No port, no token and no right to look for peers; every node asks the hub."""
     world = worlds(nodes=("node-a", "node-b"))
-    if world.shape.peer_port:
+    if world.options.peer_port:
         raise Unsupported("the plugins are installed with a port for peers")
     artifact = world.artifact()
     for node in world.nodes.values():

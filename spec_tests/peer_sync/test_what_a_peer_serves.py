@@ -46,9 +46,9 @@ def test_a_listing_is_the_published_manifest(world: World) -> None:
     world.node.mount(world.artifact())
     status, body, _ = PeerClient(world, "node-a").get(tree_path(TINY.digest))
     assert status == 200
-    told, honest = json.loads(body), listing_of(TINY)
-    assert told["digest"] == TINY.digest
-    by_path = {entry["path"]: entry for entry in told["entries"]}
+    reported, honest = json.loads(body), listing_of(TINY)
+    assert reported["digest"] == TINY.digest
+    by_path = {entry["path"]: entry for entry in reported["entries"]}
     assert by_path == {entry["path"]: entry for entry in honest["entries"]}
 
 
@@ -78,7 +78,7 @@ def test_a_file_comes_whole_or_by_range(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-01")
-def test_what_is_no_single_range_is_answered_with_the_whole_file(world: World) -> None:
+def test_an_unsupported_range_gets_the_whole_file(world: World) -> None:
     """Several ranges, a range that ends before it begins, other units, nonsense: 200, all of it."""
     world.node.mount(world.artifact())
     client, content = PeerClient(world, "node-a"), TINY.contents()["model.safetensors"]
@@ -112,7 +112,7 @@ def test_only_published_trees_are_served(world: World) -> None:
 
 @pytest.mark.rule("PS-SRV-03")
 def test_an_unfinished_download_is_not_served(worlds: Worlds) -> None:
-    """What lies on the node without being published does not exist for a peer."""
+    """The listing and files of an unpublished tree are 404."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     world.hub.faults.add(Stall(offset=1000), path="model.safetensors")
     artifact = world.artifact()

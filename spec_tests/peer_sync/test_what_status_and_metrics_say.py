@@ -9,7 +9,7 @@ import pytest
 from spec_tests.conditions import ready
 from spec_tests.nodes import SpecNode
 from spec_tests.oracle import one_file, pseudo_random
-from spec_tests.peers import Impostor
+from spec_tests.peers import FakePeer
 from spec_tests.scenario import Worlds
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
@@ -37,13 +37,13 @@ def test_hub_and_peer_are_told_apart(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11")
-@pytest.mark.parametrize(("lived_mib", "majority"), [(9, "Hub"), (60, "Peer")])
-def test_the_majority_names_the_source(worlds: Worlds, lived_mib: int, majority: str) -> None:
-    """Of a file that came from both, the source is whoever sent more of what was kept."""
+@pytest.mark.parametrize(("peer_mib", "majority"), [(9, "Hub"), (60, "Peer")])
+def test_the_majority_names_the_source(worlds: Worlds, peer_mib: int, majority: str) -> None:
+    """The source is the one that supplied most of the kept bytes."""
     world = worlds(peer_port=free_port())
     tree = one_file("big.safetensors", pseudo_random(MIB, seed=13) * 64)
     artifact = world.artifact(repository=world.repository("acme/big", tree))
-    with Impostor(world, "mortal", tree, dies_after=lived_mib * MIB):
+    with FakePeer(world, "mortal", tree, dies_after=peer_mib * MIB):
         world.node.mount(artifact)
     assert ready(world, artifact)["source"] == majority
     assert received(world.node, "peer") > 0
@@ -51,10 +51,10 @@ def test_the_majority_names_the_source(worlds: Worlds, lived_mib: int, majority:
 
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11")
-def test_what_a_liar_sent_counts_for_nothing_in_the_status(worlds: Worlds) -> None:
+def test_corrupt_peer_bytes_do_not_decide_the_source(worlds: Worlds) -> None:
     """Its bytes were received, and the tree is nevertheless the hub's."""
     world = worlds(peer_port=free_port())
-    with Impostor(world, "liar", TINY, content=lambda content: b"x" + content[1:]):
+    with FakePeer(world, "liar", TINY, content=lambda content: b"x" + content[1:]):
         artifact = world.artifact()
         world.node.mount(artifact)
     assert ready(world, artifact)["source"] == "Hub"

@@ -44,8 +44,8 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-02")
-def test_only_a_bearer_token_is_one(world: World) -> None:
-    """A good token in any other form is none."""
+def test_only_the_bearer_scheme_is_accepted(world: World) -> None:
+    """A valid token in a malformed Authorization header is 401."""
     client = PeerClient(world, "node-a")
     for form in ("", "Bearer", "Bearer ", "Basic {}", "{}", "Bearer {} x"):
         shown = {"Authorization": form.format(client.own_token)}
@@ -53,7 +53,7 @@ def test_only_a_bearer_token_is_one(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-02")
-def test_a_yes_is_remembered_for_a_short_time_only(world: World) -> None:
+def test_a_token_review_is_cached_briefly(world: World) -> None:
     """A token that has become void is still good for a moment, and refused two minutes later."""
     client = PeerClient(world, "node-a")
     # Bound to a Pod of its own, so that the plugin's own identity stays good when that Pod goes.
@@ -78,7 +78,7 @@ def test_a_yes_is_remembered_for_a_short_time_only(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-02")
-def test_a_yes_is_not_remembered_past_the_tokens_own_end(world: World) -> None:
+def test_a_token_review_is_not_cached_past_expiry(world: World) -> None:
     """A token that expires in a minute is refused after it, though it was asked about just now."""
     client = PeerClient(world, "node-a")
     token = client.token(seconds=600)
@@ -91,7 +91,7 @@ def test_a_yes_is_not_remembered_past_the_tokens_own_end(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-02")
-def test_what_cannot_be_judged_is_not_answered(world: World) -> None:
+def test_a_failed_token_review_serves_nothing(world: World) -> None:
     """Without the right to review tokens nothing is served, and nothing is remembered of it."""
     client = PeerClient(world, "node-a")
     with world.rights_withdrawn():

@@ -1,4 +1,4 @@
-"""prefetch#budgets-and-admission: what is counted, what is refused, and what drifts."""
+"""prefetch#budgets-and-admission: quota accounting and admission."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld
 
 NODES: Final = ("node-a", "node-b")
-TEN: Final = one_file("model.bin", pseudo_random(10_000, seed=3))
+TREE_10K: Final = one_file("model.bin", pseudo_random(10_000, seed=3))
 
 
 @pytest.fixture
@@ -34,10 +34,10 @@ def granted(worlds: Worlds) -> PrefetchWorld:
     return warming
 
 
-def ten(
+def artifact_10k(
     warming: PrefetchWorld, name: str = "ten", seed: int = 3, namespace: str = "team-a"
 ) -> Artifact:
-    """Make an artifact of ten thousand bytes."""
+    """Create an artifact of ten thousand bytes."""
     tree = one_file("model.bin", pseudo_random(10_000, seed=seed))
     repository = warming.world.repository(f"acme/{name}-{namespace}", tree)
     return warming.world.artifact(name, repository=repository, namespace=namespace)
@@ -57,10 +57,12 @@ def test_every_distinct_digest_counts_once_for_every_node_that_holds_it(
     """Zero at first, then full size times holders; two artifacts of one tree count once."""
     warming.binding()
     until_used(warming, 0)
-    first = ten(warming)
+    first = artifact_10k(warming)
     warming.prefetch(first)
     until_used(warming, 20_000)
-    twin = warming.world.artifact("twin", repository=warming.world.repository("acme/twin", TEN))
+    twin = warming.world.artifact(
+        "twin", repository=warming.world.repository("acme/twin", TREE_10K)
+    )
     assert twin.digest == first.digest
     warming.prefetch(twin, "second")
     warming.wait("Available", "MinReadyReached", "second")
@@ -72,7 +74,7 @@ def test_every_distinct_digest_counts_once_for_every_node_that_holds_it(
 def test_an_entry_counts_in_full_in_any_state(warming: PrefetchWorld) -> None:
     """A copy that is still downloading weighs as much as one that is there."""
     warming.binding()
-    artifact = ten(warming)
+    artifact = artifact_10k(warming)
     warming.world.hub.faults.add(Stall(offset=100))
     warming.prefetch(artifact)
     until_used(warming, 20_000)
@@ -87,7 +89,7 @@ def test_a_holder_counts_that_no_prefetch_aims_at(warming: PrefetchWorld) -> Non
     """A node that holds the digest by a consumer's mount is charged as well."""
     warming.label("node-a", {"pool": "a"})
     warming.binding()
-    artifact = ten(warming)
+    artifact = artifact_10k(warming)
     warming.prefetch(artifact, placement={"nodeSelector": {"matchLabels": {"pool": "a"}}})
     until_used(warming, 10_000)
     warming.world.nodes["node-b"].mount(artifact)
@@ -99,8 +101,8 @@ def test_a_shared_tree_counts_fully_against_both(warming: PrefetchWorld) -> None
     """The second namespace gains nothing from what the first has warmed."""
     warming.binding()
     warming.binding(namespace="team-b")
-    warming.prefetch(ten(warming))
-    warming.prefetch(ten(warming, namespace="team-b"), namespace="team-b")
+    warming.prefetch(artifact_10k(warming))
+    warming.prefetch(artifact_10k(warming, namespace="team-b"), namespace="team-b")
     until_used(warming, 20_000)
     until_used(warming, 20_000, "team-b")
 
@@ -108,7 +110,7 @@ def test_a_shared_tree_counts_fully_against_both(warming: PrefetchWorld) -> None
 @pytest.mark.rule("MP-BUD-03", "MP-BUD-04")
 def test_nothing_is_measured_while_an_artifact_is_unresolved(granted: PrefetchWorld) -> None:
     """The figure is absent, not zero, and OverQuota is Unknown, until the artifact resolves."""
-    repository = granted.world.repository("acme/later", TEN)
+    repository = granted.world.repository("acme/later", TREE_10K)
     granted.world.hub.remove_repository("acme/later")
     later = granted.world.unresolved("later", repository)
     granted.prefetch(later)
@@ -116,7 +118,7 @@ def test_nothing_is_measured_while_an_artifact_is_unresolved(granted: PrefetchWo
     assert found["status"] == "Unknown"
     assert granted.used() is None
     assert granted.status("grant", "ModelStoreBinding")["phase"] == "Error"
-    granted.world.hub.add_repository("acme/later", TEN.contents())
+    granted.world.hub.add_repository("acme/later", TREE_10K.contents())
     granted.world.advance(600)
     found = granted.wait("OverQuota", "WithinBudget", "grant", "ModelStoreBinding")
     assert found["status"] == "False"
@@ -124,14 +126,14 @@ def test_nothing_is_measured_while_an_artifact_is_unresolved(granted: PrefetchWo
 
 
 @pytest.mark.rule("MP-BUD-04", "MP-BUD-10")
-def test_what_the_projection_could_not_see_shows_as_over_quota(warming: PrefetchWorld) -> None:
-    """An unresolved artifact weighs nothing at admission; once it is there, the grant is passed."""
+def test_a_late_resolution_can_exceed_the_quota(warming: PrefetchWorld) -> None:
+    """An artifact admitted while unresolved makes the binding OverQuota once it is delivered."""
     warming.binding(quota=15_000)
-    repository = warming.world.repository("acme/later", TEN)
+    repository = warming.world.repository("acme/later", TREE_10K)
     warming.world.hub.remove_repository("acme/later")
     later = warming.world.unresolved("later", repository)
     warming.prefetch(later)
-    warming.world.hub.add_repository("acme/later", TEN.contents())
+    warming.world.hub.add_repository("acme/later", TREE_10K.contents())
     warming.world.advance(600)
     found = warming.wait("OverQuota", "PastBudget", "grant", "ModelStoreBinding")
     assert found["status"] == "True"
@@ -140,10 +142,10 @@ def test_what_the_projection_could_not_see_shows_as_over_quota(warming: Prefetch
 
 
 @pytest.mark.rule("MP-BUD-04")
-def test_a_grant_that_is_used_up_is_not_passed(warming: PrefetchWorld) -> None:
+def test_an_exactly_used_quota_is_within_budget(warming: PrefetchWorld) -> None:
     """The last granted byte is within the grant."""
     warming.binding(quota=20_000)
-    warming.prefetch(ten(warming))
+    warming.prefetch(artifact_10k(warming))
     until_used(warming, 20_000)
     assert warming.wait("OverQuota", "WithinBudget", "grant", "ModelStoreBinding")
     assert warming.status("grant", "ModelStoreBinding")["phase"] == "Ready"
@@ -153,7 +155,7 @@ def test_a_grant_that_is_used_up_is_not_passed(warming: PrefetchWorld) -> None:
 def test_a_missing_artifact_is_refused(granted: PrefetchWorld) -> None:
     """Naming what does not exist is refused, on creation and on update."""
     assert "nothing" in granted.refused(granted.prefetch, "nothing")
-    granted.prefetch(ten(granted))
+    granted.prefetch(artifact_10k(granted))
     message = granted.refused(
         granted.change, "ModelPrefetch", "warm", artifactRef={"name": "nothing"}
     )
@@ -163,7 +165,7 @@ def test_a_missing_artifact_is_refused(granted: PrefetchWorld) -> None:
 @pytest.mark.rule("MP-BUD-06")
 def test_a_missing_grant_is_refused(granted: PrefetchWorld) -> None:
     """A binding that does not exist grants nothing, on creation and on update."""
-    artifact = ten(granted)
+    artifact = artifact_10k(granted)
     absent = {"name": "absent"}
     assert "absent" in granted.refused(granted.prefetch, artifact, bindingRef=absent)
     granted.prefetch(artifact)
@@ -174,7 +176,7 @@ def test_a_missing_grant_is_refused(granted: PrefetchWorld) -> None:
 @pytest.mark.rule("MP-BUD-07")
 def test_targets_outside_the_grant_are_refused(granted: PrefetchWorld) -> None:
     """Every target must be selected by a store that the grant names."""
-    artifact = ten(granted)
+    artifact = artifact_10k(granted)
     granted.store("small", {"pool": "a"})
     granted.binding("narrow", stores=("small",))
     narrow = {"name": "narrow"}
@@ -187,7 +189,7 @@ def test_targets_outside_the_grant_are_refused(granted: PrefetchWorld) -> None:
 @pytest.mark.rule("MP-BUD-08")
 def test_pinning_needs_the_grants_permission(granted: PrefetchWorld) -> None:
     """It is refused, on creation and on update, until the binding allows it."""
-    artifact = ten(granted)
+    artifact = artifact_10k(granted)
     pinned = {"pinned": True}
     message = granted.refused(granted.prefetch, artifact, retention=pinned)
     assert "pinning is an admin-granted capability" in message
@@ -203,13 +205,13 @@ def test_pinning_needs_the_grants_permission(granted: PrefetchWorld) -> None:
 def test_a_projection_past_the_budget_is_refused(granted: PrefetchWorld) -> None:
     """Size times the widest node count of each distinct digest must fit, to the byte."""
     one = {"nodeSelector": {"matchLabels": {"pool": "a"}}}
-    first, second = ten(granted), ten(granted, "second", seed=4)
+    first, second = artifact_10k(granted), artifact_10k(granted, "second", seed=4)
     granted.prefetch(first)
     granted.prefetch(first, "narrower", placement=one)
     message = granted.refused(granted.prefetch, second, "other")
     assert "the namespace's warm footprint would reach" in message
     granted.prefetch(second, "other", placement=one)
-    third = ten(granted, "third", seed=5)
+    third = artifact_10k(granted, "third", seed=5)
     granted.refused(granted.prefetch, third, "third", placement=one)
     everywhere = {"nodeSelector": {"matchLabels": None}}
     granted.refused(granted.change, "ModelPrefetch", "other", placement=everywhere)
@@ -222,6 +224,6 @@ def test_an_unresolved_artifact_weighs_nothing_in_the_projection(granted: Prefet
     repository = granted.world.repository("acme/huge", huge)
     granted.world.hub.remove_repository("acme/huge")
     granted.prefetch(granted.world.unresolved("huge", repository), "huge")
-    granted.prefetch(ten(granted))
-    message = granted.refused(granted.prefetch, ten(granted, "second", seed=4), "other")
+    granted.prefetch(artifact_10k(granted))
+    message = granted.refused(granted.prefetch, artifact_10k(granted, "second", seed=4), "other")
     assert "the namespace's warm footprint would reach" in message

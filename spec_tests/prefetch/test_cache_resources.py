@@ -1,4 +1,4 @@
-"""prefetch#cache-resources: pools that override, grants that only grow, prefetches that end."""
+"""prefetch#cache-resources: ModelStore, ModelStoreBinding and ModelPrefetch."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ def spec(warming: PrefetchWorld, node: str) -> dict[str, Any]:
     return found
 
 
-def follows(warming: PrefetchWorld, node: str, ask: Callable[[dict[str, Any]], object]) -> None:
+def wait_for_spec(
+    warming: PrefetchWorld, node: str, ask: Callable[[dict[str, Any]], object]
+) -> None:
     """Wait until a node's configuration is as asked."""
     warming.world.until(
         lambda: ask(spec(warming, node)) or None, f"{node}'s configuration", within_seconds=60
@@ -44,8 +46,8 @@ def follows(warming: PrefetchWorld, node: str, ask: Callable[[dict[str, Any]], o
 def test_a_store_overrides_what_it_states_on_its_pool(warming: PrefetchWorld) -> None:
     """Watermarks come from the store, the limits it leaves out from the Settings, elsewhere all."""
     warming.store(labels=GPU, watermarks={"highPercent": 60, "lowPercent": 50})
-    follows(warming, "gpu-1", lambda found: found["watermarks"]["highPercent"] == 60)
-    follows(warming, "gpu-2", lambda found: found["watermarks"]["lowPercent"] == 50)
+    wait_for_spec(warming, "gpu-1", lambda found: found["watermarks"]["highPercent"] == 60)
+    wait_for_spec(warming, "gpu-2", lambda found: found["watermarks"]["lowPercent"] == 50)
     assert spec(warming, "gpu-1")["download"]["concurrency"] == 8
     assert spec(warming, "gpu-1")["store"] == "pool"
     assert spec(warming, "spare")["watermarks"] == {"highPercent": 80, "lowPercent": 70}
@@ -56,7 +58,7 @@ def test_a_store_overrides_what_it_states_on_its_pool(warming: PrefetchWorld) ->
 def test_fields_are_overridden_one_by_one(warming: PrefetchWorld) -> None:
     """A store of a concurrency alone keeps the cluster's watermarks and bandwidth."""
     warming.store(labels=GPU, download={"concurrency": 3})
-    follows(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 3)
+    wait_for_spec(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 3)
     assert spec(warming, "gpu-1")["watermarks"] == {"highPercent": 80, "lowPercent": 70}
     assert spec(warming, "gpu-1")["download"].get("bytesPerSecond", 0) == 0
 
@@ -65,12 +67,14 @@ def test_fields_are_overridden_one_by_one(warming: PrefetchWorld) -> None:
 def test_an_explicit_zero_is_unlimited(warming: PrefetchWorld) -> None:
     """Where the cluster limits downloads, 0 frees a pool, and leaving it out does not."""
     warming.world.set_setting("model-store-download-bandwidth", "1Mi")
-    follows(warming, "gpu-1", lambda found: found["download"]["bytesPerSecond"] == 1 << 20)
+    wait_for_spec(warming, "gpu-1", lambda found: found["download"]["bytesPerSecond"] == 1 << 20)
     warming.store(labels=GPU, download={"bytesPerSecond": 0})
-    follows(warming, "gpu-1", lambda found: not found["download"].get("bytesPerSecond"))
+    wait_for_spec(warming, "gpu-1", lambda found: not found["download"].get("bytesPerSecond"))
     assert spec(warming, "spare")["download"]["bytesPerSecond"] == 1 << 20
     warming.change("ModelStore", "pool", download={"bytesPerSecond": None, "concurrency": 2})
-    follows(warming, "gpu-1", lambda found: found["download"].get("bytesPerSecond") == 1 << 20)
+    wait_for_spec(
+        warming, "gpu-1", lambda found: found["download"].get("bytesPerSecond") == 1 << 20
+    )
 
 
 @pytest.mark.rule("MP-RES-01", "NS-OWN-05")
@@ -86,11 +90,11 @@ def test_a_node_joins_and_leaves_its_pool_by_label(warming: PrefetchWorld) -> No
     """The overrides come with the label and go with it, or with the store."""
     warming.store(labels=GPU, download={"concurrency": 3})
     warming.label("spare", GPU)
-    follows(warming, "spare", lambda found: found["download"]["concurrency"] == 3)
+    wait_for_spec(warming, "spare", lambda found: found["download"]["concurrency"] == 3)
     warming.label("spare", {"pool": None})
-    follows(warming, "spare", lambda found: found["download"]["concurrency"] == 8)
+    wait_for_spec(warming, "spare", lambda found: found["download"]["concurrency"] == 8)
     warming.delete("ModelStore", "pool")
-    follows(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 8)
+    wait_for_spec(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 8)
 
 
 @pytest.mark.rule("MP-RES-03")
@@ -103,7 +107,7 @@ def test_two_stores_on_one_node_say_so_and_the_first_name_wins(warming: Prefetch
     for name in ("a-gpu", "b-all"):
         found = warming.wait("SelectorOverlap", "SharedNodes", name, "ModelStore")
         assert found["status"] == "True"
-    follows(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 3)
+    wait_for_spec(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 3)
     assert spec(warming, "gpu-1")["store"] == "a-gpu"
     assert spec(warming, "spare")["download"]["concurrency"] == 5
     warming.wait("Ready", "Applied", "a-gpu", "ModelStore")
@@ -202,7 +206,7 @@ def test_a_prefetch_names_objects_of_its_own_namespace(warming: PrefetchWorld) -
 
 
 @pytest.mark.rule("MP-RES-09")
-def test_a_deleted_prefetch_leaves_nothing_but_what_collection_takes(worlds: Worlds) -> None:
+def test_a_deleted_prefetch_leaves_only_collectable_trees(worlds: Worlds) -> None:
     """Its Pods and pins go at once; the bytes stay until the node needs the room."""
     world = worlds(worker=True)
     warming, node = PrefetchWorld(world), world.node

@@ -1,4 +1,4 @@
-"""prefetch#pinning-and-expiry: what stays, for whom, and until when."""
+"""prefetch#pinning-and-expiry: pins and their TTL."""
 
 from __future__ import annotations
 
@@ -115,11 +115,11 @@ def test_a_copy_that_nothing_mounted_for_long_is_unpinned(warming: PrefetchWorld
     """Only on the node where it is stale; one in use or used lately keeps its pin."""
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "48h"})
-    warming.report("node-a", warming.held(artifact, unused_hours=50))
-    warming.report("node-b", warming.held(artifact, unused_hours=46))
+    warming.report("node-a", warming.entry(artifact, unused_hours=50))
+    warming.report("node-b", warming.entry(artifact, unused_hours=46))
     until_pinned(warming, "node-a")
     until_pinned(warming, "node-b", artifact.digest)
-    warming.report("node-a", warming.held(artifact))
+    warming.report("node-a", warming.entry(artifact))
     until_pinned(warming, "node-a", artifact.digest)
 
 
@@ -129,7 +129,7 @@ def test_a_copy_lapses_when_its_time_has_come(warming: PrefetchWorld) -> None:
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "1h"})
     for node in NODES:
-        warming.report(node, warming.held(artifact))
+        warming.report(node, warming.entry(artifact))
     until_pinned(warming, "node-a", artifact.digest)
     warming.world.advance(1800)
     assert warming.pinned("node-a") == [artifact.digest], "at most an hour after its last use"

@@ -102,7 +102,7 @@ def test_a_node_that_leaves_the_selection_loses_its_pod(
 
 
 @pytest.mark.rule("MP-PLC-03")
-def test_without_placement_the_deployments_tell(warming: PrefetchWorld, artifact: Artifact) -> None:
+def test_placement_defaults_to_the_deployments(warming: PrefetchWorld, artifact: Artifact) -> None:
     """The InstanceTypes of the namespace's deployments of this artifact count, and no others."""
     other = warming.world.artifact("other", repository=warming.world.repository("acme/other"))
     warming.instance_type("a100", acceleratable=True, acceleratorGroup="nvidia")

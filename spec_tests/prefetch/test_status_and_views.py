@@ -29,15 +29,15 @@ def artifact(warming: PrefetchWorld) -> Artifact:
     return warming.world.artifact()
 
 
-def counts(warming: PrefetchWorld, desired: int, ready: int, downloading: int) -> None:
+def wait_for_counts(warming: PrefetchWorld, desired: int, ready: int, downloading: int) -> None:
     """Wait until the status counts so many nodes."""
     wanted = {"desiredNodes": desired, "readyNodes": ready, "downloadingNodes": downloading}
 
-    def asked() -> bool:
+    def matches() -> bool:
         status = warming.status()
         return {key: status.get(key, 0) for key in wanted} == wanted
 
-    warming.world.until(asked, f"counts {wanted}", within_seconds=60)
+    warming.world.until(matches, f"counts {wanted}", within_seconds=60)
 
 
 def failed(artifact: Artifact) -> dict[str, Any]:
@@ -54,14 +54,14 @@ def failed(artifact: Artifact) -> dict[str, Any]:
 def test_the_counts_follow_the_nodes_reports(warming: PrefetchWorld, artifact: Artifact) -> None:
     """No entry and Downloading count as downloading, Ready as ready, Failed as neither."""
     warming.prefetch(artifact)
-    counts(warming, 3, 0, 3)
-    warming.report("node-a", warming.held(artifact))
-    warming.report("node-b", warming.held(artifact, "Downloading", downloadedBytes=1))
-    counts(warming, 3, 1, 2)
+    wait_for_counts(warming, 3, 0, 3)
+    warming.report("node-a", warming.entry(artifact))
+    warming.report("node-b", warming.entry(artifact, "Downloading", downloadedBytes=1))
+    wait_for_counts(warming, 3, 1, 2)
     warming.report("node-b", failed(artifact))
-    counts(warming, 3, 1, 1)
+    wait_for_counts(warming, 3, 1, 1)
     warming.report("node-a")
-    counts(warming, 3, 0, 2)
+    wait_for_counts(warming, 3, 0, 2)
 
 
 @pytest.mark.rule("MP-STA-02")
@@ -73,8 +73,8 @@ def test_available_when_enough_nodes_are_ready(
     warming.prefetch(artifact, minReady=min_ready)
     for ready, node in enumerate(NODES[:needed], 1):
         assert warming.wait("Available", "NotEnoughNodes")["status"] == "False"
-        warming.report(node, warming.held(artifact))
-        counts(warming, 3, ready, 3 - ready)
+        warming.report(node, warming.entry(artifact))
+        wait_for_counts(warming, 3, ready, 3 - ready)
     assert warming.wait("Available", "MinReadyReached")["status"] == "True"
     warming.report("node-a")
     warming.wait("Available", "NotEnoughNodes")
@@ -88,10 +88,10 @@ def test_progressing_until_every_target_is_delivered(
     warming.prefetch(artifact, minReady=1)
     assert warming.wait("Progressing", "Delivering")["status"] == "True"
     for node in NODES[:2]:
-        warming.report(node, warming.held(artifact))
+        warming.report(node, warming.entry(artifact))
     warming.wait("Available", "MinReadyReached")
     assert warming.condition("Progressing")["status"] == "True"
-    warming.report("node-c", warming.held(artifact))
+    warming.report("node-c", warming.entry(artifact))
     assert warming.wait("Progressing", "Delivered")["status"] == "False"
 
 
@@ -101,18 +101,18 @@ def test_degraded_names_the_failure(warming: PrefetchWorld, artifact: Artifact) 
     warming.prefetch(artifact, minReady=2)
     assert warming.wait("Degraded", "NoFailures")["status"] == "False"
     for node in NODES[:2]:
-        warming.report(node, warming.held(artifact))
+        warming.report(node, warming.entry(artifact))
     warming.report("node-c", failed(artifact))
     found = warming.wait("Degraded", "NodeFailed")
     assert found["status"] == "True"
     assert "DigestMismatch" in found["message"]
     assert warming.wait("Available", "MinReadyReached")["status"] == "True"
-    warming.report("node-c", warming.held(artifact))
+    warming.report("node-c", warming.entry(artifact))
     warming.wait("Degraded", "NoFailures")
 
 
 @pytest.mark.rule("MP-STA-03")
-def test_a_missing_artifact_is_said(warming: PrefetchWorld, artifact: Artifact) -> None:
+def test_a_missing_artifact_is_reported(warming: PrefetchWorld, artifact: Artifact) -> None:
     """When the artifact goes, the prefetch says so in every condition it concerns."""
     warming.prefetch(artifact)
     warming.rendered(3)
@@ -128,7 +128,7 @@ def expiring(warming: PrefetchWorld, artifact: Artifact, stale: int, **spec: Any
     retention = {"pinned": True, "ttlAfterLastUse": "48h"}
     warming.prefetch(artifact, retention=retention, **spec)
     for number, node in enumerate(NODES):
-        warming.report(node, warming.held(artifact, unused_hours=90 if number < stale else 1))
+        warming.report(node, warming.entry(artifact, unused_hours=90 if number < stale else 1))
 
 
 @pytest.mark.rule("MP-STA-04")
@@ -140,7 +140,7 @@ def test_lapsed_counts_the_copies_whose_time_ran_out(
     found = warming.wait("Lapsed", "RetentionTTLExpired")
     assert found["status"] == "True"
     assert "2 of 3 target node copies lapsed" in found["message"]
-    counts(warming, 3, 1, 0)
+    wait_for_counts(warming, 3, 1, 0)
     stale = set(NODES[:2])
     warming.world.until(
         lambda: not stale & {node_of(pod) for pod in warming.pods()},
@@ -156,14 +156,14 @@ def test_lapsed_counts_the_copies_whose_time_ran_out(
 
 
 @pytest.mark.rule("MP-STA-04")
-def test_a_lapse_ends_with_the_next_use_or_a_changed_wish(
+def test_a_lapse_ends_with_the_next_use_or_a_changed_spec(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
     """A consumer's mount makes a copy count again; a changed prefetch warms what is gone."""
     expiring(warming, artifact, stale=2)
     warming.wait("Lapsed", "RetentionTTLExpired")
-    warming.report("node-a", warming.held(artifact, referenced=True))
-    counts(warming, 3, 2, 0)
+    warming.report("node-a", warming.entry(artifact, referenced=True))
+    wait_for_counts(warming, 3, 2, 0)
     warming.report("node-b")
     warming.world.advance(60)
     assert "node-b" not in [node_of(pod) for pod in warming.pods()]
@@ -207,8 +207,8 @@ def test_the_table_prints_who_warms_what_and_how_far(
 ) -> None:
     """Artifact, binding, ready and desired nodes and pinning have a column each."""
     warming.prefetch(artifact, retention={"pinned": True})
-    warming.report("node-a", warming.held(artifact))
-    counts(warming, 3, 1, 2)
+    warming.report("node-a", warming.entry(artifact))
+    wait_for_counts(warming, 3, 1, 2)
     path = f"/apis/{oracle.API}/namespaces/team-a/modelprefetches"
     table = warming.world.admin.table(path)
     names = [column["name"] for column in table["columnDefinitions"]]

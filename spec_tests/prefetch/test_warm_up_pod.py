@@ -1,4 +1,4 @@
-"""prefetch#the-warm-up-pod: one Pod a node, rendered as anybody may look at it."""
+"""prefetch#the-warm-up-pod: the Pod that a prefetch creates on each node."""
 
 from __future__ import annotations
 
@@ -141,9 +141,7 @@ def run(container: dict[str, Any], weights: Path, tmp_path: Path) -> Any:
 
 
 @pytest.mark.rule("MP-POD-06")
-def test_it_is_in_no_queue_whatever_the_prefetch_bears(
-    warming: PrefetchWorld, artifact: Artifact
-) -> None:
+def test_the_pod_inherits_no_queue_label(warming: PrefetchWorld, artifact: Artifact) -> None:
     """A queue label on the prefetch, or on its artifact, does not reach the Pods."""
     queue = {"kueue.x-k8s.io/queue-name": "team-queue", "team": "a"}
     warming.prefetch(artifact, labels=queue)

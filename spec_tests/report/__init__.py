@@ -1,1 +1,1 @@
-"""What a run of the suite leaves behind: a verdict for every rule, for programs and for people."""
+"""The verdicts of a run and the reports made from them."""

@@ -1,7 +1,6 @@
-"""The page of a run for people: what failed first, a line each, then the rest, folded.
+"""The HTML report: failures first, then the other rules, folded.
 
-It stands alone: no script, no font and no image from elsewhere, so that it can be attached, mailed
-and published as it is. Called by `writer`.
+It loads no external resources, so that it can be mailed or published as one file.
 """
 
 from __future__ import annotations
@@ -14,17 +13,17 @@ from jinja2 import Environment, StrictUndefined
 from spec_tests.levels import LEVELS
 from spec_tests.registry import RuleCatalogue
 from spec_tests.report import links
-from spec_tests.report.about import SUITE_VERSION, About
-from spec_tests.report.summary import LEFT_OUT, by_level
+from spec_tests.report.run_info import SUITE_VERSION, RunInfo
+from spec_tests.report.summary import NOT_TRIED, by_level
 from spec_tests.report.verdicts import BAD, RuleResult, SuiteRun
 
 
-def as_html(about: About, registry: RuleCatalogue, run: SuiteRun) -> str:
+def as_html(info: RunInfo, registry: RuleCatalogue, run: SuiteRun) -> str:
     """Return the page; everything that came from outside is escaped."""
     left_out: dict[str, list[RuleResult]] = {}
     kept: dict[str, list[RuleResult]] = {}
     for result in run.rules:
-        if result.verdict in LEFT_OUT:
+        if result.verdict in NOT_TRIED:
             left_out.setdefault(result.reason or "no test of it ran", []).append(result)
         elif result.verdict not in BAD:
             title = f"{result.rule.page}: {result.rule.section}".replace("-", " ")
@@ -36,10 +35,10 @@ def as_html(about: About, registry: RuleCatalogue, run: SuiteRun) -> str:
     )
     template = (files("spec_tests.report") / "index.html.j2").read_text(encoding="utf-8")
     return environment.from_string(template).render(
-        about=about,
+        info=info,
         bad=BAD,
         contract=links.contract,
-        date=datetime.fromtimestamp(about.date, UTC).strftime("%Y-%m-%d %H:%M UTC"),
+        date=datetime.fromtimestamp(info.date, UTC).strftime("%Y-%m-%d %H:%M UTC"),
         failed=[result for result in run.rules if result.verdict in BAD],
         headline=headline(run),
         kept=kept,
@@ -54,7 +53,7 @@ def as_html(about: About, registry: RuleCatalogue, run: SuiteRun) -> str:
 
 def headline(run: SuiteRun) -> str:
     """Return the outcome of a run in a few words."""
-    tried = sum(result.verdict not in LEFT_OUT for result in run.rules)
+    tried = sum(result.verdict not in NOT_TRIED for result in run.rules)
     failed = sum(result.verdict in BAD for result in run.rules)
     if failed:
         return f"{failed} of {tried} rules failed"

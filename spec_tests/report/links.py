@@ -1,4 +1,4 @@
-"""Where a rule is explained: on our own pages, and in the published contract."""
+"""Links from a rule to our docs and to the published contract."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ REPOSITORY: Final = "https://github.com/gpustack/gpustack-delivery/blob/main"
 RULES: Final = f"{REPOSITORY}/docs/rules/index.md"
 
 _CONTRACT: Final = "https://github.com/gpustack/gpustack-operator/blob/main/docs/modules"
-_ELSEWHERE: Final = {"scheduling": "topology"}
+_FOLDERS: Final = {"scheduling": "topology"}
 """Pages of the contract that lie in another folder than its others."""
 
 
 def page(rule: Rule) -> str:
-    """Return the address of a rule among ours."""
+    """Return the URL of a rule in our docs."""
     return f"{REPOSITORY}/docs/rules/{rule.page}.md#{rule.id}"
 
 
 def contract(rule: Rule) -> str:
     """Return the address of the section that states a rule."""
-    folder = _ELSEWHERE.get(rule.page, "model-delivery")
+    folder = _FOLDERS.get(rule.page, "model-delivery")
     return f"{_CONTRACT}/{folder}/{rule.page}.md#{rule.section}"

@@ -1,4 +1,4 @@
-"""Writes docs/rules, a page for each page of the contract, and the ledger of the emulator.
+"""Generates docs/rules and the tables in docs/emulator.md and docs/conformance.md.
 
     python -m spec_tests.report.pages docs
 
@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Final
 
 from emulator.terminal import Parser
-from spec_tests.homes import homes, tests
 from spec_tests.levels import level_of
 from spec_tests.registry import Rule, RuleCatalogue, load
-from spec_tests.report import handed_in, ledger
+from spec_tests.report import recordings, submitted
 from spec_tests.report.links import contract
+from spec_tests.rule_sources import implementations, tests
 
 TITLES: Final[Mapping[str, str]] = {
     "node-store": "Node Model Store",
@@ -48,8 +48,8 @@ def read_verdicts(report: Path) -> dict[str, str]:
 
 def render(root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str]) -> dict[str, str]:
     """Return file name and content of every page under docs/rules."""
-    kept, tested = homes(root), tests(root)
-    reports = handed_in.read(root / "docs")
+    kept, tested = implementations(root), tests(root)
+    reports = submitted.read(root / "docs")
     pages = {"index.md": _index(registry, verdicts)}
     for page, title in TITLES.items():
         rules = [rule for rule in registry if rule.page == page]
@@ -61,7 +61,7 @@ def render(root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str]) -> 
                 parts.append(f"## {section.replace('-', ' ').capitalize()}\n")
                 parts.append(f"[The contract's own words]({contract(rule)})\n")
             places = {"kept by": kept.get(rule.id, []), "tested by": tested.get(rule.id, [])}
-            parts.append(_rule(rule, verdicts, places, handed_in.beside(rule.id, reports)))
+            parts.append(_rule(rule, verdicts, places, submitted.verdict_links(rule.id, reports)))
         pages[f"{page}.md"] = "\n".join(parts)
     return pages
 
@@ -132,12 +132,12 @@ def main(arguments: Sequence[str]) -> int:
     for name, content in render(_ROOT, load(), verdicts).items():
         (folder / name).write_text(content, encoding="utf-8")
     emulator = folder.parent / "emulator.md"
-    page = ledger.fill(_ROOT, emulator.read_text(encoding="utf-8"))
+    page = recordings.fill(_ROOT, emulator.read_text(encoding="utf-8"))
     emulator.write_text(page, encoding="utf-8")
     conformance = folder.parent / "conformance.md"
     page = conformance.read_text(encoding="utf-8")
-    table = handed_in.table(handed_in.read(folder.parent))
-    conformance.write_text(ledger.between_marks(page, table), encoding="utf-8")
+    table = submitted.table(submitted.read(folder.parent))
+    conformance.write_text(recordings.between_marks(page, table), encoding="utf-8")
     return 0
 
 

@@ -1,4 +1,4 @@
-"""Gathers what became of every test, says what each rule came to, and writes the report.
+"""Collects the test results, prints the verdicts and writes the report.
 
 Lives in the process that reports; `plugin` registers it. Against a manifest's programs every rule
 is printed as soon as it is decided: when its last test has ended, or when one has failed.
@@ -19,8 +19,8 @@ from typing import Any, Final
 import pytest
 
 from spec_tests.levels import LEVELS
-from spec_tests.report.about import About
-from spec_tests.report.summary import by_level, why_left_out
+from spec_tests.report.run_info import RunInfo
+from spec_tests.report.summary import by_level, unsupported_reasons
 from spec_tests.report.verdicts import (
     BAD,
     SuiteRun,
@@ -31,21 +31,21 @@ from spec_tests.report.verdicts import (
     verdict,
 )
 from spec_tests.report.writer import write
-from spec_tests.stash import ABOUT, REGISTRY, RIGHTS, WORKER_RIGHTS
+from spec_tests.stash import REGISTRY, RIGHTS, RUN_INFO, WORKER_RIGHTS
 from spec_tests.strict_lists import expected_failures, reasons
-from spec_tests.targets.preflight import try_once
+from spec_tests.targets.preflight import run_trial
 
 _COLOURS: Final = {Verdict.PASSED: "green", Verdict.FAILED: "red", Verdict.SUITE_ERROR: "red"}
 
 
 class Results:
-    """What became of every test."""
+    """The pytest plugin of the reporting process."""
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._reports: dict[str, list[pytest.TestReport]] = {}
         self._by_rule: dict[str, list[TestResult]] = {}
-        self._told: set[str] = set()
+        self._reported: set[str] = set()
         self._not_run: dict[str, str] = {}
         self._written: Path | None = None
         self._run: SuiteRun | None = None
@@ -59,29 +59,29 @@ class Results:
         option = self._config.option
         if option.target == "processes" and not option.collectonly and not option.no_trial:
             file: Path = self._config.getoption("--manifest")
-            if said := try_once(file):
-                pytest.exit(f"{file}: no test can begin: {said}", returncode=2)
+            if message := run_trial(file):
+                pytest.exit(f"{file}: no test can begin: {message}", returncode=2)
 
     def pytest_unconfigure(self) -> None:
         """Leave SIGTERM as it was."""
         signal.signal(signal.SIGTERM, self._on_sigterm)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        """Take a phase of a test, and tell the rules that its end decides."""
+        """Record a test phase and print the rules that it decides."""
         properties: dict[str, Any] = dict(report.user_properties)
         if "not-run" in properties:
             self._not_run[report.nodeid] = str(properties["not-run"])
         if "rule" not in properties:
             return
-        if "about" in properties:
-            self._config.stash[ABOUT] = About.from_wire(properties["about"])
+        if "run-info" in properties:
+            self._config.stash[RUN_INFO] = RunInfo.from_wire(properties["run-info"])
         self._reports.setdefault(report.nodeid, []).append(report)
         if report.when == "teardown":
             for result in results_of(self._reports[report.nodeid]):
                 for rule in result.rules:
                     self._by_rule.setdefault(rule, []).append(result)
                     if self._live:
-                        self._tell(rule, properties.get("tests-of-rules", {}))
+                        self._print_verdict(rule, properties.get("tests-of-rules", {}))
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_report_teststatus(
@@ -93,14 +93,14 @@ class Results:
         ended = report.when == "call" or report.outcome != "passed"
         return (report.outcome if ended else "", "", "")
 
-    def _tell(self, rule: str, tests: Mapping[str, int]) -> None:
-        """Print a rule that is decided, once; what could not be tried is for the summary."""
+    def _print_verdict(self, rule: str, tests: Mapping[str, int]) -> None:
+        """Print a decided rule once; untried rules appear only in the summary."""
         found = self._by_rule[rule]
         expected = rule in expected_failures(self._config)
         decided = verdict(rule, found, expected=expected)
-        if rule in self._told or (decided not in BAD and len(found) < tests.get(rule, 1)):
+        if rule in self._reported or (decided not in BAD and len(found) < tests.get(rule, 1)):
             return
-        self._told.add(rule)
+        self._reported.add(rule)
         terminal = self._config.pluginmanager.get_plugin("terminalreporter")
         if terminal is None or decided in {Verdict.UNSUPPORTED, Verdict.UNTESTED}:
             return
@@ -115,7 +115,7 @@ class Results:
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any) -> None:
-        """Take over from a worker of pytest-xdist what it saw of rights."""
+        """Merge the permissions that a pytest-xdist worker recorded."""
         output = getattr(node, "workeroutput", {})
         if WORKER_RIGHTS in output:
             self._config.stash[RIGHTS].merge(output[WORKER_RIGHTS])
@@ -135,17 +135,17 @@ class Results:
             found = config.stash[RIGHTS].breaches(reasons(config, "--idle-rights"))
             run = replace(run, breaches=(*run.breaches, *found))
         self._run = run
-        about = config.stash.get(ABOUT, None)
+        info = config.stash.get(RUN_INFO, None)
         chosen: Path | None = config.getoption("--spec-report")
-        if about is not None and (run.complete or chosen or self._live or interrupted):
-            place = about.kind if run.complete else f"{about.kind}-part"
+        if info is not None and (run.complete or chosen or self._live or interrupted):
+            place = info.kind if run.complete else f"{info.kind}-part"
             self._written = chosen or config.rootpath / "build" / "spec-report" / place
-            write(self._written, about, registry, run)
+            write(self._written, info, registry, run)
         if not run.good and session.exitstatus == pytest.ExitCode.OK:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        """Say what was not run, how many rules came to what, and where the report lies."""
+        """Print the skipped tests, the verdict counts and the report's path."""
         if self._not_run:
             terminalreporter.section("not run", sep="=", yellow=True)
             for nodeid, reason in sorted(self._not_run.items()):
@@ -157,7 +157,7 @@ class Results:
         verdicts = {result.rule.id: result.verdict for result in run.rules}
         for name, share in by_level(verdicts).items() if self._live else ():
             terminalreporter.line(f"{name:14} {share}: {LEVELS[name].promise}")
-        for reason, count in why_left_out(run) if self._live else ():
+        for reason, count in unsupported_reasons(run) if self._live else ():
             terminalreporter.line(f"not tried: {count} rules, for {reason}", yellow=True)
         terminalreporter.line(", ".join(f"{run.count(each)} {each}" for each in Verdict))
         for breach in run.breaches:
@@ -175,10 +175,7 @@ class Results:
 
 
 def results_of(reports: list[pytest.TestReport]) -> list[TestResult]:
-    """Sum up a test's phases: the worst counts, and one that never got to its body did not pass.
-
-    A secret that was found where nobody may write one is a result of its own, about its own rules.
-    """
+    """Return a test's result, which is its worst phase, and another for any leaked secret."""
     phases = [_phase(report) for report in reports]
     found = [phase for phase in phases if phase[0] is not TestOutcome.PASSED]
     if not found and not any(report.when == "call" for report in reports):
@@ -225,13 +222,13 @@ def _phase(report: pytest.TestReport) -> tuple[TestOutcome, str]:
 
 
 def _evidence(report: pytest.TestReport) -> list[tuple[str, str]]:
-    """Return the sections of a red report, its rules' sentences left out: they are known."""
+    """Return the sections of a failed report, without the rules' sentences."""
     sections = [each for each in report.sections if not each[0].startswith("rule ")]
     found = [("where the test stopped", report.longreprtext), *sections]
     return [(title, "\n".join(_without_long_lines(text))) for title, text in found]
 
 
 def _without_long_lines(text: str, most: int = 400) -> Iterator[str]:
-    """Yield the lines of a text, the end of long ones taken away."""
+    """Yield the lines of a text, truncating long ones."""
     for line in text.splitlines():
         yield line if len(line) <= most else f"{line[:most]}… ({len(line)} characters)"

@@ -9,9 +9,8 @@ from typing import Final
 from spec_tests.levels import LEVELS, level_of
 from spec_tests.report.verdicts import SuiteRun, Verdict
 
-KEPT: Final = {"passed", "passed-in-part"}
-"""The verdicts of a rule that nothing speaks against that was seen."""
-LEFT_OUT: Final = {"unsupported", "untested"}
+PASSING: Final = {"passed", "passed-in-part"}
+NOT_TRIED: Final = {"unsupported", "untested"}
 
 
 def by_level(verdicts: Mapping[str, str]) -> Mapping[str, str]:
@@ -19,14 +18,14 @@ def by_level(verdicts: Mapping[str, str]) -> Mapping[str, str]:
     shares = {}
     for name in LEVELS:
         found = [verdict for rule, verdict in verdicts.items() if level_of(rule) == name]
-        kept, tried = (sum(v in of for v in found) for of in (KEPT, set(found) - LEFT_OUT))
+        kept, tried = (sum(v in of for v in found) for of in (PASSING, set(found) - NOT_TRIED))
         if tried:
             rest = "" if tried == len(found) else f" tried, of {len(found)}"
             shares[name] = f"{kept} of {tried}{rest}"
     return shares
 
 
-def why_left_out(run: SuiteRun) -> list[tuple[str, int]]:
+def unsupported_reasons(run: SuiteRun) -> list[tuple[str, int]]:
     """Return the reasons for which rules could not be tried, the commonest first."""
     return Counter(
         result.reason for result in run.rules if result.verdict is Verdict.UNSUPPORTED

@@ -1,10 +1,4 @@
-"""From the outcomes of tests to a verdict for every rule; no I/O.
-
-A rule's verdict is the worst of its tests, in the order of `Verdict`. A suite that broke says so
-and never passes for a failing implementation, nor for a passing one.
-
-Called by `results` at the end of a run, and by `writer`.
-"""
+"""Computes each rule's verdict: the worst outcome of its tests, in the order of `Verdict`."""
 
 from __future__ import annotations
 
@@ -17,7 +11,7 @@ from spec_tests.registry import Rule, RuleCatalogue
 
 
 class Verdict(StrEnum):
-    """What a run says about one rule, the worst first."""
+    """The result for one rule, worst first."""
 
     SUITE_ERROR = "suite-error"
     FAILED = "failed"
@@ -29,7 +23,7 @@ class Verdict(StrEnum):
 
 
 class TestOutcome(StrEnum):
-    """What became of one test."""
+    """The result of one test, worst first."""
 
     SUITE_ERROR = "suite-error"
     FAILED = "failed"
@@ -40,13 +34,13 @@ class TestOutcome(StrEnum):
 
 
 ByRule = Mapping[str, tuple[str, str]]
-"""What became of single rules of a test: by their identifiers, an outcome and why."""
-_LEFT_OUT: Final = {TestOutcome.UNSUPPORTED, TestOutcome.NOT_RUN}
+"""A test's outcome and reason for each rule identifier."""
+_NOT_TRIED: Final = {TestOutcome.UNSUPPORTED, TestOutcome.NOT_RUN}
 
 
 @dataclass(frozen=True, slots=True)
 class TestResult:
-    """One test that ran, or could not: which rules it names, what became of it, and why.
+    """One test with its rules and outcome.
 
     `reason` says what was missing for `not-run` and `unsupported`, and what was seen for `failed`.
     `evidence` is the failure's text and what the world looked like then, under headings. `by_rule`
@@ -65,7 +59,7 @@ class TestResult:
     proves: str = ""
 
     def of(self, rule: str) -> tuple[TestOutcome, str]:
-        """Return what it says about one of its rules, and why."""
+        """Return the outcome and reason for one rule."""
         if rule not in self.by_rule:
             return self.outcome, self.reason
         outcome, reason = self.by_rule[rule]
@@ -82,21 +76,21 @@ class RuleResult:
 
     @property
     def ran(self) -> int:
-        """Return how many of its tests said something about it."""
-        return sum(test.of(self.rule.id)[0] not in _LEFT_OUT for test in self.tests)
+        """Return how many of its tests ran."""
+        return sum(test.of(self.rule.id)[0] not in _NOT_TRIED for test in self.tests)
 
     @property
     def reason(self) -> str:
-        """Return why the verdict is none better: what was seen, or what was missing."""
-        worst = {Verdict.PASSED_IN_PART: _LEFT_OUT, Verdict.UNTESTED: _LEFT_OUT}
+        """Return why the rule did not simply pass."""
+        worst = {Verdict.PASSED_IN_PART: _NOT_TRIED, Verdict.UNTESTED: _NOT_TRIED}
         wanted = worst.get(self.verdict, {self.verdict.value})
-        said = (test.of(self.rule.id) for test in self.tests)
-        return next((why for outcome, why in said if outcome in wanted and why), "")
+        outcomes = (test.of(self.rule.id) for test in self.tests)
+        return next((why for outcome, why in outcomes if outcome in wanted and why), "")
 
 
 @dataclass(frozen=True, slots=True)
 class SuiteRun:
-    """All that a report states about one run."""
+    """The verdicts and strict-list violations of one run."""
 
     rules: tuple[RuleResult, ...]
     breaches: tuple[str, ...]
@@ -108,7 +102,7 @@ class SuiteRun:
 
     @property
     def good(self) -> bool:
-        """Say whether nothing failed, nothing broke and no strict list was breached."""
+        """Return whether nothing failed, nothing broke and no strict list was breached."""
         return not self.breaches and not any(result.verdict in BAD for result in self.rules)
 
 
@@ -156,7 +150,7 @@ def verdict(identifier: str, tests: Iterable[TestResult], *, expected: bool) -> 
         # Another rule of the same test was expected to fail; this one was not.
         outcomes.add(TestOutcome.FAILED)
     found = {outcome.value for outcome in outcomes}
-    if TestOutcome.PASSED in outcomes and outcomes & _LEFT_OUT:
+    if TestOutcome.PASSED in outcomes and outcomes & _NOT_TRIED:
         found.add(Verdict.PASSED_IN_PART.value)
     return next((verdict for verdict in Verdict if verdict.value in found), Verdict.UNTESTED)
 

@@ -14,33 +14,33 @@ from typing import Any, Final
 from xml.etree import ElementTree
 
 from spec_tests.registry import RuleCatalogue
-from spec_tests.report.about import SUITE_VERSION, About
 from spec_tests.report.html import as_html
+from spec_tests.report.run_info import SUITE_VERSION, RunInfo
 from spec_tests.report.verdicts import SuiteRun, TestOutcome, TestResult, Verdict
 
-_RED: Final = {TestOutcome.FAILED, TestOutcome.SUITE_ERROR}
+_FAILURES: Final = {TestOutcome.FAILED, TestOutcome.SUITE_ERROR}
 # XML 1.0 has no place for most control characters, and a failure's text may hold any.
 _UNPRINTABLE: Final = {code: "�" for code in range(32) if chr(code) not in "\t\n\r"}
 
 
-def write(folder: Path, about: About, registry: RuleCatalogue, run: SuiteRun) -> None:
+def write(folder: Path, info: RunInfo, registry: RuleCatalogue, run: SuiteRun) -> None:
     """Write the three files into a folder that is made when it is missing."""
     folder.mkdir(parents=True, exist_ok=True)
-    document = json.dumps(as_json(about, registry, run), ensure_ascii=False, indent=2) + "\n"
+    document = json.dumps(as_json(info, registry, run), ensure_ascii=False, indent=2) + "\n"
     (folder / "report.json").write_text(document, encoding="utf-8")
-    (folder / "junit.xml").write_bytes(as_junit(about, run))
-    (folder / "index.html").write_text(as_html(about, registry, run), encoding="utf-8")
+    (folder / "junit.xml").write_bytes(as_junit(info, run))
+    (folder / "index.html").write_text(as_html(info, registry, run), encoding="utf-8")
 
 
-def as_json(about: About, registry: RuleCatalogue, run: SuiteRun) -> Mapping[str, Any]:
+def as_json(info: RunInfo, registry: RuleCatalogue, run: SuiteRun) -> Mapping[str, Any]:
     """Return the document of report.json."""
     return {
         "suite": {"version": SUITE_VERSION, "specification": registry.specification},
         "target": {
-            "kind": about.kind,
-            "name": about.name,
-            "version": about.version,
-            "features": sorted(about.features),
+            "kind": info.kind,
+            "name": info.name,
+            "version": info.version,
+            "features": sorted(info.features),
         },
         "summary": {
             verdict.value: run.count(verdict)
@@ -77,7 +77,7 @@ def _test_json(test: TestResult, rule: str) -> Mapping[str, Any]:
     }
     if reason:
         shown["reason"] = reason
-    if outcome in _RED:
+    if outcome in _FAILURES:
         shown["evidence"] = _as_text(test)
     return shown
 
@@ -87,22 +87,22 @@ def _as_text(test: TestResult) -> str:
     return "\n\n".join(f"-- {title}\n{text}" for title, text in test.evidence)
 
 
-def as_junit(about: About, run: SuiteRun) -> bytes:
+def as_junit(info: RunInfo, run: SuiteRun) -> bytes:
     """Return the run as JUnit XML, one case a test, its rules among the properties."""
     tests = {test.nodeid: test for result in run.rules for test in result.tests}
-    # A secret that a test found is a result beside the test's own, and the redder of the two.
-    tests |= {t.nodeid: t for r in run.rules for t in r.tests if t.outcome in _RED}
+    # A leak is a second result under the same node ID, and must override a pass.
+    tests |= {t.nodeid: t for r in run.rules for t in r.tests if t.outcome in _FAILURES}
     suite = ElementTree.Element(
         "testsuite",
-        name=f"specification {about.kind}",
+        name=f"specification {info.kind}",
         tests=str(len(tests)),
         failures=str(sum(test.outcome is TestOutcome.FAILED for test in tests.values())),
         errors=str(sum(test.outcome is TestOutcome.SUITE_ERROR for test in tests.values())),
         skipped=str(
-            sum(test.outcome not in _RED | {TestOutcome.PASSED} for test in tests.values())
+            sum(test.outcome not in _FAILURES | {TestOutcome.PASSED} for test in tests.values())
         ),
         time=f"{sum(test.seconds for test in tests.values()):.3f}",
-        timestamp=datetime.fromtimestamp(about.date, UTC).isoformat(timespec="seconds"),
+        timestamp=datetime.fromtimestamp(info.date, UTC).isoformat(timespec="seconds"),
     )
     for test in tests.values():
         file, _, name = test.nodeid.partition("::")
@@ -112,9 +112,9 @@ def as_junit(about: About, run: SuiteRun) -> bytes:
         properties = ElementTree.SubElement(case, "properties")
         for identifier in test.rules:
             ElementTree.SubElement(properties, "property", name="rule", value=identifier)
-        if test.outcome in _RED:
+        if test.outcome in _FAILURES:
             tag = "failure" if test.outcome is TestOutcome.FAILED else "error"
-            broken = [rule for rule in test.rules if test.of(rule)[0] in _RED]
+            broken = [rule for rule in test.rules if test.of(rule)[0] in _FAILURES]
             message = f"{', '.join(broken)}: {test.reason}".translate(_UNPRINTABLE)
             child = ElementTree.SubElement(case, tag, message=message)
             child.text = _as_text(test).translate(_UNPRINTABLE)

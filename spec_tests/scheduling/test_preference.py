@@ -8,7 +8,7 @@ from typing import Any, Final
 import pytest
 
 from spec_tests import oracle
-from spec_tests.consumers import TEMPLATE, deploy, hold, instance, preferred, rendered
+from spec_tests.consumers import TEMPLATE, deploy, instance, preferred, rendered, report_model
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.warming import registered
@@ -30,14 +30,12 @@ def artifact(world: World) -> Artifact:
 
 
 @pytest.mark.rule("SC-PRF-01")
-def test_those_mounting_it_come_first_then_the_last_to_use_it(
-    world: World, artifact: Artifact
-) -> None:
+def test_nodes_rank_by_reference_then_last_use(world: World, artifact: Artifact) -> None:
     """One term a digest, by host name: in use now, then by the latest use, then by name."""
-    hold(world, "node-a", artifact, lastUsedTime="2026-01-01T00:00:00Z")
-    hold(world, "node-b", artifact, lastUsedTime="2026-01-03T00:00:00Z")
-    hold(world, "node-c", artifact, lastUsedTime="2026-01-03T00:00:00Z")
-    hold(world, "node-d", artifact, lastUsedTime="2026-01-01T00:00:00Z", referenced=True)
+    report_model(world, "node-a", artifact, lastUsedTime="2026-01-01T00:00:00Z")
+    report_model(world, "node-b", artifact, lastUsedTime="2026-01-03T00:00:00Z")
+    report_model(world, "node-c", artifact, lastUsedTime="2026-01-03T00:00:00Z")
+    report_model(world, "node-d", artifact, lastUsedTime="2026-01-01T00:00:00Z", referenced=True)
     terms = preferred(rendered(world, deploy(world, artifact.name)))
     assert terms == [["node-d", "node-b", "node-c", "node-a"]]
 
@@ -54,7 +52,7 @@ def test_a_term_names_at_most_16_nodes(worlds: Worlds) -> None:
     world = registered(worlds, MANY).world
     artifact = world.artifact()
     for node in MANY:
-        hold(world, node, artifact)
+        report_model(world, node, artifact)
     assert preferred(rendered(world, deploy(world, artifact.name))) == [list(MANY[:16])]
 
 
@@ -66,24 +64,24 @@ def lose_driver(world: World, node: str, _artifact: Artifact) -> None:
     world.advance(0)
 
 
-def turn_bad(world: World, node: str, artifact: Artifact) -> None:
+def report_not_ready(world: World, node: str, artifact: Artifact) -> None:
     """Have a node report that its configuration cannot be executed."""
-    hold(world, node, artifact, ready=False)
+    report_model(world, node, artifact, ready=False)
 
 
-def still_download(world: World, node: str, artifact: Artifact) -> None:
+def report_downloading(world: World, node: str, artifact: Artifact) -> None:
     """Have a node report that it is not done yet."""
-    hold(world, node, artifact, state="Downloading")
+    report_model(world, node, artifact, state="Downloading")
 
 
 @pytest.mark.rule("SC-PRF-02")
-@pytest.mark.parametrize("change", [lose_driver, turn_bad, still_download])
+@pytest.mark.parametrize("change", [lose_driver, report_not_ready, report_downloading])
 def test_a_node_counts_while_it_can_serve(
     world: World, artifact: Artifact, change: Callable[[World, str, Artifact], None]
 ) -> None:
     """Without the driver, without Ready=True or before it is whole, a node is not preferred."""
     for node in ("node-a", "node-b"):
-        hold(world, node, artifact)
+        report_model(world, node, artifact)
     change(world, "node-a", artifact)
     assert preferred(rendered(world, deploy(world, artifact.name))) == [["node-b"]]
 
@@ -101,7 +99,7 @@ def test_it_is_a_preference_beside_the_templates_own(world: World, artifact: Art
     }
     affinity = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [own]}}
     template = {"spec": {**TEMPLATE["spec"], "affinity": affinity}}
-    hold(world, "node-c", artifact)
+    report_model(world, "node-c", artifact)
     pod = rendered(world, deploy(world, artifact.name, template))
     assert preferred(pod) == [["elsewhere"], ["node-c"]]
     assert oracle.DRIVER in str(pod["spec"]["volumes"])

@@ -1,11 +1,7 @@
-"""What the specification runs against, and what each target must be able to do.
+"""The targets that the suite runs against, and the protocols of an in-process implementation.
 
-A test asks for conditions, never for mechanisms: a node that is full, a plugin that is gone, a
-minute later. A target turns them into whatever its world needs. docs/conformance.md describes the
-targets.
-
-The suite knows an implementation by these Protocols alone; root conftest.py hands ours over, and
-the suite imports none.
+A test asks for a condition, such as a full disk or a killed plugin, and each target creates it in
+its own way. docs/conformance.md describes the targets.
 """
 
 from __future__ import annotations
@@ -24,8 +20,8 @@ class Unsupported(Exception):
     """
 
 
-class Ended(AssertionError):
-    """A program of the implementation ended by itself, or never began; the text has its words."""
+class ProgramExited(AssertionError):
+    """A program under test exited or did not start; the message includes the end of its log."""
 
 
 class RunningPlugin(Protocol):
@@ -36,7 +32,7 @@ class RunningPlugin(Protocol):
         """Return the base URL of its HTTPS port, without a path."""
 
     def stop(self) -> None:
-        """Ask it to end, as SIGTERM does, and wait until it has."""
+        """Stop it gracefully, as SIGTERM does, and wait for it."""
 
 
 class Installation(Protocol):
@@ -52,11 +48,11 @@ class Installation(Protocol):
         """Start the plugin of an emulated node and its registration with kubelet."""
 
     def close(self) -> None:
-        """End everything that still runs."""
+        """Stop everything that still runs."""
 
 
 class Implementation(Protocol):
-    """Something under test: who it is, what it can do, and how it comes onto a cluster."""
+    """An implementation that can run as threads on an emulated cluster."""
 
     name: str
     version: str

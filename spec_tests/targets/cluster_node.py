@@ -1,7 +1,7 @@
-"""A node of a real cluster: its kubelet mounts for real Pods, and says in events what it was told.
+"""A node of a real cluster, observed through Pods and their events.
 
-A call that a test would send to the plugin itself becomes a Pod with the same attributes. What only
-kubelet writes into a call, and what only root sees on the node, is nobody's to change or read here.
+A CSI call of a test becomes a Pod with the same volume attributes. Tests that change fields that
+kubelet sets, or that read the node's disk, are unsupported.
 """
 
 from __future__ import annotations
@@ -24,103 +24,76 @@ from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually, pause
 
 _ANSWER: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
-_PATIENCE_SECONDS: Final = 180
-_LOOK_SECONDS: Final = 0.2
-_UNSEEN: Final = "nobody looks into a node of a real cluster, or breaks it"
-_SHOW: Final = (
+_TIMEOUT_SECONDS: Final = 180
+_POLL_SECONDS: Final = 0.2
+_NO_NODE_ACCESS: Final = "the suite has no access to the nodes of a real cluster"
+_DUMP_SCRIPT: Final = (
     "grep ' /model ' /proc/self/mountinfo; tar -C /model -cf - . | base64; echo end; "
     "exec sleep infinity"
 )
-"""What a container does: tell its mount and every file of it."""
+"""Prints the container's mount and a tar archive of its files."""
 _IMAGE: Final = "gpustack/mirrored-python:3.12-alpine"
 
 
-class Absent:
-    """Stands for what this target does not have; whoever asks for any of it hears why."""
+class Unavailable:
+    """A placeholder that raises Unsupported for every attribute except those given."""
 
-    def __init__(self, why: str, **there: Any) -> None:
-        """Remember the reason, and what is there all the same."""
+    def __init__(self, why: str, **available: Any) -> None:
         self._why = why
-        self.__dict__.update(there)
+        self.__dict__.update(available)
 
     def __getattr__(self, name: str) -> Any:
-        """Refuse.
-
-        Raises:
-            Unsupported: always.
-        """
         raise Unsupported(self._why)
 
 
 class NodePath(PurePosixPath):
-    """A path on a node, which is a name here: no test looks at this machine's files instead."""
+    """A path on a node; file access raises Unsupported instead of reading this machine's disk."""
 
     def __getattr__(self, name: str) -> Any:
-        """Refuse what a path on this machine could do.
-
-        Raises:
-            Unsupported: always, but for what the class asks itself.
-        """
         if name.startswith("_"):
             raise AttributeError(name)
-        raise Unsupported(_UNSEEN)
+        raise Unsupported(_NO_NODE_ACCESS)
 
     def __fspath__(self) -> str:
-        """Refuse.
-
-        Raises:
-            Unsupported: always; what asks for it opens a file.
-        """
-        raise Unsupported(_UNSEEN)
+        raise Unsupported(_NO_NODE_ACCESS)
 
 
 class ClusterNode(SpecNode):
-    """One node, known by its objects and by the Pods on it."""
+    """A node whose plugin is run by the DaemonSet."""
 
     _world: Any
 
     def __init__(self, world: Any, name: str) -> None:
-        """Stand for a node that runs a plugin already."""
         self._world = world
-        self._seat: Any = Absent(_UNSEEN)
-        self.csi: Any = Absent("only kubelet reaches the plugin's socket")
+        self._emulated: Any = Unavailable(_NO_NODE_ACCESS)
+        self.csi: Any = Unavailable("only kubelet reaches the plugin's socket")
         self.name = name
-        self._told: dict[str, int] = {}
+        self._event_counts: dict[str, int] = {}
         self._pods: dict[tuple[str, str], tuple[PublishCall, Pod]] = {}
-        self._counted_before = self._counters() if world.shape.plugins else {}
+        self._counted_before = self._counters() if world.options.plugins else {}
 
     def start_plugin(self) -> None:
-        """Wait until the DaemonSet has started the next one."""
+        """Wait until the DaemonSet has started a new plugin."""
         self._world.seat.await_plugin(self.name)
         self._counted_before = {}
 
     def stop_plugin(self) -> None:
-        """Refuse.
-
-        Raises:
-            Unsupported: always.
-        """
         raise Unsupported("the DaemonSet starts another plugin as soon as one has ended")
 
     def restart_kubelet(self) -> None:
-        """Refuse.
-
-        Raises:
-            Unsupported: always.
-        """
         raise Unsupported("no kubelet of a real cluster is restarted")
 
     def restart_plugin(self) -> None:
         """Delete the plugin's Pod, and wait for the next one."""
-        self._world.seat.end_plugin(self.name)
+        self._world.seat.delete_plugin_pod(self.name)
         self.start_plugin()
 
     def kill_plugin(self) -> None:
-        """Delete the plugin's Pod without giving it time to end."""
-        self._world.seat.end_plugin(self.name, grace_seconds=0)
+        """Delete the plugin's Pod without a grace period."""
+        self._world.seat.delete_plugin_pod(self.name, grace_seconds=0)
 
     def metrics(self) -> MetricsPage:
-        """Read the plugin's metrics; counters begin with the world, or with a newer plugin."""
+        """Read the plugin's metrics, with counters relative to the start of the test."""
         return MetricsPage(
             {
                 key: value - self._counted_before.get(key, 0.0)
@@ -137,7 +110,7 @@ class ClusterNode(SpecNode):
 
     @property
     def pods_dir(self) -> Any:
-        """Return kubelet's directory of Pods, by its usual name."""
+        """Return kubelet's default Pods directory."""
         return NodePath("/var/lib/kubelet/pods")
 
     @property
@@ -147,9 +120,9 @@ class ClusterNode(SpecNode):
         return url
 
     def publish(self, call: PublishCall) -> CsiAnswer:
-        """Have kubelet make this call for a Pod, and return the answer that it gets.
+        """Have kubelet make this call for a Pod, and return the plugin's answer.
 
-        Kubelet asks ever less often for a Pod that waits, and at once for another one.
+        A pending Pod is replaced, because kubelet backs off for it but calls at once for a new one.
         """
         _, pod = self._pods.get(_key(call), (call, None))
         if pod is not None and pod.phase() != "Running":
@@ -159,7 +132,7 @@ class ClusterNode(SpecNode):
             lambda: self._answer(pod),
             f"kubelet says something about Pod {pod.name}",
             instead=pod.phase,
-            patience_seconds=_PATIENCE_SECONDS,
+            patience_seconds=_TIMEOUT_SECONDS,
         )
 
     def unpublish(self, call: PublishCall) -> CsiAnswer:
@@ -174,19 +147,21 @@ class ClusterNode(SpecNode):
         _, pod = self._pods.get(_key(call), (call, None))
         if pod is None or pod.phase() != "Running":
             return []
-        table, _ = self._shown(pod)
+        table, _ = self._container_dump(pod)
         return [
-            Absent(_UNSEEN, target=call.target, read_only="ro" in line.split()[5].split(","))
+            Unavailable(
+                _NO_NODE_ACCESS, target=call.target, read_only="ro" in line.split()[5].split(",")
+            )
             for line in table
         ]
 
     def read_all(self, call: PublishCall) -> dict[str, bytes]:
         """Return every file as the Pod's container sees it."""
-        return self._shown(self._pods[_key(call)][1])[1]
+        return self._container_dump(self._pods[_key(call)][1])[1]
 
     def read_pod(self, pod: Pod, path: str) -> bytes:
         """Return a file as the container of a running Pod sees it."""
-        return self._shown(pod)[1][path]
+        return self._container_dump(pod)[1][path]
 
     def _pod(self, call: PublishCall) -> Pod:
         """Return the Pod for a call; one that was made for another call is replaced."""
@@ -197,9 +172,9 @@ class ClusterNode(SpecNode):
         self.unpublish(call)
         namespace, name = _key(call)
         attributes = {k: v for k, v in call.context.items() if not k.startswith("csi.storage.")}
-        nothing = Artifact("", namespace, "", "", ExpectedTree(()))
+        placeholder = Artifact("", namespace, "", "", ExpectedTree(()))
         manifest = pod_manifest(
-            nothing, self.name, name=f"{name}-{self.name}", namespace=namespace, attributes={}
+            placeholder, self.name, name=f"{name}-{self.name}", namespace=namespace, attributes={}
         )
         csi = manifest["spec"]["volumes"][0]["csi"]
         csi.update(volumeAttributes=attributes, readOnly=call.read_only)
@@ -217,38 +192,38 @@ class ClusterNode(SpecNode):
         return name
 
     def _answer(self, pod: Pod) -> CsiAnswer | None:
-        """Return what kubelet was told since the last look; OK when the Pod runs."""
-        if said := self._said(pod):
-            return said
+        """Return the plugin's latest new answer, or OK once the Pod runs."""
+        if output := self._new_event_answer(pod):
+            return output
         if pod.phase() == "Running":
             return CsiAnswer("OK")
-        pause(_LOOK_SECONDS)
+        pause(_POLL_SECONDS)
         return None
 
-    def _said(self, pod: Pod) -> CsiAnswer | None:
-        """Return an answer of the plugin's that stands in an event and was not returned before."""
+    def _new_event_answer(self, pod: Pod) -> CsiAnswer | None:
+        """Return a CSI error from the Pod's events that was not returned before."""
         for event in self._world.api.list("v1", "Event", namespace=pod.namespace):
-            said = _ANSWER.search(event["message"])
-            if event["involvedObject"].get("uid") != pod.uid or not said:
+            output = _ANSWER.search(event["message"])
+            if event["involvedObject"].get("uid") != pod.uid or not output:
                 continue
             uid, count = event["metadata"]["uid"], event.get("count") or 1
-            if count > self._told.get(uid, 0):
-                self._told[uid] = count
-                return CsiAnswer(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", said[1]).upper(), said[2])
+            if count > self._event_counts.get(uid, 0):
+                self._event_counts[uid] = count
+                return CsiAnswer(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", output[1]).upper(), output[2])
         return None
 
-    def _shown(self, pod: Pod) -> tuple[list[str], dict[str, bytes]]:
-        """Return what the container said: lines of its mount table, and files by path."""
+    def _container_dump(self, pod: Pod) -> tuple[list[str], dict[str, bytes]]:
+        """Return the mount table lines and the files that the container printed."""
 
         def ask() -> list[str]:
             where = f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}/log"
             lines: list[str] = self._world.api.text(where).splitlines()
-            pause(_LOOK_SECONDS)
+            pause(_POLL_SECONDS)
             return lines if "end" in lines else []
 
-        said = eventually(ask, f"Pod {pod.name} reads", patience_seconds=_PATIENCE_SECONDS)
-        table = [line for line in said if " /model " in line]
-        packed = base64.b64decode("".join(said[len(table) : said.index("end")]))
+        output = eventually(ask, f"Pod {pod.name} reads", patience_seconds=_TIMEOUT_SECONDS)
+        table = [line for line in output if " /model " in line]
+        packed = base64.b64decode("".join(output[len(table) : output.index("end")]))
         with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
             members = [member for member in archive if member.isfile()]
             files = {member.name: archive.extractfile(member) for member in members}
@@ -257,8 +232,8 @@ class ClusterNode(SpecNode):
 
 
 def container() -> Json:
-    """Return what a Pod's container is here, beside its name and its mount."""
-    return {"image": _IMAGE, "command": ["sh", "-c", _SHOW]}
+    """Return the image and command of a test Pod's container."""
+    return {"image": _IMAGE, "command": ["sh", "-c", _DUMP_SCRIPT]}
 
 
 def _key(call: PublishCall) -> tuple[str, str]:
@@ -267,11 +242,7 @@ def _key(call: PublishCall) -> tuple[str, str]:
 
 
 def _check(call: PublishCall) -> None:
-    """Refuse a call that no kubelet makes.
-
-    Raises:
-        Unsupported: it differs in what is kubelet's own.
-    """
+    """Raise Unsupported for a call that kubelet would never make."""
     whole = call.context.get(oracle.EPHEMERAL) == "true" and all(
         call.context.get(key) for key in (oracle.POD_NAMESPACE, oracle.POD_NAME, oracle.POD_UID)
     )

@@ -1,7 +1,4 @@
-"""A world on a real cluster, whose worker and plugins run already; the tests speak to it as to any.
-
-Called by `real_cluster`.
-"""
+"""A `World` on a real cluster."""
 
 from __future__ import annotations
 
@@ -24,16 +21,16 @@ from spec_tests.oracle import ExpectedFile, ExpectedTree
 from spec_tests.pods import Artifact, Pod
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
-from spec_tests.targets.cluster_node import Absent, ClusterNode, container
+from spec_tests.targets.cluster_node import ClusterNode, Unavailable, container
+from spec_tests.targets.fake_nodes import FakeNodes
 from spec_tests.targets.kubernetes_api import UserApi
-from spec_tests.targets.paper_nodes import PaperNodes
 from spec_tests.targets.settings_stand_in import reconfigure
 from spec_tests.waiting import eventually
 from spec_tests.worlds import TINY, HubRepository, WorldOptions
 
 Found = TypeVar("Found")
-_PATIENCE_SECONDS: Final = 60
-_LOOK_SECONDS: Final = 0.2
+_TIMEOUT_SECONDS: Final = 60
+_POLL_SECONDS: Final = 0.2
 _LOG_LINES: Final = 60
 _MARKED_BYTES: Final = 8
 
@@ -53,56 +50,56 @@ class MarkedFile(ExpectedFile):
 class ClusterWorld(World):
     """A world on a real cluster, whose worker and plugins run already."""
 
-    def __init__(self, seat: Any, shape: WorldOptions) -> None:
-        """Take the cluster's first nodes for those of the shape, or make nodes without plugins."""
-        names = seat.node_names() if shape.plugins else shape.nodes
-        if len(names) < len(shape.nodes):
+    def __init__(self, backend: Any, options: WorldOptions) -> None:
+        """Use the cluster's first nodes, or fake nodes if the test wants no plugins."""
+        names = backend.node_names() if options.plugins else options.nodes
+        if len(names) < len(options.nodes):
             raise Unsupported(f"the cluster has {len(names)} nodes with a plugin")
-        self.seat = seat
-        self.shape = replace(shape, worker=True, peer_port=seat.peer_port())
-        if shape.peer_port and not self.shape.peer_port:
+        self.seat = backend
+        self.options = replace(options, worker=True, peer_port=backend.peer_port())
+        if options.peer_port and not self.options.peer_port:
             raise Unsupported("the plugins are installed without a port for peers")
-        self.api = seat.cluster.client
-        self.hub = seat.hub
-        self.log = seat.log
-        self.stand_in: Any = Absent(
+        self.api = backend.cluster.client
+        self.hub = backend.hub
+        self.log = backend.log
+        self.stand_in: Any = Unavailable(
             "the cluster's own worker writes this", reconfigure=partial(reconfigure, self)
         )
         self.planted = set()
-        self._plays_worker, self._ran = not shape.worker, False
-        self._usual = None
-        # What a test reads from a single node's port may be there from before.
-        self._marks = not (shape.peer_port and len(shape.nodes) == 1)
+        self._hide_worker_requests, self._pod_started = not options.worker, False
+        self._default_repository = None
+        # Tests of a single node's peer port expect the unmarked digest.
+        self._marks = not (options.peer_port and len(options.nodes) == 1)
         self._mark = bytes(randbelow(255) + 1 for _ in range(_MARKED_BYTES))
-        self._paper = PaperNodes(self.api, () if shape.plugins else shape.nodes)
+        self._fake_nodes = FakeNodes(self.api, () if options.plugins else options.nodes)
         self._hubs = ExitStack()
-        seat.cluster.add_model_scope = self._add_model_scope
+        backend.cluster.add_model_scope = self._add_model_scope
         self.nodes = {
-            name: ClusterNode(self, real) for name, real in zip(shape.nodes, names, strict=False)
+            name: ClusterNode(self, real) for name, real in zip(options.nodes, names, strict=False)
         }
 
     def as_user(self, user: str, extra: Mapping[str, str]) -> ApiAs:
-        """Speak to the API server as somebody; an empty name is whom the kubeconfig names."""
+        """Return a client that impersonates a user; "" is the kubeconfig's own user."""
         return UserApi(self.seat.url, user, extra)
 
     def advance(self, seconds: float) -> None:
         """Let time pass."""
         self.seat.advance(seconds)
-        self._paper.keep()
+        self._fake_nodes.sync()
 
     def until(
         self, ask: Callable[[], Found | None], what: str, *, within_seconds: int = 0
     ) -> Found:
-        """Ask until the answer is something; time passes by itself."""
+        """Poll in real time until `ask` returns a true value."""
 
         def poll() -> Found | None:
             answer = ask()
             if not answer:
-                self._paper.keep()
+                self._fake_nodes.sync()
             return answer
 
-        patience = max(_PATIENCE_SECONDS, within_seconds)
-        return eventually(poll, what, patience_seconds=patience, interval_seconds=_LOOK_SECONDS)
+        timeout = max(_TIMEOUT_SECONDS, within_seconds)
+        return eventually(poll, what, patience_seconds=timeout, interval_seconds=_POLL_SECONDS)
 
     def every_node(self) -> Json:
         """Return a selector of the world's nodes; the cluster may have more."""
@@ -110,18 +107,13 @@ class ClusterWorld(World):
         host = {"key": "kubernetes.io/hostname", "operator": "In", "values": names}
         return {"matchExpressions": [host]}
 
-    def end(self) -> None:
-        """Delete what was made."""
+    def close(self) -> None:
+        """Delete the test's objects."""
         self._hubs.close()
         self.api.clean()
-        self._paper.end()
+        self._fake_nodes.close()
 
     def another_hub(self, **options: Any) -> HuggingFaceHub:
-        """Refuse.
-
-        Raises:
-            Unsupported: always.
-        """
         raise Unsupported("nodes of a real cluster reach one hub of the tests alone")
 
     def _add_model_scope(self, habits: ModelScopeQuirks | None = None) -> ModelScopeHub:
@@ -140,7 +132,7 @@ class ClusterWorld(World):
         return hub
 
     def namespace(self, name: str) -> str:
-        """Make a namespace if it is not there yet, wait until Pods can come, return its name.
+        """Create a namespace if needed, wait for its ServiceAccount, and return its name.
 
         Raises:
             Unsupported: it was there before the tests.
@@ -155,43 +147,40 @@ class ClusterWorld(World):
     def repository(
         self, name: str = "acme/tiny", tree: ExpectedTree = TINY, **how: Any
     ) -> HubRepository:
-        """Put a repository on the hub; for nodes, which keep what they have, it is a new one."""
+        """Add a repository whose content is unique, since nodes keep earlier tests' trees."""
         served = (replace(file, content=self.marked(file.content)) for file in tree.files)
         found = super().repository(name, ExpectedTree(tuple(served)), **how)
         known = (MarkedFile(file.path, file.content, file.lfs, self) for file in tree.files)
         return replace(found, tree=ExpectedTree(tuple(known)))
 
     def marked(self, content: bytes) -> bytes:
-        """Return content as this world's nodes have it, or take the mark away again.
-
-        Its last bytes are changed and its size is not.
-        """
+        """XOR the last bytes with this world's random mark; a second call undoes it."""
         if not self.nodes or not self._marks:
             return content
         mark = self._mark[-len(content) :] if content else b""
-        end = bytes(one ^ two for one, two in zip(content[-len(mark) :], mark, strict=True))
-        return content[: len(content) - len(mark)] + end
+        tail = bytes(one ^ two for one, two in zip(content[-len(mark) :], mark, strict=True))
+        return content[: len(content) - len(mark)] + tail
 
     def artifact(self, name: str = "model", *, digest: str = "", **how: Any) -> Artifact:
-        """Make an artifact of a repository, the usual one unless told, and have it resolved."""
+        """Create an artifact and wait until the cluster's worker has resolved it."""
         source = (how.get("spec") or {}).get("source", {"huggingFace": {}})
         if digest or "huggingFace" not in source:
             raise Unsupported("only a stand-in for the worker gives an artifact this digest")
         artifact = super().artifact(name, **how)
-        if self._plays_worker and not self._ran:
+        if self._hide_worker_requests and not self._pod_started:
             self.hub.requests.clear()  # so far the worker has asked, and no node
         return artifact
 
     def run(self, manifest: Json, node: SpecNode) -> Pod:
         """Run a Pod whose container shows what is mounted."""
-        self._ran = True
+        self._pod_started = True
         self.namespace(manifest["metadata"]["namespace"])
         manifest["spec"]["containers"][0].update(container())
         manifest["spec"]["terminationGracePeriodSeconds"] = 1
         return Pod(self, node, manifest)
 
     def remove_pod(self, namespace: str, name: str) -> None:
-        """Delete a Pod, and wait until kubelet has let it go."""
+        """Delete a Pod and wait until it is gone."""
         self.api.delete("v1", "Pod", name, namespace=namespace)
         fields = f"metadata.name={name}"
         self.until(
@@ -200,7 +189,7 @@ class ClusterWorld(World):
         )
 
     def evidence(self) -> list[tuple[str, str]]:
-        """Return what the world looks like now, as far as it is seen from outside."""
+        """Return the hub's requests, the objects and the log for a failure report."""
         found = [("requests to the hub", self.hub.requests.dump())]
         for kind in ("ModelArtifact", "NodeModelStore"):
             items = self.api.list(oracle.API, kind)
@@ -211,11 +200,11 @@ class ClusterWorld(World):
         return found
 
     def leaks(self) -> Mapping[str, list[str]]:
-        """Return by broken rule where a secret was written that others may read."""
+        """Return the secrets found in logs and objects, by the rule they break."""
         signatures = [entry.query for entry in self.hub.requests.entries(host="cdn")]
         secrets = {*self.planted, *leaks.signatures(signatures)} - {""}
-        said = [
+        exposed = [
             *leaks.in_text(self.log.text, "the log", secrets),
             *leaks.in_objects(self.api, secrets),
         ]
-        return leaks.broken(said, [])
+        return leaks.by_rule(exposed, [])

@@ -1,7 +1,6 @@
-"""A node's disk and mounts where a program sees them: a small tmpfs and the kernel's own table.
+"""A real tmpfs and the kernel's mount table, with the interfaces of the emulated ones.
 
-They have the faces of the emulated ones, so that a test need not know. A condition that nobody can
-make from outside a program, such as a sync that fails, is `Unsupported` and named.
+Faults that cannot be injected into another process, such as a failing fsync, raise `Unsupported`.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ class Tmpfs:
         self.cache_root.mkdir()
 
     def close(self) -> None:
-        """Take it away, with whatever is in it."""
+        """Unmount it."""
         _run("umount", "--lazy", str(self._root))
 
     def usage(self, path: Path) -> EmulatedUsage:
@@ -48,7 +47,7 @@ class Tmpfs:
         return f"{os.major(number)}:{os.minor(number)}"
 
     def fill(self, percent: float, path: Path | None = None) -> None:
-        """Let other data take so much that the usage is `percent` of the size now.
+        """Allocate a ballast file so that `percent` of the filesystem is used.
 
         Raises:
             ValueError: when the cache already takes more.
@@ -77,7 +76,7 @@ class Tmpfs:
         _run("mount", "-o", f"remount,size={total_bytes}", str(self._root))
 
     def place(self, root: Path, device: str, total_bytes: int = SIZE_BYTES) -> None:
-        """Let the cache have a filesystem of its own, as it has already, of this size.
+        """Resize the cache's filesystem, which is already a separate one.
 
         Raises:
             Unsupported: for any other folder.
@@ -87,7 +86,6 @@ class Tmpfs:
         self.resize(total_bytes)
 
     def fail(self, operation: str, error_number: int, **_: Any) -> NoReturn:
-        """Refuse: a program's own calls cannot be made to fail from outside it."""
         raise Unsupported(f"{operation} of another process cannot be made to fail")
 
     def heal(self) -> None:
@@ -99,11 +97,10 @@ class Tmpfs:
 
     @property
     def syncs(self) -> NoReturn:
-        """Refuse: nobody writes down what a program syncs."""
         raise Unsupported("syncs of another process are not seen")
 
 
-class WatchedMounts(NodeKernelMounts):
+class ProgramMounts(NodeKernelMounts):
     """The kernel's mounts below a node's folder, without the cache's own filesystem."""
 
     def __init__(self, root: Path, cache: Path) -> None:
@@ -124,11 +121,9 @@ class WatchedMounts(NodeKernelMounts):
 
     @property
     def bind_read_only(self) -> NoReturn:
-        """Refuse: programs make their own mounts, and nothing comes in between."""
         raise Unsupported("a mount of another process cannot be held up")
 
     def fail_next(self, error_number: int) -> NoReturn:
-        """Refuse: a program's own calls cannot be made to fail from outside it."""
         raise Unsupported("a mount of another process cannot be made to fail")
 
 

@@ -1,6 +1,6 @@
 """Starts Python programs whose modules are imported already: `fork_server.py MODULE…`.
 
-A JSON value a line comes in: `{"words", "environment", "folder", "log"}` starts a program, which is
+Each input line is JSON: `{"argv", "environment", "folder", "log"}` starts a program, which is
 answered with its process id; a number asks whether that process has ended, and is answered with its
 status or null. The server ends with its input, and its programs end with it.
 
@@ -30,19 +30,19 @@ def main(modules: list[str]) -> None:
         importlib.import_module(name)
     gc.freeze()  # or every child copies the pages that its collector visits
     for line in sys.stdin:
-        asked = json.loads(line)
+        request = json.loads(line)
         answer: int | None = None
-        if isinstance(asked, dict):
-            answer = os.fork() or _become(asked)
+        if isinstance(request, dict):
+            answer = os.fork() or _run_child(request)
         else:
-            ended, status = os.waitpid(asked, os.WNOHANG)
+            ended, status = os.waitpid(request, os.WNOHANG)
             answer = os.waitstatus_to_exitcode(status) if ended else None
         sys.stdout.write(json.dumps(answer) + "\n")
         sys.stdout.flush()
 
 
-def _become(program: dict[str, Any]) -> int:
-    """Be a program, in a session of its own, and end with its status."""
+def _run_child(program: dict[str, Any]) -> int:
+    """Run a program in a new session and exit with its status."""
     status = 1
     try:
         _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -55,7 +55,7 @@ def _become(program: dict[str, Any]) -> int:
         os.chdir(program["folder"])
         os.environ.clear()
         os.environ.update(program["environment"])
-        sys.argv = program["words"]
+        sys.argv = program["argv"]
         sys.stdin = open(0, encoding="utf-8", closefd=False)  # noqa: SIM115 - a descriptor
         runpy.run_path(sys.argv[0], run_name="__main__")
         status = 0

@@ -1,8 +1,6 @@
-"""The in-process target: worker and plugins as threads on the emulator, on a clock that tests move.
+"""The in-process target: worker and plugins as threads on the emulator, on a manual clock.
 
-Between them runs what runs in production: HTTP and TLS to the API server and its webhooks, gRPC on
-unix sockets, HTTP to the hub. What is missing is a process of their own, so a kill is played (see
-`_InProcessWorld.kill_plugin`).
+They use real HTTP, TLS and gRPC. Only SIGKILL is simulated: see `_InProcessBackend.kill_plugin`.
 """
 
 from __future__ import annotations
@@ -22,13 +20,13 @@ from spec_tests import oracle
 from spec_tests.levels import LEVELS
 from spec_tests.observe import LogTail
 from spec_tests.scenario import World
-from spec_tests.targets import Ended, Implementation, Installation, RunningPlugin
+from spec_tests.targets import Implementation, Installation, ProgramExited, RunningPlugin
 from spec_tests.targets.rights import Rights
 from spec_tests.targets.settings import point_at_hub, withdraw
 from spec_tests.worlds import HEARTBEAT_SECONDS, Log, WorldOptions
 
 
-class _InProcessWorld:
+class _InProcessBackend:
     """One cluster with one installation of the implementation."""
 
     def __init__(self, cluster: Cluster, installation: Installation, log: LogTail) -> None:
@@ -36,18 +34,18 @@ class _InProcessWorld:
         self.clock: Any = cluster.clock
         self.log: Log = log
         self.hub: Any = cluster.add_hub()
-        self.at_once_seconds = math.inf
+        self.max_advance_seconds = math.inf
         self.plugin_user = ""
         self.worker_user = ""
         self._installation = installation
 
     @property
     def secrets(self) -> Collection[str]:
-        """Return none: these threads say nothing of their tokens."""
+        """Return no tokens: an in-process implementation does not expose its own."""
         return ()
 
     def advance(self, seconds: float) -> None:
-        """Move the clock and let everything come to rest."""
+        """Advance the clock and wait until the cluster is idle."""
         self.clock.advance(seconds)
         self.cluster.settle()
 
@@ -60,11 +58,9 @@ class _InProcessWorld:
         return self.cluster.add_node(name)
 
     def kill_plugin(self, node: Any, plugin: RunningPlugin) -> None:
-        """End a plugin as SIGKILL does: what lay on disk at that instant is what there is.
+        """Simulate SIGKILL: copy the cache, stop the plugin, and restore the copy.
 
-        Threads cannot be killed, so the cache is copied, the plugin is stopped, and the copy takes
-        the place of whatever the ending threads still wrote. Kill while the node is at rest: the
-        copy is no snapshot.
+        The copy is not atomic, so the node must be idle.
         """
         root: Path = node.cache_root
         copy = root.with_name(root.name + ".killed")
@@ -80,48 +76,49 @@ class InProcess:
     kind = "in-process"
 
     def __init__(self, implementation: Implementation) -> None:
-        """Judge this implementation."""
         self.implementation = implementation
         self.features = implementation.features
         self.levels = tuple(LEVELS)
         self.rights = Rights()
 
     @contextmanager
-    def world(self, shape: WorldOptions) -> Iterator[World]:
-        """Give a world of a shape, and take it down."""
+    def world(self, options: WorldOptions) -> Iterator[World]:
+        """Build a world and tear it down afterwards."""
         implementation = self.implementation
         clock = ManualClock()
         with (
-            _listening() as log,
+            _capture_log() as log,
             Cluster(
-                kubernetes=shape.kubernetes,
+                kubernetes=options.kubernetes,
                 clock=clock,
-                kernel_mounts=shape.kernel_mounts,
+                kernel_mounts=options.kernel_mounts,
                 translate=implementation.translate,
             ) as cluster,
             ExitStack() as stack,
         ):
             cluster.api.heartbeat_seconds = HEARTBEAT_SECONDS
-            peers = {"maxServingStreams": shape.peer_streams, "streamsPerSource": 4}
+            peers = {"maxServingStreams": options.peer_streams, "streamsPerSource": 4}
             values = {
-                "worker": {"enabled": shape.worker, "env": _environment(shape.seeds)},
-                "modelManager": {"port": shape.peer_port, "peerSync": peers},
+                "worker": {"enabled": options.worker, "env": _environment(options.seeds)},
+                "modelManager": {"port": options.peer_port, "peerSync": peers},
             }
             installation = implementation.on(cluster, values)
             stack.callback(installation.close)
             installation.install()
-            seat = _InProcessWorld(cluster, installation, log)
-            seat.plugin_user = oracle.service_account_user(implementation.plugin_account)
-            seat.worker_user = oracle.service_account_user(implementation.worker_account)
-            self.rights.watch(cluster, (seat.plugin_user, seat.worker_user))
-            if shape.worker:
-                point_at_hub(cluster, seat.hub.url)
-                withdraw(cluster, shape.unserved)
+            backend = _InProcessBackend(cluster, installation, log)
+            backend.plugin_user = oracle.service_account_user(implementation.plugin_account)
+            backend.worker_user = oracle.service_account_user(implementation.worker_account)
+            self.rights.watch(cluster, (backend.plugin_user, backend.worker_user))
+            if options.worker:
+                point_at_hub(cluster, backend.hub.url)
+                withdraw(cluster, options.unserved)
                 try:
                     installation.start_worker()
                 except Exception as error:
-                    raise Ended(f"the worker does not start: {error}\n{log.text}") from error
-            yield World(seat, shape)
+                    raise ProgramExited(
+                        f"the worker does not start: {error}\n{log.text}"
+                    ) from error
+            yield World(backend, options)
 
 
 def _environment(seeds: Mapping[str, str]) -> list[dict[str, str]]:
@@ -131,8 +128,8 @@ def _environment(seeds: Mapping[str, str]) -> list[dict[str, str]]:
 
 
 @contextmanager
-def _listening() -> Iterator[LogTail]:
-    """Keep what everybody logs at the level that a process would write."""
+def _capture_log() -> Iterator[LogTail]:
+    """Capture all log records from INFO up."""
     root, tail = logging.getLogger(), LogTail()
     level = root.level
     root.addHandler(tail)

@@ -1,4 +1,4 @@
-"""The kubectl of whoever runs the suite, by which it reaches a real cluster."""
+"""Access to a real cluster through the user's kubectl."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ _ADDRESS: Final = re.compile(r"(127\.0\.0\.1:\d+)")
 
 
 class KubectlProxy:
-    """`kubectl proxy` on a free port of loopback, as whoever the kubeconfig names."""
+    """`kubectl proxy` on a free loopback port."""
 
     def __init__(self) -> None:
-        """Start it."""
         self._process = subprocess.Popen(
             ["kubectl", "proxy", "--port=0"],  # noqa: S607 - the user's own
             stdout=subprocess.PIPE,
@@ -28,26 +27,26 @@ class KubectlProxy:
         self.url = f"http://{found[1]}"
 
     def close(self) -> None:
-        """End it."""
+        """Stop the proxy."""
         with self._process:
             self._process.terminate()
 
 
 def cluster_fault() -> str:
-    """Say why no test could begin on the kubeconfig's cluster, "" when one could."""
+    """Return why the kubeconfig's cluster cannot be tested, or "" if it can."""
     if not shutil.which("kubectl"):
         return "--target cluster needs kubectl on PATH"
-    words = ["kubectl", "get", "--request-timeout=20s", "nodemodelstores.worker.gpustack.ai"]
-    done = subprocess.run([*words, "-o", "name"], capture_output=True, text=True, check=False)  # noqa: S603 - likewise
+    argv = ["kubectl", "get", "--request-timeout=20s", "nodemodelstores.worker.gpustack.ai"]
+    done = subprocess.run([*argv, "-o", "name"], capture_output=True, text=True, check=False)  # noqa: S603 - likewise
     if done.returncode:
-        said = (done.stderr.strip().splitlines() or ["it failed"])[-1]
-        return f"--target cluster needs a KUBECONFIG whose cluster has the product: {said}"
+        message = (done.stderr.strip().splitlines() or ["it failed"])[-1]
+        return f"--target cluster needs a KUBECONFIG whose cluster has the product: {message}"
     return "" if done.stdout else "no node of the cluster runs a plugin"
 
 
 def address_towards_server() -> str:
-    """Return the address that this machine has on its way to the kubeconfig's API server."""
-    words = [
+    """Return this machine's source address on the route to the API server."""
+    argv = [
         "kubectl",
         "config",
         "view",
@@ -55,10 +54,10 @@ def address_towards_server() -> str:
         "-o",
         "jsonpath={.clusters[0].cluster.server}",
     ]
-    done = subprocess.run(words, capture_output=True, text=True, check=True)  # noqa: S603 - likewise
+    done = subprocess.run(argv, capture_output=True, text=True, check=True)  # noqa: S603 - likewise
     server = urlsplit(done.stdout)
     found = socket.getaddrinfo(server.hostname, server.port or 443, type=socket.SOCK_DGRAM)
     family, kind, _, _, address = found[0]
-    with socket.socket(family, kind) as nothing_is_sent:
-        nothing_is_sent.connect(address)
-        return str(nothing_is_sent.getsockname()[0])
+    with socket.socket(family, kind) as probe:
+        probe.connect(address)
+        return str(probe.getsockname()[0])

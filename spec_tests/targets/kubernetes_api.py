@@ -1,7 +1,7 @@
-"""A real API server, asked as the suite asks the emulated one.
+"""A client of a real API server, with the interface of the emulator's client.
 
-What a test creates is remembered, and deleted when its world ends. Nothing else is changed but what
-the worker puts right by itself, and Settings: the cluster is somebody's.
+Objects that a test creates are deleted after it. Of the cluster's existing objects, a test may
+change only the Settings and the NodeModelStores, which the worker restores.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from emulator.contracts import DeleteOptions, Json, Patch
 from emulator.errors import ApiError
 from emulator.state import HEARTBEAT_SECONDS
 from spec_tests import oracle
-from spec_tests.observe import ApiAs, fetch, impersonated
+from spec_tests.observe import ApiAs, fetch, impersonation_headers
 from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually
 
@@ -25,13 +25,12 @@ _JSON: Final = "application/json"
 
 
 class UserApi(ApiAs):
-    """The API server behind a proxy, asked as somebody; "" is whom the kubeconfig names."""
+    """An `ApiAs` behind `kubectl proxy`; the user "" is the kubeconfig's own."""
 
     def __init__(self, url: str, user: str = "", extra: Mapping[str, str] | None = None) -> None:
-        """Ask at this URL."""
         self._server = url
         self._context = None
-        self._headers = {"Content-Type": _JSON, **impersonated(user, extra or {})}
+        self._headers = {"Content-Type": _JSON, **impersonation_headers(user, extra or {})}
 
     def watched(self, path: str, count: int, accept: str = _JSON) -> list[Json]:
         """Return the first events of a watch.
@@ -40,40 +39,39 @@ class UserApi(ApiAs):
             Unsupported: etcd is older than 3.4.25, and its API server begins no such watch.
         """
         events = super().watched(path, count, accept)
-        said = str(events[0]["object"].get("message", ""))
-        if "RequestWatchProgress" in said or "Too large resource version" in said:
+        message = str(events[0]["object"].get("message", ""))
+        if "RequestWatchProgress" in message or "Too large resource version" in message:
             raise Unsupported("the cluster's etcd is too old for a watch without a version")
         return events
 
 
 class KubernetesClient:
-    """What `emulator.client.Client` offers to tests, by a real API server."""
+    """The part of `emulator.client.Client` that tests use."""
 
     def __init__(self, url: str) -> None:
-        """Ask at this URL."""
         self._url = url
         self._api = UserApi(url)
         self._resources: dict[tuple[str, str], Json] = {}
         self._created: list[tuple[str, str, str, str]] = []
         self.namespaces: list[str] = []
-        """Those that tests made."""
+        """The namespaces that tests created."""
         self.api = SimpleNamespace(heartbeat_seconds=HEARTBEAT_SECONDS)
-        """What `NodeObjects` asks for of the server."""
+        """The one attribute of the emulated server that `NodeObjects` reads."""
 
     def text(self, path: str) -> str:
-        """Return what a path answers that is no object, such as a log."""
+        """Return a plain-text response, such as a log."""
         return fetch(f"{self._url}{path}")[1].decode("utf-8", "replace")
 
     def version(self) -> str:
         """Return the server's version, such as 1.30."""
-        found = self._ask("GET", "/version")
+        found = self._request("GET", "/version")
         return f"{found['major']}.{found['minor']}"
 
     def get(
         self, api_version: str, kind: str, name: str, *, namespace: str = "", subresource: str = ""
     ) -> Json:
         """Return one object."""
-        return self._ask("GET", self._path(api_version, kind, namespace, name, subresource))
+        return self._request("GET", self._path(api_version, kind, namespace, name, subresource))
 
     def list(
         self,
@@ -87,7 +85,7 @@ class KubernetesClient:
         """Return all objects of a kind, in all namespaces unless one is given, by selectors."""
         path = self._path(api_version, kind, namespace)
         query = urlencode({"labelSelector": labels, "fieldSelector": fields})
-        found = self._ask("GET", f"{path}?{query}")
+        found = self._request("GET", f"{path}?{query}")
         return [{"apiVersion": api_version, "kind": kind, **item} for item in found["items"]]
 
     def create(
@@ -97,7 +95,7 @@ class KubernetesClient:
         api_version, kind = object_["apiVersion"], object_["kind"]
         space = object_["metadata"].get("namespace", "") or namespace
         path = self._path(api_version, kind, space, name if subresource else "", subresource)
-        made = self._ask("POST", path, object_)
+        made = self._request("POST", path, object_)
         if kind == "Namespace":
             self.namespaces.append(made["metadata"]["name"])
         elif not subresource:
@@ -107,13 +105,13 @@ class KubernetesClient:
     def update(self, object_: Json, *, subresource: str = "") -> Json:
         """Replace an object by its metadata's name and namespace."""
         self._check_object(object_)
-        return self._ask("PUT", self._path_of(object_, subresource), object_)
+        return self._request("PUT", self._path_of(object_, subresource), object_)
 
     def update_status(self, object_: Json) -> Json:
         """Replace an object's status.
 
         Raises:
-            Unsupported: a guard lets nobody but worker and plugins do so.
+            Unsupported: the webhook allows it only to the worker and the plugins.
         """
         if object_["kind"] in {"ModelArtifact", "NodeModelStore"}:
             raise Unsupported("only the worker and the plugins write this status on a real cluster")
@@ -135,13 +133,13 @@ class KubernetesClient:
             self._check_labels(patch.get("metadata", {}).get("labels", {}))
         path = self._path(api_version, kind, namespace, name, subresource)
         sent = patch if isinstance(patch, Patch) else Patch(MERGE, patch)
-        return self._ask("PATCH", path, sent.body, sent.type)
+        return self._request("PATCH", path, sent.body, sent.type)
 
     def apply(self, object_: Json, *, field_manager: str = "suite", subresource: str = "") -> Json:
         """Apply an object by server-side apply."""
         self._check_object(object_)
         path = f"{self._path_of(object_, subresource)}?fieldManager={field_manager}&force=true"
-        return self._ask("PATCH", path, object_, APPLY)
+        return self._request("PATCH", path, object_, APPLY)
 
     def delete(
         self,
@@ -154,12 +152,12 @@ class KubernetesClient:
     ) -> Json:
         """Delete an object; return the Status, or the object when something still holds it."""
         self._check(kind, name, namespace)
-        asked: Json = {"apiVersion": "v1", "kind": "DeleteOptions"}
+        body: Json = {"apiVersion": "v1", "kind": "DeleteOptions"}
         if options and options.grace_period_seconds is not None:
-            asked["gracePeriodSeconds"] = options.grace_period_seconds
+            body["gracePeriodSeconds"] = options.grace_period_seconds
         if options and options.propagation_policy:
-            asked["propagationPolicy"] = options.propagation_policy
-        return self._ask("DELETE", self._path(api_version, kind, namespace, name), asked)
+            body["propagationPolicy"] = options.propagation_policy
+        return self._request("DELETE", self._path(api_version, kind, namespace, name), body)
 
     def account_token(
         self, account: tuple[str, str], *, pod: str, audiences: tuple[str, ...], seconds: int
@@ -170,21 +168,21 @@ class KubernetesClient:
             spec["boundObjectRef"] = {"apiVersion": "v1", "kind": "Pod", "name": pod}
         path = f"{self._path('v1', 'ServiceAccount', *account)}/token"
         request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec}
-        token: str = self._ask("POST", path, request)["status"]["token"]
+        token: str = self._request("POST", path, request)["status"]["token"]
         return token
 
-    def end_pod(self, namespace: str, name: str, grace_seconds: int) -> None:
-        """Delete a Pod, whosever it is, and wait until it is gone."""
+    def delete_pod(self, namespace: str, name: str, grace_seconds: int) -> None:
+        """Delete any Pod, even one that no test created, and wait until it is gone."""
         path = self._path("v1", "Pod", namespace, name)
-        self._ask("DELETE", path, {"gracePeriodSeconds": grace_seconds})
+        self._request("DELETE", path, {"gracePeriodSeconds": grace_seconds})
         self._wait_until_gone("v1", "Pod", namespace, name)
 
-    def let_go(self, nodes: Collection[str], *, of_all: bool = False) -> None:
-        """Remove the deleted Pods, or all, of nodes that have no kubelet to do it."""
+    def finalize_pods(self, nodes: Collection[str], *, include_running: bool = False) -> None:
+        """Force-delete the terminating Pods of nodes that have no kubelet."""
         for pod in self.list("v1", "Pod"):
             metadata = pod["metadata"]
             if pod["spec"].get("nodeName") in nodes and (
-                of_all or metadata.get("deletionTimestamp")
+                include_running or metadata.get("deletionTimestamp")
             ):
                 path = self._path("v1", "Pod", metadata["namespace"], metadata["name"])
                 self._api.ask("DELETE", path, {"gracePeriodSeconds": 0})
@@ -204,11 +202,7 @@ class KubernetesClient:
         self._created.clear()
 
     def _check(self, kind: str, name: str, namespace: str = "") -> None:
-        """Look whether an object may be changed.
-
-        Raises:
-            Unsupported: it was there before the test.
-        """
+        """Raise Unsupported for an object that existed before the test."""
         if namespace in self.namespaces:
             return
         made = {(one[1], one[3]) for one in self._created}
@@ -220,11 +214,7 @@ class KubernetesClient:
             raise Unsupported(f"the {kind} {name} is the cluster's own")
 
     def _check_labels(self, labels: Mapping[str, str | None]) -> None:
-        """Look whether these labels can tell the tests' nodes from others.
-
-        Raises:
-            Unsupported: a node of the cluster carries them, too.
-        """
+        """Raise Unsupported if one of the cluster's own nodes has these labels."""
         wanted = ",".join(f"{key}={value}" for key, value in labels.items() if value is not None)
         mine = {one[3] for one in self._created if one[1] == "Node"}
         found = self.list("v1", "Node", labels=wanted) if wanted else []
@@ -244,7 +234,7 @@ class KubernetesClient:
             interval_seconds=0.2,
         )
 
-    def _ask(
+    def _request(
         self, method: str, path: str, body: Any = None, kind: str = "application/json"
     ) -> Json:
         status, answer = self._api.ask(method, path, body, content_type=kind)
@@ -262,7 +252,7 @@ class KubernetesClient:
     ) -> str:
         root = f"/apis/{api_version}" if "/" in api_version else f"/api/{api_version}"
         if (api_version, kind) not in self._resources:
-            for found in self._ask("GET", root)["resources"]:
+            for found in self._request("GET", root)["resources"]:
                 if "/" not in found["name"]:
                     self._resources[api_version, found["kind"]] = found
         resource = self._resources[api_version, kind]

@@ -1,9 +1,6 @@
-"""A network of the suite's own: a loopback on which nobody else listens, and nothing beyond it.
+"""A private network namespace with only a loopback interface.
 
-A port that was free a moment ago is still free when a program binds it, two runs at once never
-meet, and a program that calls the world outside finds none.
-
-Called by `processes` and `program_world`.
+Free ports stay free, parallel runs do not collide, and programs cannot reach other hosts.
 """
 
 from __future__ import annotations
@@ -22,7 +19,7 @@ HOST: Final = "127.0.0.1"
 
 
 def enter_private_network() -> None:
-    """Give the calling thread, and what it starts from now on, such a network.
+    """Move the calling thread and its future children into a new network namespace.
 
     Raises:
         OSError: without the right to do so.
@@ -36,7 +33,7 @@ def enter_private_network() -> None:
 
 
 def free_port() -> int:
-    """Return a port that nobody listens on, on any of this machine's addresses."""
+    """Return a port that is free on all local addresses."""
     with socket.socket() as probe:
         probe.bind(("0.0.0.0", 0))  # noqa: S104 - only so can a port be free everywhere
         port: int = probe.getsockname()[1]
@@ -44,7 +41,7 @@ def free_port() -> int:
 
 
 def listens(port: int, host: str = HOST) -> bool:
-    """Say whether something accepts connections at a port."""
+    """Return whether something accepts connections at a port."""
     try:
         socket.create_connection((host, port), timeout=2).close()
     except OSError:

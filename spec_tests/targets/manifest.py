@@ -1,10 +1,6 @@
 """The manifest of an implementation: a TOML file that says how its programs are started.
 
-docs/conformance.md is its description for strangers. Every word is checked before anything runs: a
-key that nobody reads, a placeholder that nobody fills, or a file that is not there is refused by
-name.
-
-Called by `processes` and, for the strict list, by `spec_tests.plugin`.
+docs/conformance.md describes the format. Unknown keys and placeholders are errors.
 """
 
 from __future__ import annotations
@@ -21,7 +17,7 @@ from spec_tests.levels import LEVELS
 WORKER: Final = "worker"
 MODEL_MANAGER: Final = "model-manager"
 CLOCK: Final = "clock"
-"""The feature of an implementation whose programs live by the clock that the suite serves."""
+"""The feature of programs that follow the suite's clock."""
 
 PLACEHOLDERS: Final[Mapping[str, frozenset[str]]] = {
     WORKER: frozenset(
@@ -53,7 +49,7 @@ PLACEHOLDERS: Final[Mapping[str, frozenset[str]]] = {
         }
     ),
 }
-"""What is filled in between braces in the words of each command."""
+"""The placeholders that each command may use."""
 
 FEATURES: Final[Mapping[str, tuple[str, ...]]] = {
     CLOCK: (),
@@ -64,10 +60,9 @@ FEATURES: Final[Mapping[str, tuple[str, ...]]] = {
     "progress": ("VW-PRG-",),
     "public-api": ("VW-RES-", "VW-AUT-", "NS-MET-09", "NS-OWN-09"),
 }
-"""What an implementation may declare, and how the rules begin that are `unsupported` without it.
+"""The optional features, each with the prefixes of the rules that need it.
 
-A test says by `@pytest.mark.feature(...)` what it needs beyond that; no rule as a whole needs the
-clock.
+Single tests name further features with `@pytest.mark.feature(...)`.
 """
 
 _ACCOUNTS: Final = {f"{WORKER}-account", f"{MODEL_MANAGER}-account"}
@@ -96,11 +91,11 @@ class ProgramManifest:
     Attributes:
         name: shown in the report, and the release name of a chart among the objects.
         version: shown in the report.
-        folder: where the manifest lies; relative paths begin here.
-        commands: the words of `worker` and `model-manager`, of whichever there are.
+        folder: the manifest's directory, the base of relative paths.
+        commands: the command lines of `worker`, `model-manager` or both.
         accounts: by the same names, the ServiceAccount each runs as; without one, the cluster's
             administrator.
-        levels: those that it claims; all of them when it says nothing.
+        levels: the claimed levels; all by default.
         objects: patterns of YAML files, or folders that hold a Helm chart.
         preload: modules that Python programs find imported when they start.
         chart_values: laid over a chart's values; the text `{peer_port}` becomes the number.
@@ -123,13 +118,13 @@ class ProgramManifest:
 
     @property
     def title(self) -> str:
-        """Return the name for the report; half an implementation says which half it is."""
+        """Return the name for the report, marked as partial if a program is missing."""
         if len(self.commands) == 2:
             return self.name
         return f"{self.name} (partial: {next(iter(self.commands))} only)"
 
     def command(self, program: str, values: Mapping[str, str]) -> list[str]:
-        """Return the words of one program with everything filled in."""
+        """Return a program's command line with the placeholders filled in."""
         first, *rest = self.commands[program]
         if "/" in first:
             first = str(self.folder / first)  # an absolute path stays what it is
@@ -140,7 +135,7 @@ def load(file: Path) -> ProgramManifest:
     """Read a manifest.
 
     Raises:
-        ManifestError: it is unreadable, or says something that nobody would heed.
+        ManifestError: it is unreadable or invalid.
     """
     try:
         table = tomllib.loads(file.read_text(encoding="utf-8-sig"))
@@ -156,19 +151,19 @@ def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
     if unknown := sorted(table.keys() - _KEYS):
         raise ManifestError(f"unknown key {unknown[0]!r}: known are {', '.join(sorted(_KEYS))}")
     commands = {
-        program: _words(table, program) for program in (WORKER, MODEL_MANAGER) if program in table
+        program: _strings(table, program) for program in (WORKER, MODEL_MANAGER) if program in table
     }
     if not commands:
         raise ManifestError(f"give the command {WORKER!r}, or {MODEL_MANAGER!r}, or both")
-    for program, words in commands.items():
-        _check_placeholders(program, words)
-    features = _words(table, "features", may_be_empty=True)
+    for program, argv in commands.items():
+        _check_placeholders(program, argv)
+    features = _strings(table, "features", may_be_empty=True)
     _check_clock(commands, declared=CLOCK in features)
-    if strange := sorted(set(features) - FEATURES.keys()):
-        raise ManifestError(f"unknown feature {strange[0]!r}: known are {sorted(FEATURES)}")
-    levels = _words(table, "levels", may_be_empty=True) or tuple(LEVELS)
-    if strange := sorted(set(levels) - LEVELS.keys()):
-        raise ManifestError(f"unknown level {strange[0]!r}: known are {list(LEVELS)}")
+    if unknown := sorted(set(features) - FEATURES.keys()):
+        raise ManifestError(f"unknown feature {unknown[0]!r}: known are {sorted(FEATURES)}")
+    levels = _strings(table, "levels", may_be_empty=True) or tuple(LEVELS)
+    if unknown := sorted(set(levels) - LEVELS.keys()):
+        raise ManifestError(f"unknown level {unknown[0]!r}: known are {list(LEVELS)}")
     environment = table.get("environment", {})
     if not isinstance(environment, dict) or not all(
         isinstance(v, str) for v in environment.values()
@@ -179,21 +174,21 @@ def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
     chart_values = table.get("chart-values", {})
     if not isinstance(chart_values, dict):
         raise ManifestError("chart-values must be a table")
-    expected = _text(table, "expected-failures", required=False)
+    expected = _string(table, "expected-failures", required=False)
     return ProgramManifest(
-        name=_text(table, "name"),
-        version=_text(table, "version"),
+        name=_string(table, "name"),
+        version=_string(table, "version"),
         folder=folder,
         commands=commands,
         accounts={
-            program: _text(table, f"{program}-account")
+            program: _string(table, f"{program}-account")
             for program in commands
             if f"{program}-account" in table
         },
-        objects=_words(table, "objects", may_be_empty=True),
+        objects=_strings(table, "objects", may_be_empty=True),
         features=features,
         levels=levels,
-        preload=_words(table, "preload", may_be_empty=True),
+        preload=_strings(table, "preload", may_be_empty=True),
         chart_values=chart_values,
         environment=environment,
         expected_failures=folder / expected if expected else None,
@@ -201,33 +196,33 @@ def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
 
 
 def _check_clock(commands: Mapping[str, tuple[str, ...]], *, declared: bool) -> None:
-    """Refuse a program that would live by another clock than the rest of its world."""
-    for program, words in commands.items():
-        told = any("{clock_socket}" in word for word in words)
-        if declared and not told:
+    """Require `{clock_socket}` in every command if `clock` is declared, and in none otherwise."""
+    for program, argv in commands.items():
+        has_socket = any("{clock_socket}" in word for word in argv)
+        if declared and not has_socket:
             raise ManifestError(f"{program}: the feature 'clock' needs {{clock_socket}} in it")
-        if told and not declared:
+        if has_socket and not declared:
             raise ManifestError(f"{program}: {{clock_socket}} needs the feature 'clock'")
 
 
-def _text(table: Mapping[str, Any], key: str, *, required: bool = True) -> str:
+def _string(table: Mapping[str, Any], key: str, *, required: bool = True) -> str:
     found = table.get(key, "")
     if not isinstance(found, str) or (required and not found):
         raise ManifestError(f"{key} must be a text that is not empty")
     return found
 
 
-def _words(table: Mapping[str, Any], key: str, *, may_be_empty: bool = False) -> tuple[str, ...]:
+def _strings(table: Mapping[str, Any], key: str, *, may_be_empty: bool = False) -> tuple[str, ...]:
     found = table.get(key, [])
-    fit = isinstance(found, list) and all(isinstance(word, str) and word for word in found)
-    if not fit or not (found or may_be_empty) or any("\0" in word for word in found):
+    valid = isinstance(found, list) and all(isinstance(word, str) and word for word in found)
+    if not valid or not (found or may_be_empty) or any("\0" in word for word in found):
         raise ManifestError(f"{key} must be a list of texts that are not empty and hold no NUL")
     return tuple(found)
 
 
-def _check_placeholders(program: str, words: tuple[str, ...]) -> None:
+def _check_placeholders(program: str, argv: tuple[str, ...]) -> None:
     known = PLACEHOLDERS[program]
-    for word in words:
+    for word in argv:
         for name in _PLACEHOLDER.findall(word):
             if name not in known:
                 raise ManifestError(

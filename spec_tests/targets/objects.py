@@ -1,8 +1,4 @@
-"""The objects that a manifest names: read, filled in, and what of them the suite has to know.
-
-Webhooks and aggregated APIs lead to the worker. In worlds in which the suite stands in for the
-worker nobody would answer there, so those objects are left out.
-"""
+"""Reads and renders the Kubernetes objects that a manifest lists."""
 
 from __future__ import annotations
 
@@ -22,10 +18,10 @@ from emulator.contracts import Json
 from spec_tests.targets.manifest import ManifestError, ProgramManifest
 
 CRDS: Final = "{crds}"
-"""What a manifest writes for the contract's CRDs, as this package brings them."""
+"""The manifest's placeholder for the CRDs that this package ships."""
 _CRDS: Final = Path(str(resources.files("spec_tests"))) / "crds"  # a link in a checkout
 
-_OF_THE_WORKER: Final = frozenset(
+_WORKER_KINDS: Final = frozenset(
     {"MutatingWebhookConfiguration", "ValidatingWebhookConfiguration", "APIService"}
 )
 
@@ -50,7 +46,7 @@ def read(
     found: list[Json] = []
     for pattern in manifest.objects:
         if (manifest.folder / pattern / "Chart.yaml").is_file():
-            overrides = json.dumps(_numbered(manifest.chart_values, peer_port), default=str)
+            overrides = json.dumps(_with_peer_port(manifest.chart_values, peer_port), default=str)
             chart = manifest.folder / pattern
             found += deepcopy(_render(chart, manifest.name, namespace, overrides, kubernetes))
             continue
@@ -64,12 +60,12 @@ def read(
 
 
 def without_worker(objects: list[Json]) -> list[Json]:
-    """Return the objects of a world in which no worker runs."""
-    return [obj for obj in objects if obj["kind"] not in _OF_THE_WORKER]
+    """Drop the webhook configurations and APIServices, which need a running worker."""
+    return [obj for obj in objects if obj["kind"] not in _WORKER_KINDS]
 
 
 def services(objects: list[Json], webhooks: int, apis: int) -> dict[tuple[str, str], int]:
-    """Return by namespace and name every Service that leads to the worker, with the port behind."""
+    """Return the worker's port for each (namespace, name) of a Service that points to it."""
     found: dict[tuple[str, str], int] = {}
     for obj in objects:
         of_api = obj["kind"] == "APIService"
@@ -81,16 +77,15 @@ def services(objects: list[Json], webhooks: int, apis: int) -> dict[tuple[str, s
 
 
 def pod_template(objects: list[Json], account: str, ports: Mapping[str, int]) -> Json:
-    """Return the Pod that a DaemonSet of an account would make, or the least that there can be.
+    """Return the Pod template of an account's DaemonSet, or a minimal one.
 
-    It declares the world's own ports by their names, by which the worker and other plugins find
-    them; a port 0 is not there.
+    `ports` replace the container ports of the same names; port 0 is omitted.
     """
     container = {"name": "main", "image": "model-manager"}
-    least = {"metadata": {}, "spec": {"serviceAccountName": account, "containers": [container]}}
+    minimal = {"metadata": {}, "spec": {"serviceAccountName": account, "containers": [container]}}
     templates = (obj["spec"]["template"] for obj in objects if obj["kind"] == "DaemonSet")
     of_account = (each for each in templates if each["spec"].get("serviceAccountName") == account)
-    template: Json = deepcopy(next(of_account, least))
+    template: Json = deepcopy(next(of_account, minimal))
     for each in template["spec"]["containers"]:
         each["ports"] = [port for port in each.get("ports") or () if port.get("name") not in ports]
     declared = [{"name": name, "containerPort": port} for name, port in ports.items() if port]
@@ -110,10 +105,10 @@ def _render(chart: Path, release: str, namespace: str, values: str, kubernetes: 
     )
 
 
-def _numbered(value: Any, peer_port: int) -> Any:
-    """Return a chart's values with the peer port as the number that it is."""
+def _with_peer_port(value: Any, peer_port: int) -> Any:
+    """Replace "{peer_port}" in a chart's values with the number."""
     if isinstance(value, Mapping):
-        return {key: _numbered(each, peer_port) for key, each in value.items()}
+        return {key: _with_peer_port(each, peer_port) for key, each in value.items()}
     return peer_port if value == "{peer_port}" else value
 
 

@@ -1,9 +1,4 @@
-"""What shows before any program runs that no world can be built for a manifest.
-
-`trial` then builds one.
-
-Called by `spec_tests.plugin`.
-"""
+"""Checks of a manifest that run once, before any test."""
 
 from __future__ import annotations
 
@@ -25,15 +20,15 @@ from spec_tests.targets.programs import search_path
 _KUBERNETES: Final = "1.30"
 _DEFINED: Final = ("ModelArtifact", "NodeModelStore")
 """The kinds that every world has objects of."""
-CANNOT_BEGIN: Final = 3
-"""The exit status of `trial` that goes with a message for whoever wrote the manifest."""
+TRIAL_FAILED: Final = 3
+"""The exit status of `trial` when it has printed a message for the manifest's author."""
 
 
 def check(manifest: ProgramManifest) -> None:
-    """Look whether the programs are there, and the objects what they must be.
+    """Check that the programs exist and the required objects are listed.
 
     Raises:
-        ManifestError: something is not; the message names the key and what to write.
+        ManifestError: naming the key and the fix.
     """
     for program in manifest.commands:
         anything = defaultdict(str, dict.fromkeys(PLACEHOLDERS[program], "x"))
@@ -63,25 +58,20 @@ def check(manifest: ProgramManifest) -> None:
             )
 
 
-def try_once(manifest: Path) -> str:
-    """Build one world of a manifest, in a process of its own.
-
-    Returns:
-        What no test could do without and is not there, with the program's last words; empty when
-        tests can begin.
-    """
+def run_trial(manifest: Path) -> str:
+    """Run `trial` in a subprocess; return its error message, or "" on success."""
     command = [sys.executable, "-m", "spec_tests.targets.trial", str(manifest)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - ours
     if done.returncode == 0:
         return ""
-    return (done.stdout if done.returncode == CANNOT_BEGIN else done.stderr).strip() or "no world"
+    return (done.stdout if done.returncode == TRIAL_FAILED else done.stderr).strip() or "no world"
 
 
 def _objects(manifest: ProgramManifest) -> list[dict[str, Any]]:
     """Read the objects as for a world.
 
     Raises:
-        ManifestError: one cannot be read, or is none.
+        ManifestError: a document is unreadable or no Kubernetes object.
     """
     values = {"ca_bundle": "QQ==", "worker_url": "https://127.0.0.1:1", "namespace": "n"}
     try:
@@ -95,8 +85,8 @@ def _objects(manifest: ProgramManifest) -> list[dict[str, Any]]:
         if not (
             named and obj["metadata"].get("name") and obj.get("kind") and obj.get("apiVersion")
         ):
-            said = " ".join(str(obj).split())[:60]
+            text = " ".join(str(obj).split())[:60]
             raise ManifestError(
-                f"objects: every document has apiVersion, kind and metadata.name; not so {said!r}"
+                f"objects: every document has apiVersion, kind and metadata.name; not so {text!r}"
             )
     return objects

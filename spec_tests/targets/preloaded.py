@@ -1,7 +1,4 @@
-"""Python programs that start without importing anything: forked from a process that has it all.
-
-For a manifest with the key `preload`. Called by `processes` and `program_world`.
-"""
+"""The client of `fork_server`, for manifests with the key `preload`."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from typing import Any, Final
 from spec_tests.waiting import pause
 
 _SERVER: Final = Path(__file__).with_name("fork_server.py")
-_LOOK_SECONDS: Final = 0.005
+_POLL_SECONDS: Final = 0.005
 
 
 class ForkServer:
@@ -35,14 +32,14 @@ class ForkServer:
         )
 
     def start(
-        self, words: Sequence[str], environment: Mapping[str, str], folder: Path, log: Path
+        self, argv: Sequence[str], environment: Mapping[str, str], folder: Path, log: Path
     ) -> Forked:
-        """Start a program; its first word is a Python file."""
-        program = {"words": list(words), "environment": dict(environment)}
-        pid = self.ask({**program, "folder": str(folder), "log": str(log)})
+        """Start a program; argv[0] is a Python file."""
+        program = {"argv": list(argv), "environment": dict(environment)}
+        pid = self.request({**program, "folder": str(folder), "log": str(log)})
         return Forked(self, int(pid))
 
-    def ask(self, value: Any) -> Any:
+    def request(self, value: Any) -> Any:
         """Send a value and return the answer."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
@@ -51,7 +48,7 @@ class ForkServer:
         return json.loads(self._process.stdout.readline())
 
     def close(self) -> None:
-        """End it, and whatever it still runs."""
+        """Stop the server and its programs."""
         self._process.communicate()
 
 
@@ -66,7 +63,7 @@ class Forked:
     def poll(self) -> int | None:
         """Return its exit status, None while it runs."""
         if self._status is None:
-            self._status = self._server.ask(self.pid)
+            self._status = self._server.request(self.pid)
         return self._status
 
     def send_signal(self, number: int) -> None:
@@ -80,5 +77,5 @@ class Forked:
         while (status := self.poll()) is None:
             if timeout is not None and time.monotonic() - began > timeout:
                 raise subprocess.TimeoutExpired("a forked program", timeout)
-            pause(_LOOK_SECONDS)
+            pause(_POLL_SECONDS)
         return status

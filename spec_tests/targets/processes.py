@@ -1,13 +1,8 @@
-"""The processes target: an implementation that is known by its manifest alone.
+"""The processes target: a manifest's programs as child processes against the emulator.
 
-Its programs are child processes against the emulator on loopback. Mounts are the kernel's, and
-like the loopback they are in a namespace that the suite and the programs share and nobody else
-sees; each node's cache lies on a small tmpfs. Stopping is SIGTERM, killing is SIGKILL.
-
-Time is moved by the tests for an implementation that declares `clock`: the clock is served on a
-socket, and the programs follow it. For any other time is real. A test may then let a few seconds
-pass; one that asks for more than `--real-seconds` at once is `unsupported`. So is what no one can
-bring about from outside a program, whatever the clock.
+They share private mount and network namespaces with the suite, and each cache is a tmpfs. Programs
+that declare `clock` follow a manual clock that is served on a socket. Others run in real time,
+where a step longer than `--real-seconds` is `unsupported`.
 """
 
 from __future__ import annotations
@@ -25,7 +20,7 @@ from spec_tests.targets import Unsupported
 from spec_tests.targets.loopback import enter_private_network
 from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.preloaded import ForkServer
-from spec_tests.targets.program_world import ProgramWorld
+from spec_tests.targets.process_backend import ProcessBackend
 from spec_tests.targets.settings import withdraw
 from spec_tests.worlds import HEARTBEAT_SECONDS, WorldOptions
 
@@ -41,7 +36,7 @@ class Processes:
         real_seconds: float,
         watch: Callable[[Cluster], None] = lambda _: None,
     ) -> None:
-        """Judge this implementation.
+        """Enter the private namespaces and start the fork server.
 
         Args:
             manifest: its description.
@@ -59,33 +54,35 @@ class Processes:
         self._server = ForkServer(modules, manifest.environment) if modules else None
 
     def close(self) -> None:
-        """End what was started for all worlds together."""
+        """Stop the fork server."""
         if self._server is not None:
             self._server.close()
 
     @contextmanager
-    def world(self, shape: WorldOptions) -> Iterator[World]:
-        """Give a world of a shape, and take it down.
+    def world(self, options: WorldOptions) -> Iterator[World]:
+        """Build a world and tear it down afterwards.
 
         Raises:
-            Unsupported: the implementation lacks the program that the shape asks for.
+            Unsupported: the manifest lacks a program that the options need.
         """
-        for program, wanted in ((WORKER, shape.worker), (MODEL_MANAGER, shape.plugins)):
+        for program, wanted in ((WORKER, options.worker), (MODEL_MANAGER, options.plugins)):
             if wanted and program not in self.manifest.commands:
                 raise Unsupported(f"the implementation brings no {program}")
         clock = ManualClock() if CLOCK in self.features else SystemClock()
-        with Cluster(kubernetes=shape.kubernetes, clock=clock, kernel_mounts=True) as cluster:
+        with Cluster(kubernetes=options.kubernetes, clock=clock, kernel_mounts=True) as cluster:
             if isinstance(clock, ManualClock):
                 cluster.api.heartbeat_seconds = HEARTBEAT_SECONDS
             self._watch(cluster)
-            seat = ProgramWorld(self.manifest, cluster, shape, self._real_seconds, self._server)
+            backend = ProcessBackend(
+                self.manifest, cluster, options, self._real_seconds, self._server
+            )
             with ExitStack() as stack:
-                stack.callback(seat.close)
+                stack.callback(backend.close)
                 if isinstance(clock, ManualClock):
-                    service = ClockService(clock, seat.clock_socket).start()
+                    service = ClockService(clock, backend.clock_socket).start()
                     stack.callback(service.stop)
-                seat.install(worker=shape.worker)
-                if shape.worker:
-                    withdraw(cluster, shape.unserved)
-                    seat.start_worker(shape.seeds)
-                yield World(seat, replace(shape, kernel_mounts=True))
+                backend.install(worker=options.worker)
+                if options.worker:
+                    withdraw(cluster, options.unserved)
+                    backend.start_worker(options.seeds)
+                yield World(backend, replace(options, kernel_mounts=True))

@@ -1,8 +1,4 @@
-"""The programs of an implementation as child processes: started, watched, stopped and killed.
-
-What a program writes to standard output and error goes to one file of its own, which the suite
-reads as its log. Nothing is known of a program but what the kernel says of it.
-"""
+"""The programs under test as child processes, each with one log file for stdout and stderr."""
 
 from __future__ import annotations
 
@@ -17,21 +13,21 @@ from pathlib import Path
 from typing import Final
 
 from emulator.stillness import runnable
-from spec_tests.targets import Ended
+from spec_tests.targets import ProgramExited
 from spec_tests.targets.preloaded import Forked, ForkServer
 
 STOP_SECONDS: Final = 30.0
-"""How long SIGTERM may take; a DaemonSet's Pod is given as much."""
+"""The time allowed after SIGTERM: a Pod's default grace period."""
 
-_DIE_WITH_THE_SUITE: Final = ("setpriv", "--pdeathsig", "KILL", "--")
+_KILL_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "KILL", "--")
 """A suite that is killed leaves no program behind."""
 
 _IDLE_CPU_SECONDS: Final = 0.001
-"""CPU time that counts as none: a thread that woke, looked and went back to wait."""
+"""CPU time that still counts as idle, such as that of a polling thread."""
 
 
-class ProgramError(Ended):
-    """A program did not do what every program must; the message ends with its last words."""
+class ProgramError(ProgramExited):
+    """A program failed to start, exited or ignored SIGTERM."""
 
 
 def search_path() -> str:
@@ -69,7 +65,7 @@ class Program:
         with log.open("ab") as output:
             try:
                 self._process = subprocess.Popen(  # noqa: S603 - the manifest's own command
-                    [*_DIE_WITH_THE_SUITE, *command],
+                    [*_KILL_WITH_PARENT, *command],
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=subprocess.STDOUT,
@@ -86,13 +82,9 @@ class Program:
         return self._process.pid
 
     def check(self) -> None:
-        """Do nothing while it runs.
-
-        Raises:
-            ProgramError: it has ended.
-        """
+        """Raise ProgramError if it has exited."""
         if (status := self._process.poll()) is not None:
-            raise ProgramError(f"{self.name} ended with status {status}:\n{self.last_words()}")
+            raise ProgramError(f"{self.name} ended with status {status}:\n{self.log_tail()}")
 
     def stop(self) -> None:
         """Send SIGTERM and wait until it has ended; one that has ended already is no error.
@@ -106,7 +98,7 @@ class Program:
         except subprocess.TimeoutExpired:
             self.kill()
             raise ProgramError(
-                f"{self.name} ignored SIGTERM for {STOP_SECONDS:g} s:\n{self.last_words()}"
+                f"{self.name} ignored SIGTERM for {STOP_SECONDS:g} s:\n{self.log_tail()}"
             ) from None
 
     def kill(self) -> None:
@@ -125,17 +117,16 @@ class Program:
         before, self._cpu_seconds = self._cpu_seconds, used
         return used - before > _IDLE_CPU_SECONDS or runnable(f"/proc/{self.pid}/task")
 
-    def last_words(self) -> str:
+    def log_tail(self) -> str:
         """Return the end of its log."""
         lines = self.log.read_text("utf-8", "replace").splitlines()
         return "\n".join(["its last words:", *lines[-20:]] if lines else ["it said nothing"])
 
 
 class ProgramLogs:
-    """What all programs of a world have written so far."""
+    """The combined logs of a world's programs."""
 
     def __init__(self, folder: Path) -> None:
-        """Read the files of a folder, whenever somebody looks."""
         self._folder = folder
 
     @property
@@ -145,6 +136,6 @@ class ProgramLogs:
 
     @property
     def text(self) -> str:
-        """Return all of it."""
+        """Return the logs as one string."""
         files = sorted(self._folder.glob("*.log"))
         return "\n".join(file.read_text("utf-8", "replace") for file in files)

@@ -1,9 +1,7 @@
-"""The cluster target: whatever kubeconfig names, with the implementation installed on it.
+"""The cluster target: the implementation as installed on the kubeconfig's cluster.
 
-Its API server, kubelets, controllers and time are real, and so are the worker and the plugins that
-run there; the emulated hub is served beside it, on an address that nodes reach. What a test cannot
-bring about from there, such as a full disk, a moved clock or a call that kubelet never makes, is
-`unsupported`.
+Only the hub is emulated, on an address that the nodes can reach. Tests that need a full disk, a
+manual clock or a call that kubelet never makes are `unsupported`.
 """
 
 from __future__ import annotations
@@ -24,17 +22,17 @@ from spec_tests import oracle, peers
 from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
-from spec_tests.targets.cluster_node import Absent
+from spec_tests.targets.cluster_node import Unavailable
 from spec_tests.targets.cluster_world import ClusterWorld
 from spec_tests.targets.kubectl import KubectlProxy, address_towards_server
 from spec_tests.targets.kubernetes_api import KubernetesClient
 from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
-from spec_tests.targets.pace import RealTime, check, steps
+from spec_tests.targets.real_time import RealTime, check, steps
 from spec_tests.waiting import eventually, pause
 from spec_tests.worlds import WorldOptions
 
-_PATIENCE_SECONDS: Final = 180
-_REST_SECONDS: Final = 0.2
+_TIMEOUT_SECONDS: Final = 180
+_SETTLE_SECONDS: Final = 0.2
 
 
 class RealCluster:
@@ -43,7 +41,7 @@ class RealCluster:
     kind = "cluster"
 
     def __init__(self, manifest: ProgramManifest, real_seconds: float, hub_address: str) -> None:
-        """Judge what is installed there.
+        """Connect to the cluster.
 
         Args:
             manifest: its description; of its commands and objects nothing is used.
@@ -61,103 +59,105 @@ class RealCluster:
         self.client = KubernetesClient(self._proxy.url)
         self._version = self.client.version()
         self._hub = ClusterHub(host=self._hub_address, content_host=self._hub_address)
-        self._known = ExitStack()
-        self._asked = False
+        self._restore = ExitStack()
+        self._hub_configured = False
 
     def close(self) -> None:
-        """Set back the Settings, and delete the namespaces that tests made."""
-        self._known.close()
+        """Restore the Settings and delete the namespaces that tests created."""
+        self._restore.close()
         for name in self.client.namespaces:
             self.client.delete("v1", "Namespace", name)
         self._proxy.close()
 
     def check(self, test: Callable[..., Any]) -> None:
-        """Leave a test out before minutes have passed for a wait that is too long in the end."""
+        """Skip a test up front if its source has a wait that is too long."""
         if judging.__name__ not in test.__code__.co_names:
             check(max(steps(test), default=0), self._real_seconds)
 
     @contextmanager
-    def world(self, shape: WorldOptions) -> Iterator[World]:
-        """Give a world of a shape, and delete what was made in it.
+    def world(self, options: WorldOptions) -> Iterator[World]:
+        """Build a world and delete its objects afterwards.
 
         Raises:
-            Unsupported: the shape asks for more than an installed chart has.
+            Unsupported: the options need a different installation.
         """
-        usual = WorldOptions(
-            nodes=shape.nodes,
-            worker=shape.worker,
-            plugins=shape.plugins,
-            kernel_mounts=shape.kernel_mounts,
-            kubernetes=shape.kubernetes,
-            peer_port=shape.peer_port,
+        supported = WorldOptions(
+            nodes=options.nodes,
+            worker=options.worker,
+            plugins=options.plugins,
+            kernel_mounts=options.kernel_mounts,
+            kubernetes=options.kubernetes,
+            peer_port=options.peer_port,
         )
-        if shape != usual:
+        if options != supported:
             raise Unsupported("the cluster is as it is: no other disks, reviews or seeds")
-        if shape.kubernetes not in {WorldOptions().kubernetes, self._version}:
+        if options.kubernetes not in {WorldOptions().kubernetes, self._version}:
             raise Unsupported(f"the cluster is of Kubernetes {self._version}")
         with self._hub.empty():
-            seat = ClusterSeat(self, self._hub, self._proxy.url, RealTime(self._real_seconds))
-            if not self._asked:
-                self._known.enter_context(seat.settings())
-                seat.point_at_hub()
-                self._asked = True
-            with seat.settings():
-                world = ClusterWorld(seat, shape)
+            backend = ClusterBackend(self, self._hub, self._proxy.url, RealTime(self._real_seconds))
+            if not self._hub_configured:
+                self._restore.enter_context(backend.settings())
+                backend.point_at_hub()
+                self._hub_configured = True
+            with backend.settings():
+                world = ClusterWorld(backend, options)
                 try:
                     yield world
                 finally:
-                    world.end()
+                    world.close()
 
     @property
-    def at_once_seconds(self) -> float:
-        """Return how much time may pass at once."""
+    def max_advance_seconds(self) -> float:
+        """Return the longest step that a test may wait."""
         return self._real_seconds
 
 
 class ClusterHub(HuggingFaceHub):
-    """One hub for all worlds, so that nodes have to be told its address once."""
+    """One hub for all worlds, so that its address is configured only once."""
 
     @contextmanager
     def empty(self) -> Iterator[None]:
-        """Serve, without anything of the world before."""
+        """Serve without the previous world's repositories, faults and requests."""
         self._repositories.clear()
         self.faults, self.requests = Faults(SystemClock()), RequestLog(SystemClock())
         with self:
             yield
 
 
-class ClusterSeat:
-    """What one world stands on: the cluster, a hub of its own, and the machine's time."""
+class ClusterBackend:
+    """The backend of one world: the cluster, the hub and the system clock."""
 
-    def __init__(self, target: RealCluster, hub: HuggingFaceHub, url: str, pace: RealTime) -> None:
+    def __init__(
+        self, target: RealCluster, hub: HuggingFaceHub, url: str, real_time: RealTime
+    ) -> None:
         self.url = url
         self.hub: Any = hub
-        self.cluster: Any = Absent(
+        self.cluster: Any = Unavailable(
             "the control plane is a real one",
             client=target.client,
             account_token=target.client.account_token,
         )
         self.clock: Any = SystemClock()
         self.log = ClusterLog(target.client)
-        self.at_once_seconds = target.at_once_seconds
+        self.max_advance_seconds = target.max_advance_seconds
         self.secrets: Collection[str] = ()
         self._client = target.client
-        self._pace = pace
+        self._time = real_time
         self._accounts = target.manifest.accounts
         self.worker_user = self._user(WORKER)
         self.plugin_user = self._user(MODEL_MANAGER)
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, and some more for what that has set off."""
-        self._pace.advance(seconds)
-        pause(_REST_SECONDS)
+        """Sleep, and a little longer for the cluster to react."""
+        self._time.advance(seconds)
+        pause(_SETTLE_SECONDS)
 
     def node_names(self) -> list[str]:
         """Return the nodes that run a plugin."""
         return sorted(pod["spec"]["nodeName"] for pod in self._plugins())
 
     def plugin_url(self, node: str) -> str:
-        """Return a plugin's HTTPS port as the API server passes requests on to it."""
+        """Return the API server's proxy URL of a plugin's HTTPS port."""
         (pod,) = (pod for pod in self._plugins() if pod["spec"]["nodeName"] == node)
         name, space = pod["metadata"]["name"], oracle.OPERATOR_NAMESPACE
         return (
@@ -168,17 +168,17 @@ class ClusterSeat:
         """Return the port at which plugins serve each other, 0 when they do not."""
         return max((_ports(pod).get(peers.PORT, 0) for pod in self._plugins()), default=0)
 
-    def end_plugin(self, node: str, grace_seconds: int = 30) -> None:
+    def delete_plugin_pod(self, node: str, grace_seconds: int = 30) -> None:
         """Delete a node's plugin, and return when it has ended."""
         (pod,) = (pod for pod in self._plugins() if pod["spec"]["nodeName"] == node)
         metadata = pod["metadata"]
-        self._client.end_pod(metadata["namespace"], metadata["name"], grace_seconds)
+        self._client.delete_pod(metadata["namespace"], metadata["name"], grace_seconds)
 
     def await_plugin(self, node: str) -> None:
         """Wait until a node has a plugin that serves."""
 
         def serves() -> bool:
-            pause(_REST_SECONDS)
+            pause(_SETTLE_SECONDS)
             return any(
                 condition["type"] == "Ready" and condition["status"] == "True"
                 for pod in self._plugins()
@@ -186,11 +186,11 @@ class ClusterSeat:
                 for condition in pod["status"]["conditions"]
             )
 
-        eventually(serves, f"{node} has a plugin", patience_seconds=_PATIENCE_SECONDS)
+        eventually(serves, f"{node} has a plugin", patience_seconds=_TIMEOUT_SECONDS)
 
     @contextmanager
     def settings(self) -> Iterator[None]:
-        """Give every Setting its value back at the end, and every node its configuration."""
+        """Restore the Settings on exit, and wait until the nodes have applied them."""
         before, configured = self._settings(), self._configurations()
         try:
             yield
@@ -200,7 +200,7 @@ class ClusterSeat:
                 self._until(lambda: self._configurations() == configured)
 
     def point_at_hub(self) -> None:
-        """Have the cluster ask this hub."""
+        """Set the Hugging Face endpoint to the emulated hub."""
         self._change(
             {oracle.HUB_ENDPOINT_SETTING: base64.b64encode(self.hub.url.encode()).decode()}
         )
@@ -216,27 +216,27 @@ class ClusterSeat:
         self._client.patch("v1", "Secret", oracle.SETTINGS_SECRET, {"data": data}, **where)
 
     def _settings(self) -> Mapping[str, str]:
-        """Return what is stored of the Settings, in a Secret that is there from now on."""
+        """Return the data of the Settings Secret, creating it if needed."""
         metadata = {"name": oracle.SETTINGS_SECRET, "namespace": oracle.OPERATOR_NAMESPACE}
         body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
         found: Mapping[str, str] = self._client.apply(body).get("data") or {}
         return found
 
-    def _until(self, told: Callable[[], bool]) -> None:
-        """Wait until nodes are told something, and follow it."""
+    def _until(self, configured: Callable[[], bool]) -> None:
+        """Wait until a condition holds and every node has observed its spec."""
 
         def followed() -> bool:
-            pause(_REST_SECONDS)
-            return told() and all(
+            pause(_SETTLE_SECONDS)
+            return configured() and all(
                 (store.get("status") or {}).get("observedGeneration")
                 == store["metadata"]["generation"]
                 for store in self._stores()
             )
 
-        eventually(followed, "nodes follow the Settings", patience_seconds=_PATIENCE_SECONDS)
+        eventually(followed, "nodes follow the Settings", patience_seconds=_TIMEOUT_SECONDS)
 
     def _configurations(self) -> Mapping[str, Json]:
-        """Return what each node with a plugin is told to do."""
+        """Return the spec of each node that runs a plugin."""
         return {store["metadata"]["name"]: store["spec"] for store in self._stores()}
 
     def _stores(self) -> list[Json]:
@@ -266,10 +266,9 @@ def _ports(pod: Json) -> dict[str, int]:
 
 
 class ClusterLog:
-    """What the implementation's Pods wrote since a world began."""
+    """The logs of the implementation's Pods since the world was built."""
 
     def __init__(self, client: KubernetesClient) -> None:
-        """Begin now."""
         self._client = client
         self._since = datetime.fromtimestamp(SystemClock().now(), UTC).strftime(
             "%Y-%m-%dT%H:%M:%SZ"
@@ -282,12 +281,12 @@ class ClusterLog:
 
     @property
     def text(self) -> str:
-        """Return all of it."""
+        """Return the logs as one string."""
         space = oracle.OPERATOR_NAMESPACE
-        said = []
+        logs = []
         for pod in self._client.list("v1", "Pod", namespace=space):
             for container_ in pod["spec"]["containers"]:
                 name = f"{pod['metadata']['name']}/log?container={container_['name']}"
                 path = f"/api/v1/namespaces/{space}/pods/{name}&sinceTime={self._since}"
-                said.append(self._client.text(path))
-        return "\n".join(said)
+                logs.append(self._client.text(path))
+        return "\n".join(logs)

@@ -1,9 +1,4 @@
-"""The registration sidecar that stands beside a node plugin in a cluster, played by the suite.
-
-An implementation brings its two programs; that kubelet hears of the driver is the work of
-Kubernetes' own registrar, so its part is taken here: ask the driver for its name, announce it in
-kubelet's plugins_registry, and take the announcement away again.
-"""
+"""The suite's substitute for the node-driver-registrar sidecar."""
 
 from __future__ import annotations
 
@@ -19,7 +14,7 @@ from spec_tests.targets.programs import Program
 
 
 def driver_name(socket: Path) -> str:
-    """Return the name that a driver gives itself, empty while nobody answers at its socket."""
+    """Return the name from GetPluginInfo, or "" while the socket does not answer."""
     with grpc.insecure_channel(f"unix:{socket}") as channel:
         try:
             answer = method(channel, f"{CSI_IDENTITY}GetPluginInfo")(plugins_pb2.Empty(), timeout=2)
@@ -29,38 +24,37 @@ def driver_name(socket: Path) -> str:
 
 
 class PluginRegistration:
-    """The announcement of one driver, from its making to `withdraw`."""
+    """A driver's registration socket in kubelet's plugins_registry."""
 
     def __init__(self, name: str, csi_socket: Path, registry: Path) -> None:
-        """Announce a driver that answers at a socket."""
         info = plugins_pb2.PluginInfo(
             type="CSIPlugin", name=name, endpoint=str(csi_socket), supported_versions=["1.0.0"]
         )
         self._socket = registry / f"{name}-reg.sock"
         self._threads = ThreadPoolExecutor(2, thread_name_prefix="registration")
         self._server = grpc.server(self._threads)
-        # What kubelet refuses is in its own Events and CSINode.
+        # The status is ignored: a failed registration shows in Events and the CSINode.
         answers = {"GetInfo": info, "NotifyRegistrationStatus": plugins_pb2.Empty()}
-        methods = {name: _answering(answer) for name, answer in answers.items()}
+        methods = {name: _constant_handler(answer) for name, answer in answers.items()}
         service = grpc.method_handlers_generic_handler(REGISTRATION.strip("/"), methods)
         self._server.add_generic_rpc_handlers((service,))
         self._server.add_insecure_port(f"unix:{self._socket}")
         self._server.start()
 
     def withdraw(self) -> None:
-        """Take the announcement away; twice is no error."""
+        """Remove the registration; idempotent."""
         self._server.stop(grace=None).wait()
         self._threads.shutdown()
         self._socket.unlink(missing_ok=True)
 
 
-def _answering(answer: Any) -> Any:
+def _constant_handler(answer: Any) -> Any:
     """Return the handler of a method that always answers the same."""
     return grpc.unary_unary_rpc_method_handler(lambda _request, _: answer.SerializeToString())
 
 
 class RunningProgram:
-    """The plugin of one node: its program and its announcement to kubelet."""
+    """A node's plugin process and its registration with kubelet."""
 
     def __init__(self, program: Program, registration: PluginRegistration, url: str) -> None:
         self._program = program

@@ -1,8 +1,6 @@
-"""Which rights the processes under test hold, and which of them no test ever saw in use.
+"""Finds RBAC permissions that the chart grants and no test uses.
 
-A missing right fails a test at once: the emulator enforces what the chart grants. A needless one
-would fail nothing, so every request of the two accounts is noted here and held against their roles.
-What was granted and never used in a complete run is needless, or has its reason in a strict list.
+A missing permission fails a test, but a needless one would go unnoticed without this.
 """
 
 from __future__ import annotations
@@ -17,22 +15,22 @@ _RBAC = "rbac.authorization.k8s.io/v1"
 
 
 class Rights:
-    """What accounts were granted and what they used, over all worlds of a run."""
+    """The permissions granted to and used by the accounts over a whole run."""
 
     def __init__(self) -> None:
         self.granted: set[Right] = set()
         self.used: set[Right] = set()
 
     def watch(self, cluster: Any, users: Iterable[str]) -> None:
-        """Note the requests of some users from now on, and what the cluster grants them now."""
+        """Record the users' current permissions and all their future requests."""
         accounts = {user: user.rpartition(":")[2] for user in users}
 
-        def noting(access: Any) -> None:
+        def record(access: Any) -> None:
             if access.caller.name in accounts and access.plural:
                 resource = _named(access.group, access.plural, access.subresource)
                 self.used.add((accounts[access.caller.name], resource, access.verb))
 
-        cluster.api.tell_access(noting)
+        cluster.api.tell_access(record)
         self.granted.update(_granted(cluster.client, set(accounts.values())))
 
     def merge(self, wire: Mapping[str, list[Right]]) -> None:
@@ -45,11 +43,11 @@ class Rights:
         return {"granted": list(self.granted), "used": list(self.used)}
 
     def idle(self) -> list[str]:
-        """Return what was granted and never used, as `account: verb resource`."""
+        """Return the unused permissions as `account: verb resource`."""
         return [_line(right) for right in sorted(self.granted - self.used)]
 
     def breaches(self, reasons: Mapping[str, str]) -> Iterator[str]:
-        """Hold what was never used against the strict list of what need not be, a line for each."""
+        """Yield each difference between the unused permissions and the list of excused ones."""
         idle = set(self.idle())
         for line in sorted(idle - reasons.keys()):
             yield f"{line}: granted and never used; take it from the chart, or give a reason"

@@ -1,4 +1,4 @@
-"""What a worker must find when it starts: a hub that is not out in the world, and what it lacks."""
+"""Prepares an emulated cluster before its worker starts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from spec_tests import oracle
 
 
 def withdraw(cluster: Any, reviews: Sequence[str]) -> None:
-    """Let the API server know nothing of some reviews, as one that is too old for them."""
+    """Remove review resources from the API server, as in an older Kubernetes."""
     for plural in reviews:
         cluster.api.withdraw("authentication.k8s.io", plural)
 

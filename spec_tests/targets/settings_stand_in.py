@@ -1,8 +1,4 @@
-"""Configures the nodes of a real cluster as an administrator does: by Settings.
-
-The cluster's own worker writes what they say into every node's configuration. Called by
-`cluster_world`.
-"""
+"""Changes a node's spec on a real cluster, through the Settings that the worker reads."""
 
 from __future__ import annotations
 
@@ -15,8 +11,8 @@ from spec_tests import oracle
 from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually, pause
 
-_PATIENCE_SECONDS: Final = 90
-_LOOK_SECONDS: Final = 0.2
+_TIMEOUT_SECONDS: Final = 90
+_POLL_SECONDS: Final = 0.2
 _SETTINGS: Final[Mapping[str, str]] = {
     "watermarks.highPercent": "model-store-high-watermark",
     "watermarks.lowPercent": "model-store-low-watermark",
@@ -44,7 +40,7 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
     change(wanted)
     old, new = _fields(before), _fields(wanted)
     stored = _stored(world)
-    # What is left out and was no more than a default stays as it is.
+    # Removing a field that only had its default changes nothing.
     changed = {
         field
         for field in {*old, *new}
@@ -58,18 +54,18 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
         world.set_setting(_SETTINGS[field], None if text is None else str(text))
 
     def arrived() -> bool:
-        pause(_LOOK_SECONDS)
+        pause(_POLL_SECONDS)
         now = _fields(world.api.get(oracle.API, "NodeModelStore", node)["spec"])
         return all(
             now.get(field) == new[field] if field in new else now.get(field) != old[field]
             for field in changed
         )
 
-    eventually(arrived, f"{node} has its configuration", patience_seconds=_PATIENCE_SECONDS)
+    eventually(arrived, f"{node} has its configuration", patience_seconds=_TIMEOUT_SECONDS)
 
 
 def _stored(world: Any) -> Json:
-    """Return the Settings that somebody gave a value."""
+    """Return the explicitly stored Settings."""
     where = {"namespace": oracle.OPERATOR_NAMESPACE}
     found: Json = world.api.get("v1", "Secret", oracle.SETTINGS_SECRET, **where).get("data") or {}
     return found

@@ -1,12 +1,9 @@
-"""One world before any test, so that what would fail in each of them is said once.
+"""Starts a manifest's programs and mounts one model before any test runs.
 
     python -m spec_tests.targets.trial MANIFEST
 
-It starts every program of the manifest and has a model mounted. What no test could do without ends
-it with status 2 and one message: a program that does not start, a port that does not open, a right
-that the account lacks. How well the programs do their work is for the tests to say.
-
-It runs in a process of its own, as a world needs namespaces. Called by `preflight.try_once`.
+A problem that would fail every test, such as a closed port or a missing permission, is printed
+once, with the exit status `TRIAL_FAILED`. It is a separate process because it enters namespaces.
 """
 
 from __future__ import annotations
@@ -21,7 +18,7 @@ from emulator.errors import ApiError
 from spec_tests import oracle
 from spec_tests.scenario import World
 from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest, load
-from spec_tests.targets.preflight import CANNOT_BEGIN
+from spec_tests.targets.preflight import TRIAL_FAILED
 from spec_tests.targets.processes import Processes
 from spec_tests.worlds import WorldOptions
 
@@ -29,22 +26,21 @@ _MOUNT_TRIES: Final = 20
 
 
 class Trial:
-    """The programs of a manifest in their first world, and what the API server refused them."""
+    """One start of a manifest's programs, with a record of their API requests."""
 
     def __init__(self, manifest: ProgramManifest) -> None:
-        """Prepare to start them."""
         self._manifest = manifest
-        self._asked: list[Access] = []
+        self._requests: list[Access] = []
         self._api: Any = None
 
     def run(self) -> str:
-        """Return what no test could do without and is not there, empty when all is there."""
+        """Return the problem that would fail every test, or "" if there is none."""
         commands = self._manifest.commands
-        shape = WorldOptions(worker=WORKER in commands, plugins=MODEL_MANAGER in commands)
+        options = WorldOptions(worker=WORKER in commands, plugins=MODEL_MANAGER in commands)
         try:
             processes = Processes(self._manifest, real_seconds=10, watch=self._watch)
-            with closing(processes) as target, target.world(shape) as world:
-                works = not shape.plugins or self._mounts(world)
+            with closing(processes) as target, target.world(options) as world:
+                works = not options.plugins or self._mounts(world)
                 refused = self._refused()
         except (AssertionError, ApiError) as error:
             return "\n".join([str(error), *self._refused()])
@@ -58,14 +54,14 @@ class Trial:
 
         def note(access: Access) -> None:
             if access.caller.name in accounts and access.plural:
-                self._asked.append(access)
+                self._requests.append(access)
 
         cluster.api.tell_access(note)
 
     def _refused(self) -> list[str]:
-        """Return in the API server's words which requests of the programs it refuses."""
-        asked, found = list(self._asked), []
-        for access in asked:
+        """Return the API server's message for each forbidden request of the programs."""
+        requests, found = list(self._requests), []
+        for access in requests:
             try:
                 self._api.authorize(access)
             except ApiError as error:
@@ -73,7 +69,7 @@ class Trial:
         return list(dict.fromkeys(found))
 
     def _mounts(self, world: World) -> bool:
-        """Say whether a model is mounted in the end, and its node has a status."""
+        """Return whether a model is mounted in the end, and its node has a status."""
         with suppress(AssertionError):  # an artifact that is never resolved is for tests to judge
             call = world.node.call(world.artifact())
             for _ in range(_MOUNT_TRIES):
@@ -84,6 +80,6 @@ class Trial:
 
 
 if __name__ == "__main__":
-    _said = Trial(load(Path(sys.argv[1]))).run()
-    sys.stdout.write(_said)
-    sys.exit(CANNOT_BEGIN if _said else 0)
+    _message = Trial(load(Path(sys.argv[1]))).run()
+    sys.stdout.write(_message)
+    sys.exit(TRIAL_FAILED if _message else 0)

@@ -27,7 +27,7 @@ def world(worlds: Worlds) -> World:
 
 def artifact_spec(world: World) -> dict[str, Any]:
     """Return the spec of an artifact of the usual repository."""
-    name = world.usual_repository().name
+    name = world.default_repository().name
     return {"source": {"huggingFace": {"repository": name, "revision": "main"}}}
 
 
@@ -56,31 +56,30 @@ def test_objects_are_made_changed_listed_and_deleted(world: World) -> None:
     """What is made in one version is the same object in the other, and goes from both."""
     world.namespace("team-a")
     grant = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": "1Gi"}}
-    wish = {
+    prefetch = {
         "artifactRef": {"name": "model"},
         "bindingRef": {"name": "grant"},
         "placement": {"nodeSelector": {}},
     }
-    things = [
-        Thing(world, "ModelStore", "pool", {"nodeSelector": {}}, namespace=""),
-        Thing(world, "ModelStoreBinding", "grant", grant),
-        Thing(world, "ModelArtifact", "model", artifact_spec(world)),
-        Thing(world, "ModelPrefetch", "warm", wish),
+    items = [
+        PublicObject(world, "ModelStore", "pool", {"nodeSelector": {}}, namespace=""),
+        PublicObject(world, "ModelStoreBinding", "grant", grant),
+        PublicObject(world, "ModelArtifact", "model", artifact_spec(world)),
+        PublicObject(world, "ModelPrefetch", "warm", prefetch),
     ]
-    for thing in things:
-        thing.make()
-        thing.change()
-    for thing in reversed(things):
-        thing.remove()
+    for item in items:
+        item.make()
+        item.change()
+    for item in reversed(items):
+        item.remove()
 
 
-class Thing:
-    """One object that a user keeps through the public API alone."""
+class PublicObject:
+    """An object that is managed only through the public API."""
 
     def __init__(
         self, world: World, kind: str, name: str, spec: dict[str, Any], namespace: str = "team-a"
     ) -> None:
-        """Think of an object that is not there yet."""
         self.world, self.admin = world, world.admin
         self.kind, self.name, self.spec, self.namespace = kind, name, spec, namespace
         plural = "modelprefetches" if kind == "ModelPrefetch" else f"{kind.lower()}s"
@@ -127,9 +126,9 @@ class Thing:
 def test_a_watch_goes_on_from_a_list(world: World) -> None:
     """It tells what happened since the list's version, in the public version."""
     admin = world.admin
-    artifact = world.unresolved("one", world.usual_repository())
+    artifact = world.unresolved("one", world.default_repository())
     version = admin.read(ARTIFACTS)["metadata"]["resourceVersion"]
-    world.unresolved("two", world.usual_repository())
+    world.unresolved("two", world.default_repository())
     path = f"{ARTIFACTS}?watch=1&resourceVersion={version}&fieldSelector=metadata.name%3Dtwo"
     event = admin.watched(path, 1)[0]
     seen = (event["type"], event["object"]["metadata"]["name"], event["object"]["apiVersion"])
@@ -143,7 +142,10 @@ def test_controllers_written_in_go_get_metadata_in_json(world: World) -> None:
     """Kubernetes' own controllers name protobuf first; a stored kind's metadata exists in it."""
     artifact = world.artifact()
     admin, path = world.admin, f"{ARTIFACTS}/{artifact.name}"
-    one, many = _as_go_asks("PartialObjectMetadata"), _as_go_asks("PartialObjectMetadataList")
+    one, many = (
+        _go_accept_header("PartialObjectMetadata"),
+        _go_accept_header("PartialObjectMetadataList"),
+    )
     listed = admin.read(ARTIFACTS, many)
     assert listed["kind"] == "PartialObjectMetadataList"
     event = admin.watched(f"{ARTIFACTS}?watch=1", 1, one)[0]
@@ -160,7 +162,7 @@ def test_controllers_written_in_go_get_metadata_in_json(world: World) -> None:
     assert code == 200, deleted
 
 
-def _as_go_asks(kind: str) -> str:
+def _go_accept_header(kind: str) -> str:
     """Return the Accept header of Go's metadata client."""
     shown = f"as={kind};g=meta.k8s.io;v=v1"
     return f"application/vnd.kubernetes.protobuf;{shown},application/json;{shown},application/json"
@@ -190,7 +192,7 @@ def test_an_update_keeps_the_status_and_cannot_write_it(world: World) -> None:
 
 @pytest.mark.rule("VW-RES-01")
 def test_a_right_is_asked_for_every_verb(world: World) -> None:
-    """Who may only read is refused the rest, by the same RBAC as on any resource."""
+    """A user with only `list` is refused the other verbs."""
     world.namespace("team-a")
     reader = world.as_user("reader", {})
     assert reader.ask("GET", ARTIFACTS)[0] == 403
@@ -243,7 +245,7 @@ def test_the_table_of_artifacts(world: World) -> None:
         ("Name", 0), ("Source", 0), ("Revision", 0), ("Size", 0), ("Ready", 0),
         ("Downloading", 0), ("Resolved", 0), ("Age", 1),
     ]  # fmt: skip
-    repository = world.usual_repository()
+    repository = world.default_repository()
     name, source, revision, size, ready, downloading, resolved, _ = table["rows"][0]["cells"]
     assert (name, ready, downloading, resolved) == (artifact.name, 0, 0, "True")
     assert repository.name in source

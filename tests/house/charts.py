@@ -23,7 +23,7 @@ DEFAULTS: Final = yaml.safe_load((CHART / "values.yaml").read_text("utf-8"))
 HELMS: Final = tuple(
     pytest.param(major, marks=pytest.mark.needs(f"helm-{major}")) for major in ("3", "4")
 )
-"""Helm's major versions, each where it is here."""
+"""Helm's major versions, each skipped if it is not installed."""
 VALUES: Final[dict[str, dict[str, Any]]] = {
     "as it comes": {},
     "the plugin alone": {"worker": {"enabled": False}},
@@ -103,7 +103,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
     },
     "no policy": {"modelManager": {"networkPolicy": {"enabled": False}}},
 }
-"""Values that a chart is installed with, under what they mean."""
+"""Named sets of chart values."""
 _LOADER: Final = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 
 
@@ -115,7 +115,7 @@ def ours(
     return {f"{item['kind']} {item['metadata']['name']}": item for item in found}
 
 
-def helms(
+def render_with_helm(
     major: str, values: Mapping[str, Any], *, release: str = RELEASE, namespace: str = NAMESPACE
 ) -> dict[str, Any]:
     """Return the objects by the engine of a Helm.

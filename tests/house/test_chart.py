@@ -9,7 +9,16 @@ import jsonschema
 import pytest
 
 from emulator.chart import ChartError
-from tests.house.charts import CHART, DEFAULTS, MODE, RELEASE, SCHEMA, VALUES, helms, ours
+from tests.house.charts import (
+    CHART,
+    DEFAULTS,
+    MODE,
+    RELEASE,
+    SCHEMA,
+    VALUES,
+    ours,
+    render_with_helm,
+)
 
 # Helm 3 and 4 have one template engine: the older shows it by the values that use most of it.
 _ENGINES: Final = {"4": tuple(VALUES), "3": ("everything set", "volumes completed here and there")}
@@ -25,7 +34,7 @@ _ENGINES: Final = {"4": tuple(VALUES), "3": ("everything set", "volumes complete
 )
 def test_both_engines_agree(major: str, name: str) -> None:
     """Helm and the emulator's renderer give the same objects for the same values."""
-    expected, found = helms(major, VALUES[name]), ours(VALUES[name])
+    expected, found = render_with_helm(major, VALUES[name]), ours(VALUES[name])
     assert found.keys() == expected.keys()
     for key in expected:
         assert found[key] == expected[key], key
@@ -35,7 +44,7 @@ def test_both_engines_agree(major: str, name: str) -> None:
 def test_values_fit_their_schema(name: str) -> None:
     """The defaults, and every variant tried here laid over them, satisfy values.schema.json."""
     jsonschema.Draft7Validator.check_schema(SCHEMA)
-    jsonschema.validate(_over(DEFAULTS, VALUES[name]), SCHEMA)
+    jsonschema.validate(_merged(DEFAULTS, VALUES[name]), SCHEMA)
     # Editors and GitOps tools validate a values file without the defaults.
     jsonschema.validate(VALUES[name], SCHEMA)
 
@@ -67,7 +76,7 @@ def test_values_fit_their_schema(name: str) -> None:
 def test_wrong_values_are_refused(wrong: Mapping[str, Any]) -> None:
     """Wrong paths, ports and types, misspelled keys and what is taken away fail the schema."""
     with pytest.raises(jsonschema.ValidationError):
-        jsonschema.validate(_over(DEFAULTS, wrong), SCHEMA)
+        jsonschema.validate(_merged(DEFAULTS, wrong), SCHEMA)
 
 
 def test_every_value_is_used() -> None:
@@ -78,12 +87,12 @@ def test_every_value_is_used() -> None:
         assert f".Values.{root}" in templates, f"{root} is set in values.yaml and used nowhere"
 
 
-def _over(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
+def _merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
     merged = dict(base)
     for key, value in over.items():
         below = merged.get(key)
         nested = isinstance(value, dict) and isinstance(below, dict)
-        merged[key] = _over(below, value) if nested and below is not None else value
+        merged[key] = _merged(below, value) if nested and below is not None else value
     return merged
 
 
@@ -183,9 +192,7 @@ def test_the_worker_writes_secrets_only_where_it_lives() -> None:
         (RELEASE, {"image": {"tag": f"@sha256:{'0' * 64}"}}, "image.tag is TAG or TAG@sha256"),
     ],
 )
-def test_what_could_not_run_is_not_installed(
-    release: str, values: Mapping[str, Any], word: str
-) -> None:
+def test_conflicting_values_are_refused(release: str, values: Mapping[str, Any], word: str) -> None:
     """A name that no Service can have, and values that undo one another, are refused by name."""
     with pytest.raises(ChartError, match=word):
         ours(values, release=release)

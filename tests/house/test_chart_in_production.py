@@ -1,4 +1,4 @@
-"""What a real cluster asks of the chart and an emulated one does not, such as admission."""
+"""Properties of the chart that matter only on a real cluster."""
 
 from __future__ import annotations
 
@@ -12,14 +12,23 @@ from typing import Any, Final
 import pytest
 
 from tests.clients import helm
-from tests.house.charts import CHART, HELMS, MODE, NAMESPACE, RELEASE, VALUES, helms, ours
+from tests.house.charts import (
+    CHART,
+    HELMS,
+    MODE,
+    NAMESPACE,
+    RELEASE,
+    VALUES,
+    ours,
+    render_with_helm,
+)
 
 # Odd to YAML, and all of them names that Kubernetes takes.
 ODD_NAMES: Final = ("true", "null", "on", "e1")
 ENGINES: Final = (
     ours,
     *(
-        pytest.param(partial(helms, major), marks=pytest.mark.needs(f"helm-{major}"))
+        pytest.param(partial(render_with_helm, major), marks=pytest.mark.needs(f"helm-{major}"))
         for major in ("3", "4")
     ),
 )
@@ -38,8 +47,8 @@ def container(spec: Mapping[str, Any], name: str) -> dict[str, Any]:
     return dict(found)
 
 
-def said(major: str, *arguments: str, values: Mapping[str, Any] | None = None) -> str:
-    """Return what a Helm says, good or bad."""
+def run_helm(major: str, *arguments: str, values: Mapping[str, Any] | None = None) -> str:
+    """Return Helm's exit status and output."""
     done = subprocess.run(  # noqa: S603 - helm and our own chart
         [helm(major), *arguments, "-f", "-"],
         input=json.dumps(values or {}),
@@ -51,10 +60,10 @@ def said(major: str, *arguments: str, values: Mapping[str, Any] | None = None) -
 
 
 @pytest.mark.parametrize("major", HELMS)
-def test_helm_finds_nothing_to_mend(major: str) -> None:
-    """`helm lint --strict` has no word above a recommendation, with everything set."""
+def test_helm_lint_passes(major: str) -> None:
+    """`helm lint --strict` gives no warning or error, with everything set."""
     values = VALUES["everything set"]
-    found = said(major, "lint", str(CHART), "--strict", "--kube-version=1.29.0", values=values)
+    found = run_helm(major, "lint", str(CHART), "--strict", "--kube-version=1.29.0", values=values)
     assert found.startswith("exit 0\n"), found
     assert "[WARNING]" not in found
     assert "[ERROR]" not in found
@@ -63,10 +72,10 @@ def test_helm_finds_nothing_to_mend(major: str) -> None:
 @pytest.mark.needs("helm-4")
 @pytest.mark.parametrize("name", ["as it comes", "the worker alone"])
 def test_notes_are_for_what_was_installed(name: str, tmp_path: Path) -> None:
-    """Whoever installs is told what admission asks of the namespace, and how to look."""
+    """NOTES.txt names the namespace, and the Pod Security label if the plugin is installed."""
     dry = ("install", RELEASE, str(CHART), "-n", "else-where", "--dry-run=client")
     nowhere = ("--kubeconfig", str(tmp_path / "none"))
-    _, notes = said("4", *dry, *nowhere, values=VALUES[name]).split("\nNOTES:\n")
+    _, notes = run_helm("4", *dry, *nowhere, values=VALUES[name]).split("\nNOTES:\n")
     assert ("pod-security.kubernetes.io/enforce=privileged" in notes) == (name == "as it comes")
     assert "else-where" in notes
     assert NAMESPACE not in notes
@@ -74,7 +83,7 @@ def test_notes_are_for_what_was_installed(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("release", ODD_NAMES)
 @pytest.mark.parametrize("engine", ENGINES)
-def test_names_are_texts(engine: Any, release: str) -> None:
+def test_names_stay_strings(engine: Any, release: str) -> None:
     """A release or a namespace whose name YAML would read as something else stays a text."""
     values = {"volumeWebhook": {"enabled": True}, "worker": {"certificateSecret": "on"}}
     for item in engine(values, release=release, namespace="1234").values():
@@ -127,12 +136,12 @@ def test_more_environment_leaves_the_delivery_mode(values: Mapping[str, Any], mo
 
 
 @pytest.mark.parametrize("major", HELMS)
-def test_helm_says_the_same_sentence(major: str) -> None:
+def test_helm_reports_the_charts_own_errors(major: str) -> None:
     """Helm refuses a release's name or a null with our words, and takes the longest name."""
-    without = said(major, "template", "a", str(CHART), values={"publicApi": None})
+    without = run_helm(major, "template", "a", str(CHART), values={"publicApi": None})
     assert "publicApi must not be null" in without
-    assert "the release's name" in said(major, "template", "a.b", str(CHART))
-    assert said(major, "template", "a" * 52, str(CHART)).startswith("exit 0\n")
+    assert "the release's name" in run_helm(major, "template", "a.b", str(CHART))
+    assert run_helm(major, "template", "a" * 52, str(CHART)).startswith("exit 0\n")
 
 
 def test_longest_names_fit() -> None:
@@ -157,7 +166,7 @@ def test_worker_is_admitted_to_a_restricted_namespace() -> None:
         assert not any("hostPort" in port for port in one["ports"])
 
 
-def test_worker_may_live_beside_the_control_plane() -> None:
+def test_worker_supports_host_network() -> None:
     """With hostNetwork an API server outside the Pods' network reaches it, and names resolve."""
     spec = pod({"worker": {"hostNetwork": True}}, "Deployment")
     assert (spec["hostNetwork"], spec["dnsPolicy"]) == (True, "ClusterFirstWithHostNet")
@@ -166,19 +175,19 @@ def test_worker_may_live_beside_the_control_plane() -> None:
 @pytest.mark.parametrize(
     ("kind", "owner"), [("DaemonSet", "modelManager"), ("Deployment", "worker")]
 )
-def test_an_administrator_says_where_pods_run(kind: str, owner: str) -> None:
+def test_scheduling_values_reach_the_pod(kind: str, owner: str) -> None:
     """What the scheduler is told stands in the Pod as the values have it."""
-    told = {
+    scheduling = {
         "nodeSelector": {"kubernetes.io/os": "linux", "gpu": "true"},
         "tolerations": [{"key": "gpu", "operator": "Exists"}],
         "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}},
         "priorityClassName": "mine",
     }
-    spec = pod({owner: told}, kind)
-    assert {name: spec[name] for name in told} == told
+    spec = pod({owner: scheduling}, kind)
+    assert {name: spec[name] for name in scheduling} == scheduling
 
 
-def test_only_who_mounts_is_privileged() -> None:
+def test_only_the_plugin_container_is_privileged() -> None:
     """Mounts that propagate need a privileged container; the registrar beside it does without."""
     spec = pod({}, "DaemonSet")
     main, registrar = container(spec, "main"), container(spec, "registrar")
@@ -193,7 +202,7 @@ def test_only_who_mounts_is_privileged() -> None:
         assert one["securityContext"]["runAsUser"] == 0, "an image's own user must not count"
 
 
-def test_registrar_is_told_what_kubelet_calls() -> None:
+def test_registrar_gets_both_socket_paths() -> None:
     """It asks the socket as it sees it and announces the one that kubelet sees."""
     socket = "registration-path=/data/kubelet/plugins/model.csi.gpustack.ai/csi.sock"
     spec = pod({"modelManager": {"kubeletDir": "/data/kubelet"}}, "DaemonSet")
@@ -215,7 +224,7 @@ def test_registrar_is_told_what_kubelet_calls() -> None:
     }
 
 
-def test_driver_is_what_kubelet_must_know_it_as() -> None:
+def test_csi_driver_spec_and_profile() -> None:
     """Inline volumes only, told of their Pod, never chowned, usable in restricted namespaces."""
     driver = ours({})["CSIDriver model.csi.gpustack.ai"]
     assert driver["spec"] == {
@@ -229,7 +238,7 @@ def test_driver_is_what_kubelet_must_know_it_as() -> None:
 
 
 @pytest.mark.parametrize("kind", ["DaemonSet", "Deployment"])
-def test_probes_are_patient(kind: str) -> None:
+def test_probes_allow_slow_responses(kind: str) -> None:
     """A busy node may answer late, and a large cache or a slow API server start a process late."""
     main = container(pod({}, kind), "main")
     for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
@@ -238,7 +247,7 @@ def test_probes_are_patient(kind: str) -> None:
     assert startup["periodSeconds"] * startup["failureThreshold"] >= 300
 
 
-def test_a_worker_leaves_when_nobody_calls_it_any_more() -> None:
+def test_worker_has_a_pre_stop_delay() -> None:
     """It serves on for the seconds in which API servers still send reviews to it."""
     main = container(pod({}, "Deployment"), "main")
     assert main["lifecycle"] == {"preStop": {"exec": {"command": ["sleep", "5"]}}}
@@ -258,7 +267,7 @@ def test_a_drain_takes_one_worker_at_a_time(replicas: int) -> None:
     ] * (replicas - 1)
 
 
-def test_what_never_changes_holds_no_version() -> None:
+def test_selectors_hold_no_version() -> None:
     """A selector is immutable, so nothing that an upgrade changes may stand in it."""
     for item in ours({}).values():
         if item["kind"] in {"DaemonSet", "Deployment"}:
@@ -272,7 +281,7 @@ def test_what_never_changes_holds_no_version() -> None:
 
 
 @pytest.mark.parametrize("consumers", [True, False])
-def test_namespaces_users_get_what_is_theirs(*, consumers: bool) -> None:
+def test_aggregated_roles_cover_tenant_kinds(*, consumers: bool) -> None:
     """`view`, `edit` and `admin` cover the tenants' kinds; grants and statuses stay as they are."""
     roles = {
         item["metadata"]["name"]: item
@@ -290,9 +299,9 @@ def test_namespaces_users_get_what_is_theirs(*, consumers: bool) -> None:
             (what, verb) for rule in rules for what in rule["resources"] for verb in rule["verbs"]
         }
 
-    looks = {(what, verb) for what in theirs for verb in ("get", "list", "watch")}
-    looks |= {("modelstorebindings", verb) for verb in ("get", "list", "watch")}
-    assert granted("view") == looks | {("modelartifacts/progress", "get")}
+    reads = {(what, verb) for what in theirs for verb in ("get", "list", "watch")}
+    reads |= {("modelstorebindings", verb) for verb in ("get", "list", "watch")}
+    assert granted("view") == reads | {("modelartifacts/progress", "get")}
     writes = ("create", "update", "patch", "delete", "deletecollection")
     assert granted("edit") == {(what, verb) for what in theirs for verb in writes}
     key = "rbac.authorization.k8s.io/aggregate-to-{}"

@@ -1,4 +1,4 @@
-"""The image is built from what was tried: its dependencies, its programs, its user."""
+"""The Dockerfile agrees with the lock files and the chart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Imports point down: between the top-level folders, between the rooms, and in no circle."""
+"""Imports point down: between the top-level folders, between the subpackages, and in no cycle."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ LAYERS: Final[tuple[frozenset[str], ...]] = (
     frozenset({"commands"}),
     frozenset({"__main__", "completion", "doctor"}),
 )
-"""The rooms of gpustack_delivery, lowest first; rooms of one layer do not know each other."""
+"""The product's subpackages, lowest first; those of one layer do not import each other."""
 
 LEAVES: Final = frozenset({"csi_wire", "httpd", "redaction", "terminal"})
-"""Rooms that import nothing of ours but each other, and that every room may import."""
+"""Subpackages that import only each other, and that all may import."""
 
-KNOWN: Final[Mapping[str, frozenset[str]]] = {
+ALLOWED: Final[Mapping[str, frozenset[str]]] = {
     "gpustack_delivery": frozenset(),
     "emulator": frozenset(),
     "spec_tests": frozenset({"emulator"}),
@@ -57,13 +57,13 @@ OURS: Final = "gpustack_delivery"
 _INDENTED: Final = re.compile(r"^[ \t]+(import|from) ", re.MULTILINE)
 
 
-def room(module: str) -> str:
-    """Return the room of a module of the implementation: `gpustack_delivery.node.csi` -> `node`."""
+def subpackage(module: str) -> str:
+    """Return a module's subpackage: `gpustack_delivery.node.csi` -> `node`."""
     return module.removeprefix(f"{OURS}.").partition(".")[0]
 
 
 def layer(name: str) -> int:
-    """Return the height of a room."""
+    """Return the height of a subpackage."""
     for height, names in enumerate(LAYERS):
         if name in names:
             return height
@@ -76,22 +76,22 @@ def upward(source: SourceFile) -> Iterator[str]:
     for name, line in imports(source):
         target = name.partition(".")[0]
         if target == own == OURS:
-            wrong = _is_upward(room(source.module), room(name))
+            wrong = _is_upward(subpackage(source.module), subpackage(name))
         else:
-            wrong = target in PACKAGES and target not in KNOWN[own] | {own}
+            wrong = target in PACKAGES and target not in ALLOWED[own] | {own}
         if wrong and source.module != FORMER_NAME:
             yield f"{source.module}:{line} imports {name}"
 
 
 def _is_upward(here: str, there: str) -> bool:
-    """Say whether one room of the implementation may not import another."""
+    """Return whether one subpackage of the implementation may not import another."""
     if there in LEAVES | {here}:
         return False
     return here in LEAVES or layer(there) >= layer(here)
 
 
-def circles(modules: Mapping[str, SourceFile]) -> list[list[str]]:
-    """Return the import circles among some modules, each as a path that ends where it began."""
+def cycles(modules: Mapping[str, SourceFile]) -> list[list[str]]:
+    """Return the import cycles among some modules, each as a path that ends where it began."""
     graph = {name: _neighbours(source, modules) for name, source in modules.items()}
     found: list[list[str]] = []
     done: set[str] = set()
@@ -139,20 +139,20 @@ def misplaced_clients(found: Iterable[SourceFile]) -> Iterator[str]:
 
 
 def test_imports_point_down() -> None:
-    """No module imports a folder or a room that it may not know."""
+    """No module imports a folder or a subpackage that it may not know."""
     assert [
         line for source in sources(OURS, "emulator", "spec_tests") for line in upward(source)
     ] == []
 
 
-def test_there_is_no_circle() -> None:
+def test_there_is_no_cycle() -> None:
     """No module imports itself by a detour."""
     found = {source.module: source for source in sources(OURS, "emulator", "spec_tests")}
-    assert circles(found) == []
+    assert cycles(found) == []
 
 
 def test_imports_stand_at_the_top() -> None:
-    """No function hides an import, which is how a circle usually shows itself."""
+    """No function hides an import, which is how a cycle usually shows itself."""
     found = sources(OURS, "emulator", "spec_tests", "tests")
     assert [line for source in found for line in local_imports(source)] == []
 
@@ -188,15 +188,15 @@ def test_a_planted_upward_import_is_seen(tmp_path: Path, path: str, text: str) -
     assert list(upward(parse(file, tmp_path)))
 
 
-def test_a_planted_circle_is_seen(tmp_path: Path) -> None:
-    """The check itself reports a circle of three modules, and a hidden import."""
+def test_a_planted_cycle_is_seen(tmp_path: Path) -> None:
+    """The check itself reports a cycle of three modules, and a hidden import."""
     folder = tmp_path / "emulator"
     folder.mkdir()
     (folder / "a.py").write_text("from emulator import b")
     (folder / "b.py").write_text("import emulator.c")
     (folder / "c.py").write_text("def late():\n    from emulator.a import x\n")
     found = {source.module: source for source in sources("emulator", root=tmp_path)}
-    assert circles(found) == [["emulator.a", "emulator.b", "emulator.c", "emulator.a"]]
+    assert cycles(found) == [["emulator.a", "emulator.b", "emulator.c", "emulator.a"]]
     assert list(local_imports(found["emulator.c"])) == ["emulator.c:2"]
 
 
@@ -208,8 +208,8 @@ def test_a_planted_client_is_seen(tmp_path: Path) -> None:
     assert list(misplaced_clients([parse(file, tmp_path)]))
 
 
-def test_every_command_complains_in_one_line() -> None:
-    """Whoever reads a command line takes the parser that says one line, not the library's own."""
+def test_every_command_uses_the_one_line_parser() -> None:
+    """Commands use our `Parser`, whose usage errors are one line."""
     everyone = sources("gpustack_delivery", "emulator", "spec_tests", "tests")
     plain = {source.module for source in everyone if "argparse.ArgumentParser(" in source.text}
     own = {f"{OURS}.terminal", "emulator.terminal", "tests.house.test_layers"}

@@ -1,4 +1,4 @@
-"""The manifest of an implementation: what is read, what is filled in, and what is refused."""
+"""Parsing and preflight checks of an implementation's manifest."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def written(folder: Path, text: str) -> Path:
     return file
 
 
-def test_ours_is_what_we_are() -> None:
+def test_our_manifest_matches_the_package() -> None:
     """Our manifest bears our version, brings both programs and leads to objects for both."""
     manifest = load(OURS)
     assert manifest.version == version("gpustack-delivery")
@@ -47,7 +47,7 @@ def test_ours_is_what_we_are() -> None:
     assert not services(without_worker(objects), 1, 2)
 
 
-def test_half_an_implementation_says_so(tmp_path: Path) -> None:
+def test_a_partial_implementation_is_titled_so(tmp_path: Path) -> None:
     """With one of the two commands the title says which."""
     assert load(written(tmp_path, MINIMAL)).title == "other (partial: model-manager only)"
 
@@ -92,7 +92,7 @@ def test_objects_are_filled_in(tmp_path: Path) -> None:
         ("name = ", "manifest.toml"),
     ],
 )
-def test_what_nobody_would_heed_is_refused(tmp_path: Path, text: str, complaint: str) -> None:
+def test_an_invalid_manifest_is_refused(tmp_path: Path, text: str, complaint: str) -> None:
     """Each mistake is refused by name, and never ignored."""
     with pytest.raises(ManifestError, match=complaint):
         load(written(tmp_path, text))
@@ -108,13 +108,13 @@ def test_every_feature_is_about_rules_that_exist() -> None:
     assert features_of("NS-AUT-05") == set()
 
 
-def test_what_can_work_passes(tmp_path: Path) -> None:
+def test_preflight_accepts_a_valid_manifest(tmp_path: Path) -> None:
     """A program on the search path, and objects that define what worlds are made of."""
     check(load(written(tmp_path, HEAD + PLUGIN + CHART)))
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ('model-manager = ["no-such-program"]\n' + CHART, "no program 'no-such-program'"),
         ('model-manager = ["./folder"]\n' + CHART, "there is no program"),
@@ -130,12 +130,12 @@ def test_what_can_work_passes(tmp_path: Path) -> None:
         (PLUGIN + CHART + '[environment]\nA = "\\u0000"\n', "'A' cannot be a variable"),
     ],
 )
-def test_what_cannot_work_is_one_line(tmp_path: Path, text: str, said: str) -> None:
+def test_preflight_errors_are_one_line(tmp_path: Path, text: str, message: str) -> None:
     """It names the key, and leaves no traceback to read."""
     (tmp_path / "folder").mkdir()
     (tmp_path / "list.yaml").write_text("- a\n---\n- b\n", encoding="utf-8")
     (tmp_path / "broken.yaml").write_text("a: [b\n", encoding="utf-8")
     with pytest.raises(ManifestError) as refused:
         check(load(written(tmp_path, HEAD + text)))
-    assert said in str(refused.value)
+    assert message in str(refused.value)
     assert "\n" not in str(refused.value)

@@ -1,4 +1,4 @@
-"""What the chart gives Prometheus and Grafana: alerts that lead somewhere, metrics that exist."""
+"""The chart's alerts, PodMonitor and dashboard."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_metrics_asked_for_exist() -> None:
         assert asked <= known, file.name
 
 
-def test_nothing_is_watched_until_asked_for() -> None:
+def test_monitoring_is_off_by_default() -> None:
     """A cluster without the Prometheus operator could not take the objects."""
     assert EVERYTHING.keys() <= DEFAULTS.keys()
     more = ours(EVERYTHING).keys() - ours({}).keys()
@@ -85,7 +85,7 @@ def test_the_chart_carries_the_files_whole() -> None:
     assert json.loads(kept) == json.loads(DASHBOARD.read_text())
 
 
-def test_nobody_is_woken_for_a_worker_that_was_left_out() -> None:
+def test_a_disabled_worker_has_no_alerts() -> None:
     """Its alerts go with it."""
     found = ours(EVERYTHING | {"worker": {"enabled": False}})
     names = alerts(found["PrometheusRule gpustack-delivery"]["spec"])

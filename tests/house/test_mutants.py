@@ -17,7 +17,7 @@ def test_every_rule_has_a_mutant() -> None:
     assert {rule for mutant in MUTANTS.values() for rule in mutant.rules} == load().rules.keys()
 
 
-def test_no_mutant_hides_another() -> None:
+def test_mutant_names_are_unique() -> None:
     """Names are unique over all modules: of two the later would be the only one to run."""
     modules = [module for name, module in sys.modules.items() if name.startswith("tests.mutants.")]
     found = Counter(

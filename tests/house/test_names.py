@@ -8,7 +8,7 @@ from typing import Final
 
 from tests.house.tree import sources
 
-# The node plugin and the worker are strangers to each other, and each has its own metrics.
+# The node plugin and the worker do not import each other, and each has its own metrics.
 _SHARED: Final = frozenset({"Metrics"})
 
 

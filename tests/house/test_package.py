@@ -1,4 +1,4 @@
-"""What `pip install` brings does the main job, wherever it is started."""
+"""The built package is complete and works outside the repository."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_every_file_is_in_the_package(wheel: Path) -> None:
     assert sorted((files | chart) - packed) == []
 
 
-def test_an_installed_package_does_the_main_job(wheel: Path, tmp_path: Path) -> None:
+def test_the_installed_package_runs_the_demo(wheel: Path, tmp_path: Path) -> None:
     """Away from the sources, in an empty folder: the demo delivers a folder to its Pods."""
     site, model, empty = (tmp_path / name for name in ("site", "model", "empty"))
     with zipfile.ZipFile(wheel) as archive:

@@ -1,8 +1,4 @@
-"""The pages for people on call are whole: every value, number and reason of the code is explained.
-
-What the code can say is read from the code, so that a new reason, metric or value fails here until
-somebody has written down what to do about it.
-"""
+"""The docs cover every chart value, metric, reason and refusal, and their links resolve."""
 
 from __future__ import annotations
 
@@ -26,11 +22,11 @@ _LINK: Final = re.compile(r"\]\(([^)\s]+)\)")
 _METRIC: Final = re.compile(r"gpustack_(?:model_manager|worker)_\w+")
 _REASON: Final = re.compile(r"[A-Z][A-Za-z]+")
 # Calls by the name of what is called, and which argument is the reason.
-_SAYING: Final = {"Condition": 2, "with_resolved": 2, "with_degraded": 2, "record": 3}
-# What a mount is answered, in words of its own; kubelet makes events of them.
-_ANSWERS: Final = frozenset({"Refused", "NotReady"})
-# Where a mount meets the node: what fails there is answered as it is.
-_FAILING: Final = frozenset(
+_REASON_ARGUMENT: Final = {"Condition": 2, "with_resolved": 2, "with_degraded": 2, "record": 3}
+# The errors whose messages kubelet records as events.
+_REFUSALS: Final = frozenset({"Refused", "NotReady"})
+# The modules whose HostFaults reach a mount call unchanged.
+_HOST_FAULT_MODULES: Final = frozenset(
     f"gpustack_delivery.{name}"
     for name in (
         "adapters.host",
@@ -120,8 +116,8 @@ def test_pages_speak_of_metrics_that_exist() -> None:
     known = exported()
     parts = {f"{name}{part}" for name in known for part in ("_bucket", "_sum", "_count")}
     for page in _DOCS.glob("*.md"):
-        spoken = set(_METRIC.findall(page.read_text(encoding="utf-8")))
-        assert spoken <= known | parts, page.name
+        mentioned = set(_METRIC.findall(page.read_text(encoding="utf-8")))
+        assert mentioned <= known | parts, page.name
 
 
 # reasons and answers
@@ -143,7 +139,7 @@ def _reasons() -> set[str]:
     found = {str(member) for member in (*FailureReason, *ResolutionReason)}
     for source in sources("gpustack_delivery"):
         for called, arguments in _calls(source):
-            place = _SAYING.get(called, len(arguments))
+            place = _REASON_ARGUMENT.get(called, len(arguments))
             reason = arguments[place] if place < len(arguments) else None
             if isinstance(reason, ast.Constant) and isinstance(reason.value, str):
                 assert _REASON.fullmatch(reason.value), (source.module, reason.value)
@@ -158,13 +154,13 @@ def _answers() -> set[str]:
         if not source.module.startswith(("gpustack_delivery.node", "gpustack_delivery.decisions")):
             continue
         for called, arguments in _calls(source):
-            if called in _ANSWERS and arguments:
-                found |= _beginning(arguments[0])
+            if called in _REFUSALS and arguments:
+                found |= _prefix(arguments[0])
     return found
 
 
-def _beginning(text: ast.expr) -> set[str]:
-    """Return what a written text begins with, up to its colon; nothing for one from elsewhere."""
+def _prefix(text: ast.expr) -> set[str]:
+    """Return a string literal up to its first colon; nothing for other expressions."""
     first = text.values[0] if isinstance(text, ast.JoinedStr) else text
     return (
         {str(first.value).partition(":")[0].strip()} if isinstance(first, ast.Constant) else set()
@@ -172,16 +168,16 @@ def _beginning(text: ast.expr) -> set[str]:
 
 
 def _faults() -> set[str]:
-    """Return how what the node itself refuses a mount begins."""
+    """Return the prefixes of the HostFault messages that a mount can get."""
     found = set()
     for source in sources("gpustack_delivery"):
-        if source.module not in _FAILING:
+        if source.module not in _HOST_FAULT_MODULES:
             continue
         for node in source.nodes:
             if isinstance(node, ast.Call) and _called(node) in ("HostFault", "as_host_fault"):
-                found |= _beginning(node.args[0])
+                found |= _prefix(node.args[0])
             elif isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "message":
-                found |= _beginning(node.value)
+                found |= _prefix(node.value)
     return found
 
 
@@ -237,7 +233,7 @@ def test_links_between_pages_lead_somewhere() -> None:
 
 
 def test_headline_figures_are_those_of_the_performance_page() -> None:
-    """What README says of speed was measured, and is not left behind by the next measurement."""
+    """The README's figures all appear on the performance page."""
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     measured = (ROOT / "docs" / "performance.md").read_text(encoding="utf-8")
     (headline,) = (part for part in readme.split("\n\n") if "(docs/performance.md)" in part)

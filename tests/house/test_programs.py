@@ -1,4 +1,4 @@
-"""Programs under test as the processes target handles them: on a served clock, and at rest."""
+"""How the processes target runs programs: the served clock and idle detection."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import pytest
 from emulator.clock import ManualClock
 from emulator.clock_service import ClockService
 from spec_tests.targets import Unsupported
-from spec_tests.targets.pace import RealTime
 from spec_tests.targets.programs import Program
+from spec_tests.targets.real_time import RealTime
 from spec_tests.waiting import eventually
 from tests.house.tree import ROOT
 
@@ -22,18 +22,18 @@ SPIN = (
 )
 
 
-def clocked(*words: str) -> tuple[int, str]:
+def clocked(*argv: str) -> tuple[int, str]:
     """Run `conformance/clocked.py` to its end and return its status and the last line it wrote."""
-    command = [sys.executable, str(ROOT / "conformance" / "clocked.py"), *words]
+    command = [sys.executable, str(ROOT / "conformance" / "clocked.py"), *argv]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)  # noqa: S603 - ours
     return done.returncode, done.stderr.splitlines()[-1]
 
 
 def test_without_a_clock_our_programs_do_not_start(tmp_path: Path) -> None:
     """The socket is named, and nothing falls back to the machine's clock."""
-    status, said = clocked(str(tmp_path / "none"), "model-manager")
+    status, message = clocked(str(tmp_path / "none"), "model-manager")
     assert status == 2
-    assert str(tmp_path / "none") in said
+    assert str(tmp_path / "none") in message
 
 
 def test_a_program_that_cannot_start_leaves_the_clock(tmp_path: Path) -> None:
@@ -41,8 +41,8 @@ def test_a_program_that_cannot_start_leaves_the_clock(tmp_path: Path) -> None:
     clock = ManualClock()
     service = ClockService(clock, tmp_path / "clock").start()
     try:
-        status, said = clocked(str(tmp_path / "clock"), "model-manager", "--log-level", "loud")
-        assert (status, "--log-level" in said) == (2, True)
+        status, message = clocked(str(tmp_path / "clock"), "model-manager", "--log-level", "loud")
+        assert (status, "--log-level" in message) == (2, True)
         clock.advance(1)
         assert clock.monotonic() == 1
         eventually(lambda: not clock.guests, "the program is no guest of the clock any more")
@@ -50,8 +50,8 @@ def test_a_program_that_cannot_start_leaves_the_clock(tmp_path: Path) -> None:
         service.stop()
 
 
-def test_a_program_that_works_is_told_from_one_that_waits(tmp_path: Path) -> None:
-    """What the kernel says of its threads is what counts."""
+def test_busy_and_idle_programs_are_distinguished(tmp_path: Path) -> None:
+    """A spinning program is active, and a blocked one is not."""
     ready, read = tmp_path / "ready", tmp_path / "read"
     os.mkfifo(read)
     program = Program(
@@ -67,6 +67,6 @@ def test_a_program_that_works_is_told_from_one_that_waits(tmp_path: Path) -> Non
 
 
 def test_a_long_wait_on_real_time_is_unsupported() -> None:
-    """Nobody sits through an hour because a rule speaks of one."""
+    """A step longer than --real-seconds is not slept."""
     with pytest.raises(Unsupported, match=r"longer at once than --real-seconds, 10"):
         RealTime(10).advance(3600)

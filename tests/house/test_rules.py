@@ -1,4 +1,4 @@
-"""Every rule has a test and a home, and the list of rules without a test only shrinks."""
+"""Every rule is implemented and tested, and the generated docs are current."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Final
 
 import pytest
 
-from spec_tests import homes
+from spec_tests import rule_sources
 from spec_tests.registry import load, read_pending
-from spec_tests.report import handed_in, ledger, pages
+from spec_tests.report import pages, recordings, submitted
 from tests.house.tree import ROOT, sources
 
 REGISTRY: Final = load()
@@ -21,20 +21,23 @@ REGISTRY: Final = load()
 
 def test_every_rule_has_a_test_or_is_pending() -> None:
     """A rule outside pending.txt is named by a test of the suite, and a pending one by none."""
-    named = homes.tests(ROOT).keys()
+    named = rule_sources.tests(ROOT).keys()
     assert named - REGISTRY.rules.keys() == set()
     assert REGISTRY.rules.keys() - REGISTRY.pending - named == set(), "no test and not pending"
     assert REGISTRY.pending & named == set(), "tested: remove from spec_tests/pending.txt"
 
 
-def test_every_tested_rule_has_a_home() -> None:
+def test_every_tested_rule_is_implemented() -> None:
     """A rule outside pending.txt is claimed by the module, or the chart template, that keeps it."""
-    assert REGISTRY.rules.keys() - REGISTRY.pending - homes.homes(ROOT).keys() == set()
+    assert (
+        REGISTRY.rules.keys() - REGISTRY.pending - rule_sources.implementations(ROOT).keys()
+        == set()
+    )
 
 
 def test_every_claim_is_a_rule() -> None:
     """No module claims a rule that does not exist."""
-    claims = homes.homes(ROOT)
+    claims = rule_sources.implementations(ROOT)
     strays = {rule: where for rule, where in claims.items() if rule not in REGISTRY.rules}
     assert strays == {}
 
@@ -42,7 +45,7 @@ def test_every_claim_is_a_rule() -> None:
 def test_claims_are_read_as_written() -> None:
     """A paragraph ends at a blank line, a range counts both its ends, prose does not count."""
     text = "Story of NS-GC-01.\n\nRules: NS-AUT-01..03,\nNS-MNT-05.\n\nSee NS-GC-02."
-    assert list(homes.claimed(text)) == ["NS-AUT-01", "NS-AUT-02", "NS-AUT-03", "NS-MNT-05"]
+    assert list(rule_sources.claimed(text)) == ["NS-AUT-01", "NS-AUT-02", "NS-AUT-03", "NS-MNT-05"]
 
 
 @pytest.mark.needs("git")
@@ -71,10 +74,12 @@ def test_the_pages_are_current() -> None:
     for name, content in pages.render(ROOT, REGISTRY, verdicts).items():
         assert (folder / name).read_text(encoding="utf-8") == content, f"{name}: run make docs"
     emulator = (ROOT / "docs" / "emulator.md").read_text(encoding="utf-8")
-    assert ledger.fill(ROOT, emulator) == emulator, "emulator.md: run make docs"
+    assert recordings.fill(ROOT, emulator) == emulator, "emulator.md: run make docs"
     conformance = (ROOT / "docs" / "conformance.md").read_text(encoding="utf-8")
-    table = handed_in.table(handed_in.read(ROOT / "docs"))
-    assert ledger.between_marks(conformance, table) == conformance, "conformance.md: run make docs"
+    table = submitted.table(submitted.read(ROOT / "docs"))
+    assert recordings.between_marks(conformance, table) == conformance, (
+        "conformance.md: run make docs"
+    )
 
 
 def test_every_test_says_what_it_proves() -> None:

@@ -1,4 +1,4 @@
-"""Small on purpose: a file that fits a reader's head, a function that fits a screen."""
+"""Limits on the length of files and functions."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ import pytest
 
 from spec_tests import plugin
 from spec_tests.registry import CatalogueError, load
-from spec_tests.report.about import About
+from spec_tests.report.run_info import RunInfo
 
 RULES = """
 - {id: XX-ONE-01, doc: page#first, seen: [api], text: The first thing holds.}
@@ -29,11 +29,11 @@ def suite(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
     (pytester.path / "pending.txt").write_text("XX-TWO-02  # nobody wrote it\n")
     monkeypatch.setattr(plugin, "_SUITE", pytester.path)
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
-    about = About("in-process", "someone", "1.2", ("clock",), "pytest <all>", 1_800_000_000.0)
+    info = RunInfo("in-process", "someone", "1.2", ("clock",), "pytest <all>", 1_800_000_000.0)
     pytester.makeconftest(
-        "from spec_tests.stash import ABOUT\n"
-        "from spec_tests.report.about import About\n"
-        f"def pytest_configure(config):\n    config.stash[ABOUT] = {about!r}\n"
+        "from spec_tests.stash import RUN_INFO\n"
+        "from spec_tests.report.run_info import RunInfo\n"
+        f"def pytest_configure(config):\n    config.stash[RUN_INFO] = {info!r}\n"
     )
     return pytester
 
@@ -152,7 +152,7 @@ def test_a_test_that_ends_early_says_nothing_of_the_rest(suite: pytest.Pytester)
     assert [*report(suite).values()] == ["failed", "failed", "untested", "untested"]
 
 
-def test_what_was_tried_in_part_says_so(suite: pytest.Pytester) -> None:
+def test_a_partly_supported_rule_passes_in_part(suite: pytest.Pytester) -> None:
     """A rule with a passing test and one that no target can make has not simply passed."""
     suite.makepyfile(
         "from spec_tests.targets import Unsupported\n" + ALL + "def test_all(): pass\n"
@@ -240,7 +240,7 @@ def test_expected_failures_are_strict(suite: pytest.Pytester) -> None:
 
 
 @pytest.mark.parametrize("where", ["body", "fixture"])
-def test_what_a_target_cannot_make_is_unsupported(suite: pytest.Pytester, where: str) -> None:
+def test_an_unsupported_condition_is_reported(suite: pytest.Pytester, where: str) -> None:
     """A condition that cannot be had leaves the rule unsupported, with the reason, and no red."""
     raising = "raise Unsupported('no such disk')\n"
     fixture = f"@pytest.fixture\ndef made(): {raising if where == 'fixture' else 'pass'}\n"

@@ -1,4 +1,4 @@
-"""Proof of the specification: broken versions of ours, and the rules that must catch each.
+"""Mutation tests of the suite: broken versions of the product, and the rules that catch them.
 
 A mutant patches one seam of the implementation before the in-process target starts it. Its rules
 pass for us as we are, and each must be `failed` for the mutant: a mutant that survives means that
@@ -16,13 +16,13 @@ from typing import Final
 
 from tests.mutants.seams import Mutant
 
-_USERS: Final = {"__main__", "breaking"}
+_NOT_MUTANTS: Final = {"__main__", "breaking"}
 """Modules that read the list, and so cannot be part of it."""
 
 MUTANTS: Final[Mapping[str, Mutant]] = {
     found.name: found
     for module in iter_modules(__path__)
-    if module.name not in _USERS
+    if module.name not in _NOT_MUTANTS
     for found in vars(import_module(f"{__name__}.{module.name}")).values()
     if isinstance(found, Mutant)
 }

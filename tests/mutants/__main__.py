@@ -1,8 +1,7 @@
-"""`python -m tests.mutants`: run the specification against every mutant, and want each caught.
+"""`python -m tests.mutants`: check that the suite catches every mutant.
 
-First the rules are asked about the implementation as it is: one that fails there proves nothing
-about a mutant. Then every mutant gets a run of its own for each of its rules, of the tests of that
-rule only, until one of them fails.
+The rules must first pass without a mutant. Then each mutant runs against the tests of each of its
+rules, until one fails.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     if unknown := sorted(set(names) - MUTANTS.keys()):
         parser.error(f"no mutant {unknown[0]!r}: there are {', '.join(MUTANTS)}")
     chosen = [(name, rule) for name in names for rule in MUTANTS[name].rules]
-    verdicts, words = _run({rule for _, rule in chosen})
+    verdicts, output = _run({rule for _, rule in chosen})
     bad = 0
     for name, rule in chosen:
         before = verdicts.get(rule, "no verdict")
         if before != "passed":
             bad += 1
-            _say(f"UNPROVEN  {name}: {rule} is {before} without it\n{words}")
+            _say(f"UNPROVEN  {name}: {rule} is {before} without it\n{output}")
         else:
             bad += not _caught(name, rule)
     _say(f"{len(chosen) - bad} of {len(chosen)} were caught by the rule they break")
@@ -44,17 +43,17 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _caught(name: str, rule: str) -> bool:
-    verdicts, words = _run({rule}, "--mutant", name, "--maxfail=1")
+    verdicts, output = _run({rule}, "--mutant", name, "--maxfail=1")
     after = verdicts.get(rule, "no verdict")
     if after == "failed":
         _say(f"caught    {name} by {rule}")
         return True
-    _say(f"SURVIVED  {name}: {rule} is {after}\n{words}")
+    _say(f"SURVIVED  {name}: {rule} is {after}\n{output}")
     return False
 
 
 def _run(rules: Iterable[str], *more: str) -> tuple[dict[str, str], str]:
-    """Run the tests of some rules in a process of their own; return verdicts and last words."""
+    """Run some rules' tests in a subprocess; return the verdicts and the end of the output."""
     with tempfile.TemporaryDirectory(prefix="mutants-") as folder:
         return _report(Path(folder), rules, more)
 
@@ -70,11 +69,11 @@ def _report(folder: Path, rules: Iterable[str], more: Sequence[str]) -> tuple[di
         )
     except subprocess.TimeoutExpired:
         return {}, f"not done after {_RUN_SECONDS} s"
-    words = "\n".join(done.stdout.splitlines()[-15:]) + done.stderr
+    output = "\n".join(done.stdout.splitlines()[-15:]) + done.stderr
     if not report.exists():
-        return {}, words
+        return {}, output
     found = json.loads(report.read_text(encoding="utf-8"))
-    return {rule["id"]: rule["verdict"] for rule in found["rules"]}, words
+    return {rule["id"]: rule["verdict"] for rule in found["rules"]}, output
 
 
 def _say(line: str) -> None:

@@ -1,4 +1,4 @@
-"""Broken judges of what an artifact may say: each breaks one seam, in the way its name says."""
+"""Mutants of artifact admission."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from tests.mutants.seams import Patch, breaks
 def takes_the_first_source(patch: Patch) -> None:
     """Overlook every member of a source but one."""
 
-    def judged(spec: Any, **facts: Any) -> Any:
+    def patched(spec: Any, **facts: Any) -> Any:
         source = spec.get("source") or {}
         first = [name for name in admission._SOURCES if name in source][:1]
         return validate_artifact(
             {**spec, "source": {name: source[name] for name in first}}, **facts
         )
 
-    patch.setattr(webhooks, "validate_artifact", judged)
+    patch.setattr(webhooks, "validate_artifact", patched)
 
 
 @breaks("AR-RES-02")
@@ -35,7 +35,7 @@ def lets_specs_change(patch: Patch) -> None:
 
 
 @breaks("AR-RES-03")
-def defaults_what_is_new_alone(patch: Patch) -> None:
+def defaults_only_on_create(patch: Patch) -> None:
     """Give a revision to what is created, and not to what is applied again."""
     mutate = Webhooks._mutate
 
@@ -56,26 +56,26 @@ def overlooks_a_final_newline(patch: Patch) -> None:
 @breaks("AR-RES-04")
 def looks_for_the_secret(patch: Patch) -> None:
     """Refuse an artifact whose Secret is not there yet."""
-    judge = Webhooks._validate_artifact
+    original = Webhooks._validate_artifact
 
-    def judged(self: Any, review: Any, lookups: Any) -> Any:
+    def patched(self: Any, review: Any, lookups: Any) -> Any:
         source = review.new["spec"]["source"].get("huggingFace", {})
         try:
             if named := source.get("secretRef", {}).get("name"):
                 lookups.ask(lambda kube: kube.get(SECRETS, named, review.namespace))()
         except NotFound:
             return (Denial("spec.source.huggingFace.secretRef.name", "there is no such Secret"),)
-        return judge(self, review, lookups)
+        return original(self, review, lookups)
 
-    patch.setattr(Webhooks, "_validate_artifact", judged)
+    patch.setattr(Webhooks, "_validate_artifact", patched)
 
 
 @breaks("AR-RES-06")
 def expects_digests_of_claims(patch: Patch) -> None:
     """Take an expected digest whatever the source is."""
-    judge = admission._validate_hub_only
+    original = admission._validate_hub_only
 
-    def judged(spec: Any) -> Any:
-        return [denial for denial in judge(spec) if denial.field != "spec.expectedDigest"]
+    def patched(spec: Any) -> Any:
+        return [denial for denial in original(spec) if denial.field != "spec.expectedDigest"]
 
-    patch.setattr(admission, "_validate_hub_only", judged)
+    patch.setattr(admission, "_validate_hub_only", patched)

@@ -1,4 +1,4 @@
-"""Broken lives of artifacts, from their resolution on: each breaks one seam, as its name says."""
+"""Mutants of artifact resolution, revalidation and protection."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def gives_a_missing_secret_a_minute(patch: Patch) -> None:
 
 
 @breaks("AR-ANC-01")
-def expects_nothing(patch: Patch) -> None:
+def ignores_the_expected_digest(patch: Patch) -> None:
     """Hold no listing against the digest it must have."""
     patch.setattr(resolution, "_compare", lambda spec, status, outcome: outcome)
 
@@ -132,6 +132,6 @@ def counts_every_percent(patch: Patch) -> None:
 
 
 @breaks("AR-RES-08")
-def lets_go_what_is_named(patch: Patch) -> None:
+def releases_referenced_artifacts(patch: Patch) -> None:
     """Release an artifact whoever uses it."""
     patch.setattr(artifacts, "holders", lambda *_: ())

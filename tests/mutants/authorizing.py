@@ -1,4 +1,4 @@
-"""Broken authorizations of mounts: each breaks one seam, in the way its name says."""
+"""Mutants of authorizations of mounts."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from gpustack_delivery.errors import Refused
 from gpustack_delivery.node import csi, mounting
 from gpustack_delivery.node.mounting import Mounting
 from gpustack_delivery.vocabulary.artifact import ArtifactStatus
-from tests.mutants.seams import Around, Patch, breaks, never
+from tests.mutants.seams import Overridden, Patch, breaks, never
 
 
 @breaks("NS-AUT-05")
 def ignores_the_uid(patch: Patch) -> None:
     """Take an artifact by its name."""
-    _judge_another(
+    _authorize_changed(
         patch,
         lambda request, _, artifact: replace(
             request, artifact_uid=artifact.metadata.uid if artifact else request.artifact_uid
@@ -46,7 +46,7 @@ def believes_the_pods_attributes(patch: Patch) -> None:
         clusters.append(self._cluster)
         return start_plugin(self, node)
 
-    def believed(request: Any) -> Any:
+    def patched(request: Any) -> Any:
         found = read(request)
         for pod in clusters[-1].client.list("v1", "Pod"):
             if pod["metadata"]["uid"] == found.pod_uid:
@@ -56,7 +56,7 @@ def believes_the_pods_attributes(patch: Patch) -> None:
         return found
 
     patch.setattr(embedded.Embedded, "start_plugin", started)
-    patch.setattr(csi, "_read", believed)
+    patch.setattr(csi, "_read", patched)
 
 
 @breaks("NS-AUT-10")
@@ -87,15 +87,15 @@ def makes_the_target_first(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-01")
-def takes_no_word_for_yes(patch: Patch) -> None:
+def assumes_ephemeral(patch: Patch) -> None:
     """Refuse only volumes that say they are not ephemeral."""
     read = csi._read
 
-    def believed(request: Any) -> Any:
-        said = request.volume_context.get("csi.storage.k8s.io/ephemeral", "")
-        return replace(read(request), ephemeral=said != "false")
+    def patched(request: Any) -> Any:
+        value = request.volume_context.get("csi.storage.k8s.io/ephemeral", "")
+        return replace(read(request), ephemeral=value != "false")
 
-    patch.setattr(csi, "_read", believed)
+    patch.setattr(csi, "_read", patched)
 
 
 @breaks("NS-AUT-02")
@@ -124,13 +124,13 @@ def needs_no_capability(patch: Patch) -> None:
         "check_required_fields",
         lambda request: check_required_fields(mounting_one(request)),
     )
-    _judge_another(patch, mounting_one)
+    _authorize_changed(patch, mounting_one)
 
 
 @breaks("NS-AUT-03")
 def follows_no_symlinks(patch: Patch) -> None:
     """Judge a target by its letters, dots worked out."""
-    _judge_another(
+    _authorize_changed(
         patch,
         lambda request, kubelet, _: replace(
             request, resolved_target=str(kubelet.resolved / "pods")
@@ -139,7 +139,7 @@ def follows_no_symlinks(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-03")
-def works_no_dots_out(patch: Patch) -> None:
+def ignores_dot_dot(patch: Patch) -> None:
     """Judge a target by how it begins."""
 
     def is_under(target: str, directory: PurePosixPath) -> bool:
@@ -151,7 +151,7 @@ def works_no_dots_out(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-03")
-def takes_a_neighbour_for_its_own(patch: Patch) -> None:
+def accepts_sibling_directories(patch: Patch) -> None:
     """Forget where the name of kubelet's directory ends."""
     is_under = authorization.is_under
 
@@ -182,7 +182,7 @@ def serves_every_source(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-08")
-def knows_better_than_the_volume(patch: Patch) -> None:
+def ignores_the_volumes_digest(patch: Patch) -> None:
     """Mount what the artifact is resolved to, whatever the volume asks for."""
 
     def corrected(request: Any, _: Any, artifact: Any) -> Any:
@@ -190,21 +190,21 @@ def knows_better_than_the_volume(patch: Patch) -> None:
         digest = resolved.manifest_digest if resolved else request.manifest_digest
         return replace(request, manifest_digest=digest)
 
-    _judge_another(patch, corrected)
+    _authorize_changed(patch, corrected)
 
 
 @breaks("NS-AUT-12")
-def keeps_the_rule_to_itself(patch: Patch) -> None:
+def refuses_without_a_reason(patch: Patch) -> None:
     """Refuse without a reason."""
-    judge = authorization.authorize
+    original = authorization.authorize
 
-    def judged(*given: Any) -> Any:
+    def patched(*given: Any) -> Any:
         try:
-            return judge(*given)
+            return original(*given)
         except Refused:
             raise Refused("the mount is not authorized") from None
 
-    patch.setattr(mounting, "authorize", judged)
+    patch.setattr(mounting, "authorize", patched)
 
 
 @breaks("NS-AUT-13")
@@ -233,21 +233,21 @@ def unmounts_what_is_revoked(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-14")
-def starts_with_an_empty_picture(patch: Patch) -> None:
+def serves_before_informer_sync(patch: Patch) -> None:
     """Take artifacts that were not read yet for missing ones."""
     made: Any = Mounting.__init__
 
     def started(self: Any, *, artifacts: Any, **rest: Any) -> None:
-        made(self, artifacts=Around(artifacts, synced=True), **rest)
+        made(self, artifacts=Overridden(artifacts, synced=True), **rest)
 
     patch.setattr(Mounting, "__init__", started)
 
 
-def _judge_another(patch: Patch, change: Callable[[Any, Any, Any], Any]) -> None:
+def _authorize_changed(patch: Patch, change: Callable[[Any, Any, Any], Any]) -> None:
     """Let another request be judged, made of the request, kubelet's directory and the artifact."""
-    judge = authorization.authorize
+    original = authorization.authorize
 
-    def judged(request: Any, kubelet: Any, artifact: Any) -> Any:
-        return judge(change(request, kubelet, artifact), kubelet, artifact)
+    def patched(request: Any, kubelet: Any, artifact: Any) -> Any:
+        return original(change(request, kubelet, artifact), kubelet, artifact)
 
-    patch.setattr(mounting, "authorize", judged)
+    patch.setattr(mounting, "authorize", patched)

@@ -27,5 +27,5 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
-    """Mend it again."""
+    """Undo the patches."""
     config.stash[_PATCH].undo()

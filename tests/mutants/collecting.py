@@ -1,4 +1,4 @@
-"""Broken collections and capacities: each breaks one seam, in the way its name says."""
+"""Mutants of collections and capacities."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.node.digest_records import DigestRecords
 from gpustack_delivery.node.reporter import Reporter
-from tests.mutants.seams import Around, Patch, breaks, change_ports, never
+from tests.mutants.seams import Overridden, Patch, breaks, change_ports, never
 
 
 @breaks("NS-GC-03")
@@ -43,17 +43,17 @@ def knows_no_grace(patch: Patch) -> None:
     patch.setattr(collection, "GRACE_SECONDS", 0.0)
 
 
-def _choose(patch: Patch, **said: Any) -> None:
-    """Let the choice of trees hear something else than the truth."""
+def _choose(patch: Patch, **value: Any) -> None:
+    """Override arguments of `choose_trees`."""
     choose = collection.choose_trees
     patch.setattr(
-        collector, "choose_trees", lambda trees, **facts: choose(trees, **{**facts, **said})
+        collector, "choose_trees", lambda trees, **facts: choose(trees, **{**facts, **value})
     )
 
 
 @breaks("NS-GC-01")
 def looks_once_an_hour(patch: Patch) -> None:
-    """Let a full disk wait."""
+    """Check the disk only once an hour."""
     patch.setattr(reporter, "ROUND_SECONDS", 3600.0)
 
 
@@ -82,7 +82,7 @@ def ages_failures_from_the_first(patch: Patch) -> None:
 
 
 @breaks("NS-GC-08")
-def removes_what_is_stale_all_the_same(patch: Patch) -> None:
+def collects_under_an_invalid_spec(patch: Patch) -> None:
     """Clear old partial downloads whatever the configuration is."""
     collect = Collector._collect
 
@@ -106,11 +106,11 @@ def goes_on_by_the_earlier_spec(patch: Patch) -> None:
         if self._state.fault and before.spec is not None:
             self._state = before
 
-    def told(self: Any, *given: Any) -> Any:
+    def patched(self: Any, *given: Any) -> Any:
         return replace(facts(self, *given), invalid=faults[id(self._configuration)])
 
     patch.setattr(Configuration, "apply", applied)
-    patch.setattr(Reporter, "_facts", told)
+    patch.setattr(Reporter, "_facts", patched)
 
 
 @breaks("NS-GC-10")
@@ -146,7 +146,7 @@ def counts_what_it_stored_alone(patch: Patch) -> None:
             own = sum(each.stat().st_size for each in path.rglob("*") if each.is_file())
             return replace(disk.usage(path), used_bytes=own)
 
-        return Around(disk, usage=usage)
+        return Overridden(disk, usage=usage)
 
     change_ports(patch, disk=changed)
 
@@ -165,7 +165,7 @@ def keeps_kubelets_first_thresholds(patch: Patch) -> None:
 
 
 @breaks("NS-REQ-03")
-def assumes_in_silence(patch: Patch) -> None:
+def hides_assumed_thresholds(patch: Patch) -> None:
     """Assume kubelet's defaults and say nothing of it."""
     cap = capacity._cap
     patch.setattr(
@@ -176,7 +176,7 @@ def assumes_in_silence(patch: Patch) -> None:
 
 
 @breaks("NS-RES-24")
-def blames_others_for_a_full_disk(patch: Patch) -> None:
+def hides_a_full_disk(patch: Patch) -> None:
     """Say nothing of a full disk as long as the cache holds a tree."""
     collect = Collector._collect
 

@@ -1,4 +1,4 @@
-"""Broken configurations: each loses or bends one layer on its way, as its name says."""
+"""Mutants of configurations."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from gpustack_delivery.vocabulary.node_store import KubeletThresholds
 from gpustack_delivery.worker import kubelets, options
 from gpustack_delivery.worker.kubelets import Kubelets, ThresholdReading
 from gpustack_delivery.worker.settings import Settings
-from tests.mutants.seams import Patch, breaks, idle
+from tests.mutants.seams import Patch, breaks, do_nothing
 
 
 @breaks("MP-RES-01")
@@ -49,28 +49,28 @@ def lets_the_last_name_win(patch: Patch) -> None:
 
 
 @breaks("NS-OWN-04")
-def hears_no_setting(patch: Patch) -> None:
-    """Come to know of a Setting when something else happens to a node."""
-    patch.setattr(Settings, "subscribe", idle)
+def ignores_setting_changes(patch: Patch) -> None:
+    """Apply a Setting only when the node changes for another reason."""
+    patch.setattr(Settings, "subscribe", do_nothing)
 
 
 @breaks("NS-OWN-05")
 def falls_back_to_the_default(patch: Patch) -> None:
     """Put the built-in value in the place of a bad one."""
-    judge = Settings._secret_changed
+    original = Settings._secret_changed
 
-    def judged(self: Any, key: Any, old: Any, stored: Any) -> None:
-        judge(self, key, old, stored)
+    def patched(self: Any, key: Any, old: Any, stored: Any) -> None:
+        original(self, key, old, stored)
         bad = check(effective(stored.values if stored else {}, {}))
         defaults = effective({}, {})
         self._values |= {name: defaults[name] for name in bad}
 
-    patch.setattr(Settings, "_secret_changed", judged)
+    patch.setattr(Settings, "_secret_changed", patched)
 
 
 @breaks("NS-OWN-06")
 def reads_kubelets_once(patch: Patch) -> None:
-    """Take a good reading for good."""
+    """Never refresh kubelet's thresholds."""
     patch.setattr(kubelets, "READ_SECONDS", 1e9)
 
 
@@ -87,7 +87,7 @@ def reads_kubelets_by_the_clock_alone(patch: Patch) -> None:
 
 
 @breaks("NS-OWN-07")
-def takes_silence_for_no_thresholds(patch: Patch) -> None:
+def drops_thresholds_on_failure(patch: Patch) -> None:
     """Believe that a kubelet which does not answer is set to nothing."""
     ask = Kubelets._fetch
 
@@ -110,21 +110,21 @@ def knows_one_filesystem(patch: Patch) -> None:
 
 @breaks("OP-SET-02")
 def starts_on_a_bad_seed(patch: Patch) -> None:
-    """Leave it to whoever uses a seed to judge it."""
-    patch.setattr(options, "check_seeds", idle)
+    """Skip the validation of seeds at startup."""
+    patch.setattr(options, "check_seeds", do_nothing)
 
 
 @breaks("OP-SET-02")
 def names_no_variable(patch: Patch) -> None:
     """Say what is wrong with a seed, and not with which."""
 
-    def judged(environment: Any) -> None:
+    def patched(environment: Any) -> None:
         try:
             check_seeds(environment)
         except ConfigurationFault:
             raise ConfigurationFault("the worker's environment holds a bad seed") from None
 
-    patch.setattr(options, "check_seeds", judged)
+    patch.setattr(options, "check_seeds", patched)
 
 
 def _limit(patch: Patch, change: Any) -> None:

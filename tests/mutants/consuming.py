@@ -1,4 +1,4 @@
-"""Broken renderings of consumers' Pods: each breaks one seam, in the way its name says."""
+"""Mutants of renderings of consumers' Pods."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def names_every_holder(patch: Patch) -> None:
 
 
 @breaks("SC-PRF-02")
-def prefers_the_unfit(patch: Patch) -> None:
+def prefers_unready_nodes(patch: Patch) -> None:
     """Count nodes whose configuration cannot be executed."""
     patch.setattr(preference, "holds", lambda *_: True)
 
@@ -31,7 +31,7 @@ def mounts_claims_by_the_plugin(patch: Patch) -> None:
 
 
 @breaks("NS-MNT-02")
-def keeps_the_secret(patch: Patch) -> None:
+def omits_the_secret_ref(patch: Patch) -> None:
     """Hand no Secret over."""
     patch.setattr(pods, "_secret_name", lambda _: "")
 

@@ -1,4 +1,4 @@
-"""Broken metrics: each breaks one seam, in the way its name says."""
+"""Mutants of metrics."""
 
 from __future__ import annotations
 

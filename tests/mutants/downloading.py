@@ -1,4 +1,4 @@
-"""Broken downloads and publications: each breaks one seam, in the way its name says."""
+"""Mutants of downloads and publications."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from gpustack_delivery.node.downloading.fetching import Fetcher
 from gpustack_delivery.node.downloading.files import IncomingFile
 from gpustack_delivery.node.mounting import Mounting
 from gpustack_delivery.vocabulary.manifest import Manifest
-from tests.mutants.seams import Around, Patch, breaks, change_ports, idle
+from tests.mutants.seams import Overridden, Patch, breaks, change_ports, do_nothing
 
 
 @breaks("NS-DL-16")
@@ -30,21 +30,20 @@ def skips_the_hash(patch: Patch) -> None:
     """Take every file for what its listing says."""
     settle = engine._AttemptThreads._verify
 
-    def settled(crew: Any, file: Any, segment: Any = None) -> None:
-        file.hasher = _Says(file.target.entry.hex)
-        settle(crew, file, segment)
+    def settled(threads: Any, file: Any, segment: Any = None) -> None:
+        file.hasher = _FixedHash(file.target.entry.hex)
+        settle(threads, file, segment)
 
     patch.setattr(engine._AttemptThreads, "_verify", settled)
 
 
-class _Says:
-    """A hasher that has made up its mind."""
+class _FixedHash:
+    """A hasher that returns a fixed digest."""
 
     def __init__(self, answer: str) -> None:
         self._answer = answer
 
     def hexdigest(self) -> str:
-        """Return it."""
         return self._answer
 
 
@@ -68,7 +67,9 @@ def lists_the_branch(patch: Patch) -> None:
 @breaks("NS-DL-19")
 def never_syncs(patch: Patch) -> None:
     """Trust the page cache."""
-    change_ports(patch, disk=lambda disk: Around(disk, sync_file=idle, sync_directory=idle))
+    change_ports(
+        patch, disk=lambda disk: Overridden(disk, sync_file=do_nothing, sync_directory=do_nothing)
+    )
 
 
 @breaks("NS-DL-20")
@@ -101,12 +102,12 @@ def counts_in_thousands(patch: Patch) -> None:
 def needs_one_call_more(patch: Patch) -> None:
     """Answer the first call after a publication as the one before."""
     authorize_and_mount = Mounting._authorize_and_mount
-    told: set[str] = set()
+    seen: set[str] = set()
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         digest = request.manifest_digest
-        if self._cache.trees.has(digest) and digest not in told:
-            told.add(digest)
+        if self._cache.trees.has(digest) and digest not in seen:
+            seen.add(digest)
             raise Pending(reporting.progress_message(digest, 1, 1))
         authorize_and_mount(self, request, token)
 
@@ -114,7 +115,7 @@ def needs_one_call_more(patch: Patch) -> None:
 
 
 @breaks("NS-DL-04")
-def downloads_before_it_looks(patch: Patch) -> None:
+def checks_the_digest_last(patch: Patch) -> None:
     """Hold a listing against its digest when its files are there."""
 
     def listed(self: Any, hub: Any) -> Manifest:
@@ -144,7 +145,7 @@ def reserves_what_is_there_already(patch: Patch) -> None:
 
 @breaks("NS-DL-07")
 def refuses_before_it_collects(patch: Patch) -> None:
-    """Take the room that there is for all that there can be."""
+    """Never collect to make room for a reservation."""
     collect = Collector._collect
     patch.setattr(
         Collector,
@@ -154,7 +155,7 @@ def refuses_before_it_collects(patch: Patch) -> None:
 
 
 @breaks("NS-DL-06", "NS-DL-08")
-def forgets_what_others_have_yet_to_write(patch: Patch) -> None:
+def ignores_other_reservations(patch: Patch) -> None:
     """Look at the disk as it is, and not as running downloads will leave it."""
     patch.setattr(Collector, "_reserved", lambda _: 0)
 
@@ -173,7 +174,7 @@ def gives_room_back_after_the_first_half(patch: Patch) -> None:
 
 
 @breaks("NS-DL-09")
-def keeps_the_room_of_the_cancelled(patch: Patch) -> None:
+def leaks_cancelled_reservations(patch: Patch) -> None:
     """Never give back what a cancelled attempt had reserved."""
     outcome = attempts.Attempts._outcome
 
@@ -262,12 +263,12 @@ def hashes_from_the_disk(patch: Patch) -> None:
     """Read a file back when it is whole."""
     settle = engine._AttemptThreads._verify
 
-    def settled(crew: Any, file: Any, segment: Any = None) -> None:
+    def settled(threads: Any, file: Any, segment: Any = None) -> None:
         if segment is None and file.size:
             entry = file.target.entry
             file.hasher = Hashing().start(entry.algorithm, entry.size_bytes)
             file.hasher.update(file.target.destination.read_bytes())
-        settle(crew, file, segment)
+        settle(threads, file, segment)
 
     patch.setattr(engine._AttemptThreads, "_verify", settled)
 
@@ -275,7 +276,7 @@ def hashes_from_the_disk(patch: Patch) -> None:
 @breaks("NS-DL-18")
 def resumes_from_no_saved_state(patch: Patch) -> None:
     """Begin an interrupted file again."""
-    patch.setattr(Hashing, "resume", idle)
+    patch.setattr(Hashing, "resume", do_nothing)
 
 
 @breaks("NS-DL-21")
@@ -316,7 +317,7 @@ def writes_credentials_down(patch: Patch) -> None:
 
 
 @breaks("NS-DL-30")
-def lets_a_tree_rest(patch: Patch) -> None:
+def delays_the_first_mount(patch: Patch) -> None:
     """Mount a tree five minutes after its publication."""
     hold = trees.Trees.hold
 

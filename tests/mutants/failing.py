@@ -1,4 +1,4 @@
-"""Broken failures and backoffs: each breaks one seam, in the way its name says."""
+"""Mutants of failures and backoffs."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def doubles_without_end(patch: Patch) -> None:
 
 
 @breaks("NS-DL-24")
-def never_forgives(patch: Patch) -> None:
+def never_resets_the_backoff(patch: Patch) -> None:
     """Count failures on after a success."""
     remember = DigestRecords.update
 
@@ -80,13 +80,13 @@ def keeps_the_first_secret(patch: Patch) -> None:
 
 
 @breaks("NS-DL-28")
-def holds_back_the_cancelled(patch: Patch) -> None:
+def backs_off_after_cancellation(patch: Patch) -> None:
     """Take a cancelled attempt for a failed one."""
     patch.setattr(backoff, "FREE_OF_BACKOFF", frozenset({FailureReason.INVALID_REQUEST}))
 
 
 @breaks("NS-DL-28")
-def holds_back_the_misconfigured(patch: Patch) -> None:
+def backs_off_after_an_invalid_spec(patch: Patch) -> None:
     """Take a configuration that cannot be executed for a failure of the digest."""
     patch.setattr(backoff, "FREE_OF_BACKOFF", frozenset({FailureReason.CANCELED}))
 
@@ -98,7 +98,7 @@ def cancels_by_age(patch: Patch) -> None:
 
 
 @breaks("NS-DL-29", "NS-FR-06")
-def clears_up_after_the_cancelled(patch: Patch) -> None:
+def discards_cancelled_partials(patch: Patch) -> None:
     """Remove what a cancelled attempt had brought."""
     conclude = Attempts._record_outcome
 
@@ -155,7 +155,7 @@ def keeps_wrong_content(patch: Patch) -> None:
 
 
 @breaks("NS-FR-05")
-def fills_the_disk_to_the_brim(patch: Patch) -> None:
+def reserves_past_the_watermark(patch: Patch) -> None:
     """Hold a reservation against the filesystem's size."""
     fits = capacity.fits
 
@@ -176,7 +176,7 @@ def gives_no_reason(patch: Patch) -> None:
 
 
 @breaks("NS-FR-08")
-def logs_where_it_was_sent(patch: Patch) -> None:
+def logs_signed_urls(patch: Patch) -> None:
     """Tell the log which URL a redirect led to, its signature included."""
     ask = Fetcher._ask
 

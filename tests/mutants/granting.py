@@ -1,4 +1,4 @@
-"""Broken grants and budgets: each breaks one seam, in the way its name says."""
+"""Mutants of grants and budgets."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def borrows_a_grant(patch: Patch) -> None:
 def lets_grants_gain_stores(patch: Patch) -> None:
     """Take another list of stores as long as none is gone."""
 
-    def judged(old: Any, new: Any) -> Any:
+    def patched(old: Any, new: Any) -> Any:
         gone = [ref for ref in old["storeRefs"] if ref not in new["storeRefs"]]
         return [
             denial
@@ -43,7 +43,7 @@ def lets_grants_gain_stores(patch: Patch) -> None:
             if gone or denial.field != "spec.storeRefs"
         ]
 
-    patch.setattr(prefetch_admission, "validate_binding_update", judged)
+    patch.setattr(prefetch_admission, "validate_binding_update", patched)
 
 
 @breaks("MP-RES-06")
@@ -54,21 +54,21 @@ def lets_grants_shrink(patch: Patch) -> None:
 
 @breaks("MP-RES-07")
 def lets_pinning_be_left_out(patch: Patch) -> None:
-    """Hold only a spoken no against a grant that lets pin."""
+    """Refuse `allowPinned: false`, but accept removing the field."""
 
-    def judged(old: Any, new: Any) -> Any:
-        said = new.get("allowPinned") is not None
+    def patched(old: Any, new: Any) -> Any:
+        value = new.get("allowPinned") is not None
         return [
             denial
             for denial in validate_binding_update(old, new)
-            if said or denial.field != "spec.allowPinned"
+            if value or denial.field != "spec.allowPinned"
         ]
 
-    patch.setattr(prefetch_admission, "validate_binding_update", judged)
+    patch.setattr(prefetch_admission, "validate_binding_update", patched)
 
 
 @breaks("MP-RES-08")
-def warms_what_others_have(patch: Patch) -> None:
+def warms_foreign_artifacts(patch: Patch) -> None:
     """Take the artifact from whichever namespace has one of that name."""
     read_all = prefetch_admission._all
 
@@ -99,7 +99,7 @@ def charges_one_holder(patch: Patch) -> None:
 
 
 @breaks("MP-BUD-02")
-def charges_whoever_came_first(patch: Patch) -> None:
+def charges_only_the_first_namespace(patch: Patch) -> None:
     """Let other namespaces have for nothing what one has warmed."""
     payers: dict[str, str] = {}
 
@@ -125,23 +125,23 @@ def takes_a_full_grant_for_passed(patch: Patch) -> None:
     """Say OverQuota when the last byte of a grant is used."""
     over = budget._over_quota
 
-    def judged(binding: Any, footprint: Footprint) -> Any:
+    def patched(binding: Any, footprint: Footprint) -> Any:
         used = footprint.used_bytes
         return over(binding, footprint if used is None else Footprint(used + 1))
 
-    patch.setattr(budget, "_over_quota", judged)
+    patch.setattr(budget, "_over_quota", patched)
 
 
 @breaks("MP-BUD-05")
 def lets_an_update_name_no_artifact(patch: Patch) -> None:
     """Look for the artifact when a prefetch is created, and not when it is changed."""
-    _forgive_updates(patch, "spec.artifactRef.name")
+    _allow_on_update(patch, "spec.artifactRef.name")
 
 
 @breaks("MP-BUD-06")
 def lets_an_update_name_no_grant(patch: Patch) -> None:
     """Look for the grant when a prefetch is created, and not when it is changed."""
-    _forgive_updates(patch, "spec.bindingRef.name")
+    _allow_on_update(patch, "spec.bindingRef.name")
 
 
 @breaks("MP-BUD-07")
@@ -153,7 +153,7 @@ def admits_any_node(patch: Patch) -> None:
 @breaks("MP-BUD-08")
 def lets_an_update_pin(patch: Patch) -> None:
     """Ask for the right to pin when a prefetch is created, and not when it is changed."""
-    _forgive_updates(patch, "spec.retention.pinned")
+    _allow_on_update(patch, "spec.retention.pinned")
 
 
 @breaks("MP-BUD-09")
@@ -166,19 +166,19 @@ def admits_any_footprint(patch: Patch) -> None:
 def projects_nothing_beside_the_unresolved(patch: Patch) -> None:
     """Give the projection up as soon as one artifact has no size yet."""
 
-    def judged(mine: Any, others: Any, *grant: Any) -> Any:
+    def patched(mine: Any, others: Any, *grant: Any) -> Any:
         asks = list(others)
         return validate_budget(mine, asks, *grant) if all(ask.digest for ask in asks) else ()
 
-    patch.setattr(prefetch_admission, "validate_budget", judged)
+    patch.setattr(prefetch_admission, "validate_budget", patched)
 
 
-def _forgive_updates(patch: Patch, field: str) -> None:
+def _allow_on_update(patch: Patch, field: str) -> None:
     """Let a prefetch be changed whatever a field of it then says."""
-    judge = PrefetchAdmission.validate_prefetch
+    original = PrefetchAdmission.validate_prefetch
 
-    def judged(self: Any, review: Review, lookups: Any) -> Any:
-        denials = judge(self, review, lookups)
+    def patched(self: Any, review: Review, lookups: Any) -> Any:
+        denials = original(self, review, lookups)
         return [one for one in denials if not review.old_spec or one.field != field]
 
-    patch.setattr(PrefetchAdmission, "validate_prefetch", judged)
+    patch.setattr(PrefetchAdmission, "validate_prefetch", patched)

@@ -1,4 +1,4 @@
-"""Broken readings of what a hub says, and of what a set of files is: each breaks one seam."""
+"""Mutants of the hub clients and of manifests."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from gpustack_delivery.worker import artifact_sources
 from tests.mutants.seams import Patch, breaks
 
 
-class _Agreeing(str):
-    """A commit that is no other than any other."""
+class _EqualToAll(str):
+    """A commit that compares equal to every other."""
 
     __slots__ = ()
     __hash__ = str.__hash__
@@ -34,7 +34,7 @@ class _Agreeing(str):
 @breaks("AR-MS-01")
 def believes_the_hub_alone(patch: Patch) -> None:
     """Let git agree with whatever the hub names."""
-    patch.setattr(modelscope, "advertised_commit", lambda *_: _Agreeing())
+    patch.setattr(modelscope, "advertised_commit", lambda *_: _EqualToAll())
 
 
 @breaks("AR-MS-02")
@@ -114,13 +114,13 @@ def skips_bad_entries(patch: Patch) -> None:
             return False
         return True
 
-    _make(patch, lambda entries: [entry for entry in entries if good(entry)])
+    _change_entries(patch, lambda entries: [entry for entry in entries if good(entry)])
 
 
 @breaks("AR-DIG-02")
 def takes_an_entry_twice(patch: Patch) -> None:
     """Forgive a listing that says the same thing again."""
-    _make(patch, lambda entries: list(dict.fromkeys(entries)))
+    _change_entries(patch, lambda entries: list(dict.fromkeys(entries)))
 
 
 @breaks("AR-DIG-03")
@@ -151,7 +151,7 @@ def stops_stars_at_slashes(patch: Patch) -> None:
     patch.setattr(patterns, "matches", matches)
 
 
-def _make(patch: Patch, change: Any) -> None:
+def _change_entries(patch: Patch, change: Any) -> None:
     """Make manifests of other entries than were listed."""
     of = Manifest.of
     patch.setattr(Manifest, "of", lambda entries: of(change(entries)))

@@ -1,4 +1,4 @@
-"""Broken mounts and references: each breaks one seam, in the way its name says."""
+"""Mutants of mounts and references."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from gpustack_delivery.node import mounting, trees
 from gpustack_delivery.node.mounting import Mounting
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.references import References, _read
-from tests.mutants.seams import Around, Patch, breaks, change_ports, idle
+from tests.mutants.seams import Overridden, Patch, breaks, change_ports, do_nothing
 
 
 @breaks("NS-MNT-05")
@@ -26,7 +26,7 @@ def mounts_writable(patch: Patch) -> None:
         def bind(source: Path, target: Path) -> None:
             mounts.bind(source, target, read_only=False)
 
-        return Around(mounts, bind_read_only=bind)
+        return Overridden(mounts, bind_read_only=bind)
 
     change_ports(patch, mounts=changed)
 
@@ -37,7 +37,7 @@ def stacks_mounts(patch: Patch) -> None:
     mount = mounting.Mounting._mount
 
     def mounted(self: Any, *args: Any) -> None:
-        self._clear = idle
+        self._clear = do_nothing
         try:
             mount(self, *args)
         finally:
@@ -50,14 +50,14 @@ def stacks_mounts(patch: Patch) -> None:
 @breaks("NS-MNT-03")
 def serves_its_own_pods_alone(patch: Patch) -> None:
     """Refuse a Pod that the worker has not rendered."""
-    judge = authorization.authorize
+    original = authorization.authorize
 
-    def judged(request: Any, *rest: Any) -> Any:
+    def patched(request: Any, *rest: Any) -> Any:
         if not request.pod_name.startswith("gpustack-"):
             raise Refused("the Pod must be one of the operator's")
-        return judge(request, *rest)
+        return original(request, *rest)
 
-    patch.setattr(mounting, "authorize", judged)
+    patch.setattr(mounting, "authorize", patched)
 
 
 @breaks("NS-MNT-04")
@@ -107,8 +107,8 @@ def records_after_the_bind(patch: Patch) -> None:
             mounts.bind_read_only(tree, target)
             references.record(waiting.pop())
 
-        recording = Around(cache, references=Around(references, record=waiting.append))
-        made(self, cache=recording, mounts=Around(mounts, bind_read_only=bind), **rest)
+        recording = Overridden(cache, references=Overridden(references, record=waiting.append))
+        made(self, cache=recording, mounts=Overridden(mounts, bind_read_only=bind), **rest)
 
     patch.setattr(trees.Trees, "hold", look)
     patch.setattr(Mounting, "__init__", late)
@@ -155,7 +155,7 @@ def believes_its_records(patch: Patch) -> None:
 @breaks("NS-REF-06")
 def keeps_what_no_attempt_owns(patch: Patch) -> None:
     """Leave every partial directory where it lies."""
-    patch.setattr(Partials, "discard_orphans", idle)
+    patch.setattr(Partials, "discard_orphans", do_nothing)
 
 
 @breaks("NS-REF-06")

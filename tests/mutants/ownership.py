@@ -1,4 +1,4 @@
-"""Broken keepers of nodes' objects, and of who may write what: each breaks one seam."""
+"""Mutants of the NodeModelStore controller and of the status webhooks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from gpustack_delivery.vocabulary.resources import CSI_DRIVERS, CSI_NODES, DRIVE
 from gpustack_delivery.worker import informers, node_stores, operator, webhooks
 from gpustack_delivery.worker.identity import learn_identity
 from gpustack_delivery.worker.node_stores import NodeStores
-from tests.mutants.seams import Patch, breaks, idle
+from tests.mutants.seams import Patch, breaks, do_nothing
 
 
 @breaks("NS-OWN-01")
@@ -47,7 +47,7 @@ def is_owned_by_the_csi_node(patch: Patch) -> None:
 @breaks("NS-OWN-03")
 def keeps_objects_without_the_driver_object(patch: Patch) -> None:
     """Make nothing new without the CSIDriver, and leave what is there."""
-    patch.setattr(NodeStores, "_remove", idle)
+    patch.setattr(NodeStores, "_remove", do_nothing)
 
 
 @breaks("OP-UNI-01")
@@ -64,7 +64,7 @@ def spares_what_lists_models(patch: Patch) -> None:
 
 @breaks("NS-OWN-10")
 def makes_an_object_once(patch: Patch) -> None:
-    """Take a deletion for somebody's wish."""
+    """Never recreate a deleted object."""
     settle = NodeStores._sync_spec
 
     def settled(self: Any, name: str, node: Any, stored: Any) -> Any:
@@ -106,8 +106,8 @@ def lets_anybody_write_a_status(patch: Patch) -> None:
 
 @breaks("NS-OWN-14")
 def wants_the_pods_name_alone(patch: Patch) -> None:
-    """Take a token for bound that says which Pod, and not which of that name."""
-    _know(patch, lambda extra: {admission.POD_UID: ("unknown",), **extra})
+    """Accept a token that has a Pod name but no Pod UID."""
+    _change_extras(patch, lambda extra: {admission.POD_UID: ("unknown",), **extra})
 
 
 @breaks("NS-OWN-15")
@@ -120,16 +120,18 @@ def looks_up_no_pod(patch: Patch) -> None:
 def compares_no_node_of_a_pod(patch: Patch) -> None:
     """Be content with a Pod that is there."""
 
-    def judged(bound: Any, found: Any, name: str) -> Any:
+    def patched(bound: Any, found: Any, name: str) -> Any:
         return validate_bound_pod(bound, found and replace(found, node_name=name), name)
 
-    patch.setattr(webhooks, "validate_bound_pod", judged)
+    patch.setattr(webhooks, "validate_bound_pod", patched)
 
 
 @breaks("NS-OWN-17")
 def looks_every_pod_up(patch: Patch) -> None:
     """Overlook the node's name in a token."""
-    _know(patch, lambda extra: {key: extra[key] for key in extra if key != admission.NODE_NAME})
+    _change_extras(
+        patch, lambda extra: {key: extra[key] for key in extra if key != admission.NODE_NAME}
+    )
 
 
 @breaks("NS-OWN-18")
@@ -144,7 +146,7 @@ def lets_anybody_resolve(patch: Patch) -> None:
 
 @breaks("NS-OWN-19")
 def starts_without_a_name(patch: Patch) -> None:
-    """Go on as nobody when the API server does not say who it is."""
+    """Start although the API server does not report the worker's identity."""
 
     def learned(*given: Any) -> str:
         try:
@@ -155,10 +157,10 @@ def starts_without_a_name(patch: Patch) -> None:
     patch.setattr(operator, "learn_identity", learned)
 
 
-def _know(patch: Patch, change: Any) -> None:
-    """Let the guard of a node's status know something else of the requester."""
+def _change_extras(patch: Patch, change: Any) -> None:
+    """Change the token extras that the status webhook sees."""
 
-    def judged(requester: Any, *given: Any) -> Any:
+    def patched(requester: Any, *given: Any) -> Any:
         return validate_store_status(replace(requester, extra=change(requester.extra)), *given)
 
-    patch.setattr(webhooks, "validate_store_status", judged)
+    patch.setattr(webhooks, "validate_store_status", patched)

@@ -1,4 +1,4 @@
-"""Broken node-to-node sync: each breaks one seam, in the way its name says."""
+"""Mutants of node-to-node sync."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ def asks_the_hub_about_anchors(patch: Patch) -> None:
 
 @breaks("PS-SRV-01")
 def serves_everybody_at_once(patch: Patch) -> None:
-    """Have a seat for every file answer."""
+    """Ignore the limit of serving streams."""
     patch.setattr(ServingSlots, "take", lambda _: True)
 
 
 @breaks("PS-SRV-02")
 def remembers_a_token_past_its_end(patch: Patch) -> None:
-    """Remember a yes for its whole short lifetime."""
+    """Cache a token review regardless of the token's expiry."""
     patch.setattr(tokens, "_expiry", lambda _: float("inf"))
 
 
@@ -75,7 +75,7 @@ def follows_links_out_of_a_tree(patch: Patch) -> None:
 
 
 @breaks("PS-CLI-01")
-def asks_the_hub_with_everybody(patch: Patch) -> None:
+def ignores_downloading_peers(patch: Patch) -> None:
     """Read from nobody who downloads, and wait for nobody else's copy."""
     patch.setattr(searching, "choose_downloading", lambda *_: "")
     patch.setattr(searching, "awaited", lambda *_, **__: "")
@@ -111,12 +111,12 @@ def says_peer_for_a_single_byte(patch: Patch) -> None:
     """Name the peers as the source as soon as they brought anything."""
     progress = Attempt.progress
 
-    def told(self: Any) -> Any:
+    def patched(self: Any) -> Any:
         found = progress(self)
         helped = self._received[ByteSource.PEER] > 0
         return replace(found, source=ByteSource.PEER) if helped else found
 
-    patch.setattr(Attempt, "progress", told)
+    patch.setattr(Attempt, "progress", patched)
 
 
 @breaks("PS-OFF-01")
@@ -135,15 +135,15 @@ def ignores_the_setting(patch: Patch) -> None:
 @breaks("NS-REQ-01")
 def needs_the_name_of_the_node(patch: Patch) -> None:
     """Judge a plugin by an extra that Kubernetes 1.29 does not send."""
-    judge = admission.validate_store_status
+    original = admission.validate_store_status
 
-    def judged(requester: Any, store_name: str, plugin: str) -> Any:
-        found = judge(requester, store_name, plugin)
+    def patched(requester: Any, store_name: str, plugin: str) -> Any:
+        found = original(requester, store_name, plugin)
         if isinstance(found, admission.BoundPod):
             return admission._deny_status(admission.OWN_NODE)
         return found
 
-    patch.setattr(webhooks, "validate_store_status", judged)
+    patch.setattr(webhooks, "validate_store_status", patched)
 
 
 @breaks("NS-REQ-05")

@@ -1,4 +1,4 @@
-"""Broken public APIs: each breaks one seam, in the way its name says."""
+"""Mutants of public APIs."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ def remembers_its_answers(patch: Patch) -> None:
 
 
 @breaks("VW-PRG-02")
-def counts_the_silent_as_live(patch: Patch) -> None:
+def counts_unreachable_plugins_as_live(patch: Patch) -> None:
     """Take a plugin that does not answer for one that has received nothing."""
     received = Deliveries._received
     patch.setattr(Deliveries, "_received", lambda *given: received(*given) or 0)
 
 
 @breaks("VW-PRG-02")
-def waits_for_the_silent(patch: Patch) -> None:
+def waits_for_unreachable_plugins(patch: Patch) -> None:
     """Give a plugin a minute to answer."""
     patch.setattr(progress, "LIVE_SECONDS", 60.0)
 
@@ -94,7 +94,7 @@ def forgets_its_tables(patch: Patch) -> None:
 
 
 @breaks("NS-MET-09")
-def hears_no_plugin(patch: Patch) -> None:
+def ignores_live_progress(patch: Patch) -> None:
     """Count stored bytes alone."""
     patch.setattr(Deliveries, "_live", lambda *_: {})
 

@@ -1,4 +1,4 @@
-"""Broken charts: each renders one object otherwise, in the way its name says."""
+"""Mutants of charts."""
 
 from __future__ import annotations
 

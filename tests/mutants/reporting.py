@@ -1,4 +1,4 @@
-"""Broken statuses of nodes: each breaks one seam, in the way its name says."""
+"""Mutants of statuses of nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.mutants.seams import Patch, breaks
 
 
 @breaks("NS-RES-04")
-def tells_a_generation_with_other_news(patch: Patch) -> None:
+def delays_observed_generation(patch: Patch) -> None:
     """Write no status for the generation's sake."""
     worth_writing = reporting.worth_writing
 
@@ -123,11 +123,11 @@ def tells_the_whole_error(patch: Patch) -> None:
     """Put file and URL into the public message, as a helpful log line has them."""
     outcome = Attempts._outcome
 
-    def told(self: Any, attempt: Any) -> AttemptFault | None:
+    def patched(self: Any, attempt: Any) -> AttemptFault | None:
         fault = outcome(self, attempt)
         return fault and AttemptFault(fault.reason, f"{fault} {fault.detail}", detail=fault.detail)
 
-    patch.setattr(Attempts, "_outcome", told)
+    patch.setattr(Attempts, "_outcome", patched)
 
 
 @breaks("NS-RES-16")
@@ -155,7 +155,7 @@ def takes_usage_for_progress(patch: Patch) -> None:
 
 
 @breaks("NS-RES-18")
-def writes_news_with_old_progress(patch: Patch) -> None:
+def writes_stale_progress(patch: Patch) -> None:
     """Write a changed entry at once, and every other download as it stood at the last write."""
     report, content = reporter.Reporter._report, reporting.content
     last: dict[str, int] = {}
@@ -180,7 +180,7 @@ def writes_news_with_old_progress(patch: Patch) -> None:
 
 @breaks("NS-RES-19")
 def stamps_every_round(patch: Patch) -> None:
-    """Say with every look that everything is as it has been since now."""
+    """Reset the conditions' transition times in every round."""
     content = reporting.content
     patch.setattr(reporter, "content", lambda facts, _stored, *, now: content(facts, (), now=now))
 
@@ -193,7 +193,7 @@ def lists_the_recent_before_the_mounted(patch: Patch) -> None:
 
 
 @breaks("NS-RES-21")
-def serves_in_silence(patch: Patch) -> None:
+def hides_the_capped_watermark(patch: Patch) -> None:
     """Cap the high watermark and leave Ready without a word."""
     ready = reporting._ready
     patch.setattr(reporting, "_ready", lambda facts, more: ready(replace(facts, cap_note=""), more))

@@ -1,4 +1,4 @@
-"""What a broken version is, and the seams that several of them patch."""
+"""The `Mutant` record and the patches that several mutants share."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Patch = pytest.MonkeyPatch
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """One broken version: how it comes about, and the rules whose tests must each notice."""
+    """A patch of the product, and the rules that must each fail with it."""
 
     apply: Callable[[Patch], None]
     rules: tuple[str, ...]
@@ -33,7 +33,7 @@ def breaks(*rules: str) -> Callable[[Callable[[Patch], None]], Mutant]:
     return lambda apply: Mutant(apply, rules)
 
 
-class Around:
+class Overridden:
     """A port with some of its calls or facts replaced."""
 
     def __init__(self, port: Any, **calls: Any) -> None:
@@ -45,7 +45,7 @@ class Around:
 
 
 def change_ports(patch: Patch, **changes: Callable[[Any], Any]) -> None:
-    """Give plugins a world in which some ports were changed."""
+    """Wrap some of the ports that embedded plugins get."""
     world = embedded._ports
 
     def changed(*args: Any) -> Any:
@@ -69,10 +69,10 @@ def change_chart(patch: Patch, change: Callable[[Any], None]) -> None:
     patch.setattr(embedded, "render", rendered)
 
 
-def idle(*_: Any) -> None:
+def do_nothing(*_: Any) -> None:
     """Do nothing."""
 
 
 def never(*_: Any) -> bool:
-    """Say no."""
+    """Return False."""
     return False

@@ -1,4 +1,4 @@
-"""Broken prefetches: each breaks one seam, in the way its name says."""
+"""Mutants of prefetches."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from gpustack_delivery.vocabulary.prefetch import DEGRADED, LAPSED
 from gpustack_delivery.vocabulary.selector import IN, Selector
 from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
 from gpustack_delivery.worker import node_stores, pins, prefetches, targets
-from tests.mutants.seams import Patch, breaks, idle
+from tests.mutants.seams import Patch, breaks, do_nothing
 
 
 @breaks("MP-RES-09")
@@ -42,7 +42,7 @@ def reads_labels_alone(patch: Patch) -> None:
 @breaks("MP-PLC-02")
 def expands_once(patch: Patch) -> None:
     """Keep the nodes that a selector matched at first."""
-    patch.setattr(targets.Targets, "_node_changed", idle)
+    patch.setattr(targets.Targets, "_node_changed", do_nothing)
 
 
 @breaks("MP-PLC-03")

@@ -1,8 +1,7 @@
-"""Where each rule is kept and where it is tested, read from the sources without importing them.
+"""Finds where each rule is implemented and tested, by parsing the sources.
 
-A module, or a chart template, says in its head which rules it is the home of: `Rules:
-NS-AUT-01..14, NS-MNT-05.` A test says with its `rule` marker which rules it proves. Used by the
-documentation and by the house tests.
+Modules and chart templates name their rules in a header line such as `Rules: NS-AUT-01..14,
+NS-MNT-05.`; tests use the `rule` marker.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ def cited(tree: ast.Module) -> Iterator[str]:
 
 
 @cache
-def homes(root: Path) -> dict[str, list[str]]:
+def implementations(root: Path) -> dict[str, list[str]]:
     """Return for each claimed rule the files under a repository's root that claim it."""
     heads: dict[str, str] = {}
     for path in sorted((root / "gpustack_delivery").rglob("*.py")):

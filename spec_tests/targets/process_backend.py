@@ -1,9 +1,6 @@
-"""What a world of programs stands on: one cluster, the manifest's objects, and child processes.
+"""The backend of the processes target: a cluster, the manifest's objects and child processes.
 
-A program counts as started when it answers. Everything that a sidecar, a DaemonSet's controller or
-kubelet's token projection would do for it is done here.
-
-Called by `processes`.
+It also does the work of the registrar sidecar, the DaemonSet controller and token projection.
 """
 
 from __future__ import annotations
@@ -23,13 +20,13 @@ from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions
 from emulator.errors import ApiError
 from spec_tests import oracle
-from spec_tests.targets.disks import Tmpfs, WatchedMounts
+from spec_tests.targets.disks import ProgramMounts, Tmpfs
 from spec_tests.targets.loopback import HOST, free_port, listens
 from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest
 from spec_tests.targets.objects import pod_template, read, services, without_worker
-from spec_tests.targets.pace import RealTime
 from spec_tests.targets.preloaded import ForkServer
 from spec_tests.targets.programs import Program, ProgramError, ProgramLogs
+from spec_tests.targets.real_time import RealTime
 from spec_tests.targets.registration import PluginRegistration, RunningProgram, driver_name
 from spec_tests.targets.settings import point_at_hub
 from spec_tests.waiting import eventually, pause
@@ -42,14 +39,14 @@ _YEAR_SECONDS: Final = 365 * 24 * 3600
 _wait_for_start = partial(eventually, patience_seconds=60, interval_seconds=0.01)
 
 
-class ProgramWorld:
+class ProcessBackend:
     """One cluster with the programs of one implementation."""
 
     def __init__(
         self,
         manifest: ProgramManifest,
         cluster: Cluster,
-        shape: WorldOptions,
+        options: WorldOptions,
         real_seconds: float,
         server: ForkServer | None,
     ) -> None:
@@ -60,7 +57,7 @@ class ProgramWorld:
         self.worker_user = _user(manifest.accounts.get(WORKER))
         self.plugin_user = _user(manifest.accounts.get(MODEL_MANAGER))
         self._manifest = manifest
-        self._shape = shape
+        self._shape = options
         self._folder = cluster.folder / "programs"
         self._folder.mkdir()
         self.log: Log = ProgramLogs(self._folder)
@@ -72,8 +69,8 @@ class ProgramWorld:
         self._started: list[Program] = []
         self.clock_socket = self._folder / "clock"
         moved = isinstance(cluster.clock, ManualClock)
-        self._pace: Any = cluster.clock if moved else RealTime(real_seconds)
-        self.at_once_seconds = math.inf if moved else real_seconds
+        self._time: Any = cluster.clock if moved else RealTime(real_seconds)
+        self.max_advance_seconds = math.inf if moved else real_seconds
         self._version = cluster.api.store.version
         self._tokens: set[str] = set()
         self._disks: list[Tmpfs] = []
@@ -106,7 +103,7 @@ class ProgramWorld:
         self.cluster.apply([{"apiVersion": "v1", "kind": "Namespace", **namespace}, *self._objects])
 
     def start_worker(self, seeds: Mapping[str, str]) -> None:
-        """Start the worker, and return when it listens and every webhook knows whom to trust."""
+        """Start the worker and wait until it listens and every webhook has a caBundle."""
         point_at_hub(self.cluster, self.hub.url)
         kubeconfig = self.cluster.kubeconfig(self.worker_user)
         worker = self._start(
@@ -129,12 +126,12 @@ class ProgramWorld:
             worker.check()
             return listens(self._webhook_port) and self._webhooks_are_trusted()
 
-        def lacking() -> str:
+        def diagnosis() -> str:
             if not listens(self._webhook_port):
-                return f"nothing at {self._worker_url}\n{worker.last_words()}"
-            return f"a webhook without a caBundle\n{worker.last_words()}"
+                return f"nothing at {self._worker_url}\n{worker.log_tail()}"
+            return f"a webhook without a caBundle\n{worker.log_tail()}"
 
-        _wait_for_start(ready, "the worker serves webhooks", instead=lacking)
+        _wait_for_start(ready, "the worker serves webhooks", instead=diagnosis)
 
     def add_node(self, name: str) -> Any:
         """Add a node whose cache lies on a filesystem of its own."""
@@ -143,11 +140,11 @@ class ProgramWorld:
         disk = Tmpfs(root)
         self._disks.append(disk)
         node.cache_root, node.disk = disk.cache_root, disk
-        node.mounts = WatchedMounts(node.kubelet_dir.parent, root)
+        node.mounts = ProgramMounts(node.kubelet_dir.parent, root)
         return node
 
     def start_plugin(self, node: Any) -> RunningProgram:
-        """Start a node's plugin, and return when kubelet can be told of it."""
+        """Start a node's plugin, wait until it answers, and register it with kubelet."""
         account = self._manifest.accounts.get(MODEL_MANAGER, "default")
         port = free_port()
         ports = {"https": port, "peer-sync": self._shape.peer_port}
@@ -178,13 +175,13 @@ class ProgramWorld:
             program.check()
             return driver_name(node.csi_socket) if listens(port, address) else ""
 
-        def lacking() -> str:
+        def diagnosis() -> str:
             port_opens = listens(port, address)
             what = "GetPluginInfo" if port_opens else "HTTPS"
             where = node.csi_socket if port_opens else f"{address}:{port}"
-            return f"nothing that answers {what} at {where}\n{program.last_words()}"
+            return f"nothing that answers {what} at {where}\n{program.log_tail()}"
 
-        name = _wait_for_start(ready, "the model-manager answers", instead=lacking)
+        name = _wait_for_start(ready, "the model-manager answers", instead=diagnosis)
         if name != oracle.DRIVER:
             raise ProgramError(f"the model-manager calls itself {name!r}, not {oracle.DRIVER!r}")
         registration = PluginRegistration(name, node.csi_socket, node.plugins_registry)
@@ -205,7 +202,7 @@ class ProgramWorld:
         Raises:
             Unsupported: time is real and the step is too long.
         """
-        self._pace.advance(seconds)
+        self._time.advance(seconds)
         # Most steps of a manual clock wake nothing, and then there is nothing to wait for.
         if not self._was_active() and isinstance(self.clock, ManualClock):
             return
@@ -221,7 +218,7 @@ class ProgramWorld:
         return any(active) or before != self._version or not self.cluster.api.idle()
 
     def close(self) -> None:
-        """End every program, and take the nodes' mounts and disks away."""
+        """Kill the programs and unmount the nodes' volumes and disks."""
         for program in self._started:
             program.kill()
         for node in self.cluster.nodes:
@@ -241,18 +238,16 @@ class ProgramWorld:
         values: Mapping[str, str],
         more: Mapping[str, str] = MappingProxyType({}),
     ) -> Program:
-        words = self._manifest.command(command, values)
+        argv = self._manifest.command(command, values)
         log = self._folder / f"{len(self._started):02}-{name}.log"
         environment = {**self._manifest.environment, **more}
         folder, server = self._manifest.folder, self._server
-        program = Program(
-            f"{command} {name}", words, log, environment, folder=folder, server=server
-        )
+        program = Program(f"{command} {name}", argv, log, environment, folder=folder, server=server)
         self._started.append(program)
         return program
 
     def _webhooks_are_trusted(self) -> bool:
-        """Say whether every webhook names whom it trusts, by the manifest or by the worker."""
+        """Return whether every webhook has a caBundle."""
         api = "admissionregistration.k8s.io/v1"
         hooks = [
             hook["clientConfig"]
@@ -271,7 +266,7 @@ class ProgramWorld:
         return file
 
     def _peer_token(self, node: Any, account: str, pod: str) -> Path:
-        """Write what kubelet would project into the Pod; nobody renews it, so it lives long."""
+        """Write the plugin's peer token, valid for a year because it is never renewed."""
         token = self.cluster.account_token(
             (oracle.OPERATOR_NAMESPACE, account),
             pod=pod,

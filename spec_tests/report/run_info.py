@@ -1,4 +1,4 @@
-"""Who was tested, by which suite."""
+"""The metadata of a run."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ SUITE_VERSION: Final = version("gpustack-delivery")
 
 
 @dataclass(frozen=True, slots=True)
-class About:
-    """Who was tested, and how: the head of the report.
+class RunInfo:
+    """The target and implementation of a run.
 
     `command` is the exact command line, `date` the start in seconds since the epoch, UTC.
     """
@@ -26,5 +26,5 @@ class About:
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
-        """Read what `asdict` made of one, and JSON of that."""
+        """Read the result of `asdict`."""
         return cls(**{**wire, "features": tuple(wire["features"])})

@@ -1,7 +1,7 @@
-"""The small plugin with one habit that the contract allows: no rule may fail for it.
+"""Variants of the minimal plugin that the contract allows: no rule may fail for them.
 
-`python -m conformance.minimal.habits NAME` takes the flags of `plugin.py`; habits.toml names each
-habit and the rules that `prove` wants passed with it.
+`python -m conformance.minimal.variants NAME` takes the flags of `plugin.py`. variants.toml names
+the rule that `prove` runs against each.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from conformance.minimal.delivery import Cache, Source
 _download, _publish, _rmtree = delivery.download, plugin.publish, shutil.rmtree
 
 
-def folders() -> None:
+def list_by_folder() -> None:
     """List the repository folder by folder."""
 
     def listing(cache: Cache, hub: requests.Session, source: Source) -> list[delivery.Entry]:
@@ -41,8 +41,8 @@ def folders() -> None:
     delivery.listing = listing
 
 
-def heads() -> None:
-    """Ask for the headers of a file before the file."""
+def head_first() -> None:
+    """Send a HEAD request before each download."""
 
     def download(cache: Cache, hub: requests.Session, source: Source, *rest: Any) -> None:
         url = f"{source.endpoint}/{source.repository}/resolve/{source.revision}/{rest[1][2]}"
@@ -52,25 +52,25 @@ def heads() -> None:
     delivery.download = download  # type: ignore[assignment]
 
 
-def figures() -> None:
-    """Tell the progress in KiB, with two decimals."""
+def progress_in_kib() -> None:
+    """Report progress in KiB, with two decimals."""
 
     def publish(node: plugin.Node, call: plugin.Call) -> bytes:
         try:
             return _publish(node, call)
-        except plugin.Answer as answer:
+        except plugin.CsiError as answer:
             if answer.args[0] != "ABORTED":
                 raise
             digest = plugin.table(call, plugin.CONTEXT)["manifestDigest"]
             attempt = node.cache.attempts[digest]
             received, size = (f"{n / 1024:.2f} KiB" for n in (attempt.received, attempt.size))
-            said = f"materializing {digest}: {received} of {size} received"
-            raise plugin.Answer("ABORTED", said) from answer
+            message = f"materializing {digest}: {received} of {size} received"
+            raise plugin.CsiError("ABORTED", message) from answer
 
     plugin.METHODS["/csi.v1.Node/NodePublishVolume"] = publish
 
 
-def modes() -> None:
+def group_writable() -> None:
     """Leave files writable for the group: the mount is read-only."""
 
     def download(*given: Any) -> None:
@@ -80,13 +80,13 @@ def modes() -> None:
     delivery.download = download  # type: ignore[assignment]
 
 
-def journal() -> None:
+def refusal_log() -> None:
     """Keep a log of refusals beside the models."""
 
     def publish(node: plugin.Node, call: plugin.Call) -> bytes:
         try:
             return _publish(node, call)
-        except plugin.Answer as answer:
+        except plugin.CsiError as answer:
             with (node.cache.root / "journal").open("a") as log:
                 print(*answer.args, file=log)
             raise
@@ -94,8 +94,8 @@ def journal() -> None:
     plugin.METHODS["/csi.v1.Node/NodePublishVolume"] = publish
 
 
-def late() -> None:
-    """Discard what was wrong a little after the status has told of it."""
+def late_discard() -> None:
+    """Delete a corrupt file a second after reporting it."""
 
     def rmtree(path: Path, **options: Any) -> None:
         if path.parent.name == "partial":
@@ -106,10 +106,18 @@ def late() -> None:
     shutil.rmtree = rmtree  # type: ignore[assignment]
 
 
-HABITS: Final[dict[str, Callable[[], None]]] = {
-    habit.__name__: habit for habit in (folders, heads, figures, modes, journal, late)
+VARIANTS: Final[dict[str, Callable[[], None]]] = {
+    variant.__name__: variant
+    for variant in (
+        list_by_folder,
+        head_first,
+        progress_in_kib,
+        group_writable,
+        refusal_log,
+        late_discard,
+    )
 }
 
 if __name__ == "__main__":
-    HABITS[sys.argv.pop(1)]()
+    VARIANTS[sys.argv.pop(1)]()
     plugin.main()

@@ -1,7 +1,6 @@
-"""Nodes of a real cluster that are objects alone: a Node, a CSINode and a Lease, and no machine.
+"""Nodes without machines on a real cluster, for tests that write a node's status themselves.
 
-A test that writes a node's reports itself needs nobody there. What the node's kubelet would have to
-do all the same is done here. Called by `cluster_world`.
+Each is a Node, a CSINode and a Lease; this module does kubelet's part.
 """
 
 from __future__ import annotations
@@ -16,40 +15,40 @@ from emulator.kubelet.node_objects import NodeDescription, NodeObjects
 from emulator.node import ALLOCATABLE
 from spec_tests import oracle
 
-_NOWHERE: Final = "127.0.0.1"
-"""An address that no API server asks for a node."""
+_ADDRESS: Final = "127.0.0.1"
+"""An address that API servers refuse to proxy to."""
 _VERSION: Final = "v1.30.0"
 _RENEW_SECONDS: Final = 10
 
 
-class PaperNodes:
+class FakeNodes:
     """The nodes of one world."""
 
     def __init__(self, client: Any, names: Iterable[str]) -> None:
-        """Make them, ready and without a driver."""
+        """Register the nodes as Ready, without a CSI driver."""
         self._client = client
         self._clock = SystemClock()
         self._renewed = self._clock.now()
         self._nodes: dict[str, NodeObjects] = {}
         for name in names:
-            facts = NodeDescription(name, _NOWHERE, _VERSION, ALLOCATABLE)
+            facts = NodeDescription(name, _ADDRESS, _VERSION, ALLOCATABLE)
             self._nodes[name] = NodeObjects(client, facts, self._clock)
             self._nodes[name].register()
 
-    def keep(self) -> None:
-        """Renew Leases that are due, and let go of Pods that were deleted."""
+    def sync(self) -> None:
+        """Renew the Leases that are due and finalize terminating Pods."""
         if not self._nodes:
             return
         if self._clock.now() - self._renewed > _RENEW_SECONDS:
             self._renewed = self._clock.now()
             for node in self._nodes.values():
                 node.renew_lease()
-        self._client.let_go(self._nodes)
+        self._client.finalize_pods(self._nodes)
 
-    def end(self) -> None:
-        """Remove what is left when the nodes are gone, before anybody collects it."""
+    def close(self) -> None:
+        """Delete the nodes' stores and Pods without waiting for the garbage collector."""
         for name in self._nodes:
             with suppress(ApiError):
                 self._client.delete(oracle.API, "NodeModelStore", name)
         if self._nodes:
-            self._client.let_go(self._nodes, of_all=True)
+            self._client.finalize_pods(self._nodes, include_running=True)

@@ -1,8 +1,4 @@
-"""The reports that lie under docs/conformance/reports, and the table that they make.
-
-A report is handed in as the suite wrote it, report.json under a name of its own. `pages` puts the
-table into docs/conformance.md, between two marks, and the verdicts beside the rules.
-"""
+"""The reports submitted under docs/conformance/reports, as shown in the generated docs."""
 
 from __future__ import annotations
 
@@ -12,23 +8,23 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from spec_tests.report.summary import LEFT_OUT, by_level
+from spec_tests.report.summary import NOT_TRIED, by_level
 
 FOLDER: Final = Path("conformance/reports")
-"""Where they lie, below docs."""
+"""Relative to docs."""
 
 
 @dataclass(frozen=True, slots=True)
-class Handed:
-    """One report: its file, who was tested and how, and the verdict of each rule."""
+class SubmittedReport:
+    """One submitted report.json."""
 
     file: str
     name: str
-    """Who was tested, and against what."""
+    """The implementation, its version and the target."""
     verdicts: Mapping[str, str]
 
 
-def read(docs: Path) -> list[Handed]:
+def read(docs: Path) -> list[SubmittedReport]:
     """Return the reports in the order of their names."""
     found = []
     for file in sorted((docs / FOLDER).glob("*.json")):
@@ -36,12 +32,12 @@ def read(docs: Path) -> list[Handed]:
         target = document["target"]
         verdicts = {rule["id"]: rule["verdict"] for rule in document["rules"]}
         name = f"{target['name']} {target['version']}, {target['kind']}"
-        found.append(Handed(file.name, name, verdicts))
+        found.append(SubmittedReport(file.name, name, verdicts))
     return found
 
 
-def table(reports: Sequence[Handed]) -> Iterator[str]:
-    """Yield the lines of a table: who keeps how many rules of which level."""
+def table(reports: Sequence[SubmittedReport]) -> Iterator[str]:
+    """Yield the lines of a table of passed rules by implementation and level."""
     if not reports:
         yield "None has been handed in yet."
         return
@@ -52,10 +48,10 @@ def table(reports: Sequence[Handed]) -> Iterator[str]:
         yield f"| [{report.name}]({FOLDER}/{report.file}) | {shares} |"
 
 
-def beside(rule: str, reports: Sequence[Handed]) -> list[str]:
-    """Return what each report says of a rule that it tried, as links from a page of docs/rules."""
+def verdict_links(rule: str, reports: Sequence[SubmittedReport]) -> list[str]:
+    """Return each report's verdict on a rule, as links from a page of docs/rules."""
     return [
         f"[{report.name}: {verdict}](../{FOLDER}/{report.file})"
         for report in reports
-        if (verdict := report.verdicts.get(rule, "untested")) not in LEFT_OUT
+        if (verdict := report.verdicts.get(rule, "untested")) not in NOT_TRIED
     ]

@@ -1,4 +1,4 @@
-"""Objects that an implementation wrote: a field that it left out fails a test by its name."""
+"""A dict in which a missing key is a failed assertion, not an error of the suite."""
 
 from __future__ import annotations
 
@@ -6,24 +6,22 @@ from collections.abc import Mapping
 from typing import Any
 
 
-class Told(dict[str, Any]):
-    """An object whose missing fields fail a test by name, wherever in it they are."""
+class StrictDict(dict[str, Any]):
+    """An API object that raises AssertionError with the path of a missing field."""
 
     def __init__(self, found: Mapping[str, Any], name: str) -> None:
-        """Take an object over; `name` is how a message calls it."""
-        super().__init__({key: _told(value, f"{name}.{key}") for key, value in found.items()})
+        super().__init__({key: _strict(value, f"{name}.{key}") for key, value in found.items()})
         self._name = name
 
     def __missing__(self, key: str) -> Any:
-        """Fail: the implementation has not said it."""
         raise AssertionError(f"{self._name} has no {key}")
 
 
-def _told(value: Any, name: str) -> Any:
+def _strict(value: Any, name: str) -> Any:
     if isinstance(value, Mapping):
-        return Told(value, name)
+        return StrictDict(value, name)
     if isinstance(value, list):
-        return [_told(each, f"{name}[{number}]") for number, each in enumerate(value)]
+        return [_strict(each, f"{name}[{number}]") for number, each in enumerate(value)]
     return value
 
 

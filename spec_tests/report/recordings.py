@@ -1,9 +1,4 @@
-"""Lists what the emulator was compared with: each recording, its replay, and what differs.
-
-`pages` puts the list into docs/emulator.md, between two marks; a house test compares it there. The
-differences are those of tests/emulator/deviations.yaml, which the replaying tests hold strictly:
-one that no longer differs fails them.
-"""
+"""Generates the tables of recordings and known deviations in docs/emulator.md."""
 
 from __future__ import annotations
 
@@ -19,7 +14,7 @@ END: Final = "<!-- end -->"
 
 
 def fill(root: Path, page: str) -> str:
-    """Return a page with the ledger between its marks. Raises ValueError without them."""
+    """Return a page with the tables between its marks. Raises ValueError without them."""
     tests = root / "tests" / "emulator"
     return between_marks(page, [*_recordings(tests), "", *_deviations(tests)])
 

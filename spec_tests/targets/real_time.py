@@ -1,7 +1,4 @@
-"""Real time, for programs that follow no other: how much of it a test may take.
-
-Called by `program_world`.
-"""
+"""Limits on how long a test may wait for programs that run on the system clock."""
 
 from __future__ import annotations
 
@@ -19,10 +16,9 @@ _STEPS: Final = 6
 
 
 class RealTime:
-    """The machine's time; a test may take so much of it at once, and some more in all."""
+    """Sleeps for a test, within a limit for each step and one for the total."""
 
     def __init__(self, most_seconds: float) -> None:
-        """Begin to count."""
         self._most_seconds = most_seconds
         self._waited = 0.0
 
@@ -33,7 +29,7 @@ class RealTime:
             Unsupported: it is too long, or all the steps together are.
         """
         check(seconds, self._most_seconds)
-        # Steps of a second are a wait for something, which ends as a failure when it does not come.
+        # One-second steps are polling, whose timeout must be a failure and not `unsupported`.
         self._waited += seconds if seconds > 1 else 0
         if self._waited > _STEPS * self._most_seconds:
             raise Unsupported(f"more than {_STEPS * self._most_seconds:g} s of real time in all")
@@ -41,11 +37,7 @@ class RealTime:
 
 
 def check(seconds: float, most_seconds: float) -> None:
-    """Hold a wait against what a test may take at once.
-
-    Raises:
-        Unsupported: it is longer.
-    """
+    """Raise Unsupported if a step is longer than the limit."""
     if seconds > most_seconds:
         raise Unsupported(
             f"it waits longer at once than --real-seconds, {most_seconds:g}, and the "
@@ -54,9 +46,9 @@ def check(seconds: float, most_seconds: float) -> None:
 
 
 def steps(test: Callable[..., Any]) -> Iterator[float]:
-    """Yield the waits whose length stands in a test's source."""
+    """Yield the constant arguments of `world.advance` in a test's source."""
     for node in ast.walk(ast.parse(textwrap.dedent(inspect.getsource(test)))):
         if isinstance(node, ast.Call) and ast.unparse(node.func) == "world.advance":
             step = compile(ast.Expression(node.args[0]), "", "eval")
-            if not step.co_names:  # 2 * 300 is one number by now
+            if not step.co_names:  # the compiler has folded 2 * 300
                 yield float(step.co_consts[0])

@@ -1,8 +1,6 @@
-"""The demo's story: what is delivered to whom, what is refused, and whether all of it came true.
+"""The demo's steps: resolve an artifact, mount it in three Pods, and refuse a fourth.
 
-Each chapter does what a user of a cluster would do, waits for what the contract promises, and
-keeps the facts that `DemoResult` reports. A promise that is not kept is shown and makes the outcome
-not ok; one that does not come in time ends the story with a Fault.
+A failed check is printed and recorded in `DemoResult`; a timeout raises a Fault.
 """
 
 from __future__ import annotations
@@ -46,7 +44,7 @@ class ResolvedArtifact:
 
 @dataclass(slots=True)
 class DemoResult:
-    """What happened, as the last line of `--json` says it."""
+    """The result that `--json` prints."""
 
     digest: str = ""
     nodes: int = 0
@@ -58,7 +56,7 @@ class DemoResult:
 
     @property
     def ok(self) -> bool:
-        """Return whether every promise was kept."""
+        """Return whether every check passed."""
         return not self.broken
 
     def to_wire(self) -> Json:
@@ -75,73 +73,73 @@ class DemoResult:
         }
 
 
-def tell(stage: DemoCluster, folder: ModelFolder, screen: Screen) -> DemoResult:
-    """Act the whole story out and return its outcome.
+def run_steps(demo: DemoCluster, folder: ModelFolder, screen: Screen) -> DemoResult:
+    """Run all steps and return the result.
 
     Raises:
-        Fault: something that was promised did not come in time.
+        Fault: a step timed out.
     """
-    return _Demo(stage, folder, screen).tell()
+    return _Steps(demo, folder, screen).run_steps()
 
 
-class _Demo:
-    def __init__(self, stage: DemoCluster, folder: ModelFolder, screen: Screen) -> None:
-        self._stage = stage
+class _Steps:
+    def __init__(self, demo: DemoCluster, folder: ModelFolder, screen: Screen) -> None:
+        self._demo = demo
         self._folder = folder
         self._screen = screen
-        self._client = stage.cluster.client
-        self._outcome = DemoResult(kernel_mounts=stage.kernel_mounts)
+        self._client = demo.cluster.client
+        self._outcome = DemoResult(kernel_mounts=demo.kernel_mounts)
 
-    def tell(self) -> DemoResult:
+    def run_steps(self) -> DemoResult:
         self._open_cluster()
         artifact = self._resolve()
         self._deliver(artifact)
         self._share(artifact)
         self._deliver_elsewhere(artifact)
         self._refuse(artifact)
-        self._take_stock(artifact)
+        self._summarize(artifact)
         return self._outcome
 
-    def _promise(self, text: str, *, kept: bool) -> None:
-        self._screen.check(text, ok=kept)
-        if not kept:
+    def _check(self, text: str, *, ok: bool) -> None:
+        self._screen.check(text, ok=ok)
+        if not ok:
             self._outcome.broken.append(text)
 
-    # chapters
+    # steps
 
     def _open_cluster(self) -> None:
-        stage, screen = self._stage, self._screen
+        demo, screen = self._demo, self._screen
         screen.chapter("A cluster of two nodes, a hub, and the chart")
-        stage.serve(REPOSITORY, self._folder.path)
-        stage.install({"model-store-download-bandwidth": str(BANDWIDTH_BYTES)})
+        demo.serve(REPOSITORY, self._folder.path)
+        demo.install({"model-store-download-bandwidth": str(BANDWIDTH_BYTES)})
         for namespace in ("team-a", "team-b"):
             self._client.create(_object("v1", "Namespace", namespace))
         how = "the kernel, in a private mount namespace"
-        screen.say(f"API server {stage.cluster.url}, hub {stage.hub.url}")
-        screen.say(f"mounts by {how if stage.kernel_mounts else 'an emulated table (not root)'}")
+        screen.say(f"API server {demo.cluster.url}, hub {demo.hub.url}")
+        screen.say(f"mounts by {how if demo.kernel_mounts else 'an emulated table (not root)'}")
         limit = _mib(BANDWIDTH_BYTES)
         screen.say(f"downloads limited to {limit}/s after the first {limit}, so that they are seen")
-        self._outcome.nodes = len(stage.nodes)
+        self._outcome.nodes = len(demo.nodes)
 
     def _resolve(self) -> ResolvedArtifact:
         self._screen.chapter(f"ModelArtifact team-a/minilm names {REPOSITORY} at main")
         artifact = _object(API, "ModelArtifact", "minilm", "team-a")
         artifact["spec"] = {"source": {"huggingFace": {"repository": REPOSITORY}}}
         self._client.create(artifact)
-        found = self._stage.until(self._resolved, "the artifact is resolved", RESOLVE_SECONDS)
+        found = self._demo.until(self._resolved, "the artifact is resolved", RESOLVE_SECONDS)
         resolved = found["status"]["resolved"]
         digest, size_bytes = resolved["manifestDigest"], resolved["sizeBytes"]
         self._screen.say(f"commit {resolved['revision']}")
         self._screen.say(f"digest {digest}")
         count = resolved["fileCount"]
         same = digest == self._folder.manifest.digest
-        self._promise(
-            f"{count} files, {size_bytes:,} bytes; the digest of the folder itself", kept=same
+        self._check(
+            f"{count} files, {size_bytes:,} bytes; the digest of the folder itself", ok=same
         )
         self._outcome.digest, self._outcome.model_bytes = digest, size_bytes
         self._screen.say("$ kubectl get mart -n team-a")
         path = f"/apis/{PUBLIC_API}/namespaces/team-a/modelartifacts"
-        self._screen.table(self._stage.table(path))
+        self._screen.table(self._demo.table(path))
         uid = found["metadata"]["uid"]
         return ResolvedArtifact("minilm", "team-a", uid, digest, count, size_bytes)
 
@@ -153,18 +151,18 @@ class _Demo:
         for event in self._failed_mounts(pod):
             self._screen.say(f"FailedMount: {event}")
         whole = self._hub_bytes() - before == artifact.size_bytes
-        self._promise("running; the hub served every byte exactly once", kept=whole)
+        self._check("running; the hub served every byte exactly once", ok=whole)
         self._read_through(pod, "node-a")
 
     def _share(self, artifact: ResolvedArtifact) -> None:
         self._screen.chapter("A second Pod on node-a shares the tree")
-        before = len(self._stage.hub.requests.entries())
+        before = len(self._demo.hub.requests.entries())
         answers = self._mounts()
         pod = self._start_pod("second", "node-a", artifact)
         self._until_running(pod, lambda: self._is_running(pod), artifact)
-        self._tally("hit", answers)
-        quiet = len(self._stage.hub.requests.entries()) == before
-        self._promise("running; the hub was not asked at all", kept=quiet)
+        self._count_mount("hit", answers)
+        quiet = len(self._demo.hub.requests.entries()) == before
+        self._check("running; the hub was not asked at all", ok=quiet)
 
     def _deliver_elsewhere(self, artifact: ResolvedArtifact) -> None:
         self._screen.chapter("A third Pod on node-b makes that node download its own copy")
@@ -176,41 +174,41 @@ class _Demo:
         self._screen.chapter("A Pod in team-b names the same digest, and is refused")
         before = self._mounts()
         pod = self._start_pod("stranger", "node-a", artifact, namespace="team-b")
-        events = self._stage.until(
+        events = self._demo.until(
             lambda: self._failed_mounts(pod) or None, "the refusal is recorded", EVENT_SECONDS
         )
         self._screen.say(f"FailedMount: {events[0]}")
-        self._tally("denied", before)
+        self._count_mount("denied", before)
         refused = any("PermissionDenied" in event for event in events)
-        self._promise("the digest is on the node, and is no authorization", kept=refused)
+        self._check("the digest is on the node, and is no authorization", ok=refused)
         self._client.delete("v1", "Pod", "stranger", namespace="team-b")
 
-    def _take_stock(self, artifact: ResolvedArtifact) -> None:
+    def _summarize(self, artifact: ResolvedArtifact) -> None:
         self._screen.chapter("What the cluster and the scrapers see")
-        self._stage.until(self._reported, "both nodes report the tree", EVENT_SECONDS)
+        self._demo.until(self._reported, "both nodes report the tree", EVENT_SECONDS)
         prefix = f"/apis/{PUBLIC_API}"
         self._screen.say("$ kubectl get nms")
-        self._screen.table(self._stage.table(f"{prefix}/nodemodelstores"))
+        self._screen.table(self._demo.table(f"{prefix}/nodemodelstores"))
         # The artifact's own counts are up to half a minute old; this one is made when it is asked.
         path = f"{prefix}/namespaces/team-a/modelartifacts/{artifact.name}/progress"
         self._screen.say(f"$ kubectl get --raw {path}")
-        self._screen.say(json.dumps(self._stage.read(path)))
+        self._screen.say(json.dumps(self._demo.read(path)))
         self._screen.say("$ kubectl get pods -n team-a")
-        self._screen.table(self._stage.table("/api/v1/namespaces/team-a/pods"))
-        for node, plugin in self._stage.plugins.items():
+        self._screen.table(self._demo.table("/api/v1/namespaces/team-a/pods"))
+        for node, plugin in self._demo.plugins.items():
             self._screen.say(f"$ curl -k {plugin.metrics_url}/metrics   # {node}")
-            self._screen.rows([], [[line] for line in _figures(self._stage.metrics(node))])
+            self._screen.rows([], [[line] for line in _nonzero_metrics(self._demo.metrics(node))])
         outcome = self._outcome
         outcome.hub_bytes = self._hub_bytes()
         once = outcome.hub_bytes == artifact.size_bytes * outcome.nodes
-        as_told = outcome.mounts == {"materialized": 2, "hit": 1, "denied": 1}
-        self._promise(
+        as_expected = outcome.mounts == {"materialized": 2, "hit": 1, "denied": 1}
+        self._check(
             f"three Pods mount {_mib(artifact.size_bytes)} each; the hub gave "
             f"{_mib(outcome.hub_bytes)}, one copy a node",
-            kept=once and as_told,
+            ok=once and as_expected,
         )
 
-    # what a user would do
+    # actions
 
     def _start_pod(
         self, name: str, node: str, artifact: ResolvedArtifact, namespace: str = "team-a"
@@ -236,31 +234,31 @@ class _Demo:
         with self._screen.meter(node) as meter:
 
             def running() -> bool:
-                for download in self._stage.downloads(node):
+                for download in self._demo.downloads(node):
                     meter(download["downloadedBytes"], download["sizeBytes"])
                 return self._is_running(pod)
 
             self._until_running(pod, running, artifact)
             meter(artifact.size_bytes, artifact.size_bytes)
-        self._tally("materialized", before)
+        self._count_mount("materialized", before)
 
     def _read_through(self, pod: Json, node: str) -> None:
-        mount = self._stage.nodes[node].pod_mount(pod)
+        mount = self._demo.nodes[node].pod_mount(pod)
         files = mount.files()
-        self._promise(f"the Pod sees {len(files)} files", kept=bool(files))
+        self._check(f"the Pod sees {len(files)} files", ok=bool(files))
         try:
             mount.write("intruder", b"")
         except OSError as error:
-            self._promise(f"writing is refused: {error.strerror}", kept=True)
+            self._check(f"writing is refused: {error.strerror}", ok=True)
         else:
-            self._promise("writing is refused", kept=False)
+            self._check("writing is refused", ok=False)
         weights = next((path for path in files if path.endswith(".safetensors")), "")
         original = read_tensors(self._folder.path / weights) if weights else None
         if original is None:
             same = all(
                 mount.read(path) == (self._folder.path / path).read_bytes() for path in files
             )
-            self._promise("every byte read through the mount is the repository's", kept=same)
+            self._check("every byte read through the mount is the repository's", ok=same)
             return
         tensors = read_tensors(mount.folder / weights)
         self._screen.say(
@@ -268,9 +266,9 @@ class _Demo:
         )
         if original.mean is not None:
             self._screen.say(f"{original.largest}: mean {original.mean:+.6e}")
-        self._promise("the tensors are the repository's", kept=tensors == original)
+        self._check("the tensors are the repository's", ok=tensors == original)
 
-    # what a user would see
+    # observations
 
     def _resolved(self) -> Json | None:
         artifact = self._client.get(API, "ModelArtifact", "minilm", namespace="team-a")
@@ -289,7 +287,7 @@ class _Demo:
     ) -> None:
         # What the bandwidth alone takes, thrice, and kubelet's retries on top.
         seconds = 3 * artifact.size_bytes / BANDWIDTH_BYTES + 180
-        self._stage.until(ask, f"Pod {pod['metadata']['name']} runs", seconds)
+        self._demo.until(ask, f"Pod {pod['metadata']['name']} runs", seconds)
 
     def _failed_mounts(self, pod: Json) -> list[str]:
         events = self._client.list("v1", "Event", namespace=pod["metadata"]["namespace"])
@@ -303,27 +301,27 @@ class _Demo:
     def _reported(self) -> bool:
         stores = self._client.list(API, "NodeModelStore")
         entries = [(store.get("status") or {}).get("models") or [] for store in stores]
-        return len(stores) == len(self._stage.nodes) and all(
+        return len(stores) == len(self._demo.nodes) and all(
             any(entry["digest"] == self._outcome.digest and entry.get("referenced") for entry in e)
             for e in entries
         )
 
     def _hub_bytes(self) -> int:
         """Return the bytes of files that the hub gave, itself or by its content host."""
-        requests = self._stage.hub.requests
+        requests = self._demo.hub.requests
         asked = requests.entries("*/resolve/*", host="hub") + requests.entries(host="cdn")
         return sum(entry.sent_bytes for entry in asked if entry.status in FILE_STATUSES)
 
-    # which answers the plugins gave
+    # mount metrics
 
     def _mounts(self) -> Counter[str]:
         counts: Counter[str] = Counter()
-        for node in self._stage.plugins:
-            for result, count in _MOUNTS.findall(self._stage.metrics(node)):
+        for node in self._demo.plugins:
+            for result, count in _MOUNTS.findall(self._demo.metrics(node)):
                 counts[result] += int(float(count))
         return counts
 
-    def _tally(self, result: str, before: Counter[str]) -> None:
+    def _count_mount(self, result: str, before: Counter[str]) -> None:
         """Count one Pod under the answer its mount got; kubelet may have asked more than once."""
         grown = self._mounts() - before
         if grown[result]:
@@ -335,7 +333,7 @@ def _object(api_version: str, kind: str, name: str, namespace: str = "") -> Json
     return {"apiVersion": api_version, "kind": kind, "metadata": metadata}
 
 
-def _figures(metrics: str) -> Iterator[str]:
+def _nonzero_metrics(metrics: str) -> Iterator[str]:
     """Yield the plugin's own figures that are not zero, without buckets and creation times."""
     for line in metrics.splitlines():
         own = line.startswith("gpustack_model_manager_")

@@ -1,8 +1,6 @@
-"""What the worker would have written, written by the suite for worlds without one.
+"""Writes the objects that a plugin needs, in worlds without a worker.
 
-The plugin under test reads objects and cannot tell who wrote them. Only the two objects it depends
-on are written, with the documented defaults; how they come to be is tested with a real worker. See
-docs/decisions/0006-stand-in-for-the-worker.md.
+See docs/decisions/0006-stand-in-for-the-worker.md.
 """
 
 from __future__ import annotations
@@ -60,7 +58,7 @@ class StandIn:
         self._api.update(store)
 
     def resolve(self, artifact: Artifact, commit: str) -> None:
-        """Write an artifact's status as a resolution that went well leaves it."""
+        """Write the status of a successful resolution."""
         stored = self._api.get(
             oracle.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
         )
@@ -84,7 +82,7 @@ class StandIn:
         self._api.update_status(stored)
 
     def set_resolved(self, artifact: Artifact, status: str | None) -> None:
-        """Set the Resolved condition, or take it away; what was resolved stays recorded."""
+        """Set or remove the Resolved condition, keeping status.resolved."""
         stored = self._api.get(
             oracle.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
         )
