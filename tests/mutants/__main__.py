@@ -7,6 +7,7 @@ rules, until one fails.
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -19,6 +20,10 @@ from tests.mutants import MUTANTS
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
 _RUN_SECONDS: Final = 900
+_CRASH: Final = re.compile(
+    r"^(?:WARNING|ERROR|CRITICAL) .*\b(?:Attribute|Name|Type)Error\b.*", re.M
+)
+"""A mutant that no longer fits the product fails its rule too, but proves nothing."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -35,7 +40,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         before = verdicts.get(rule, "no verdict")
         if before != "passed":
             bad += 1
-            _say(f"UNPROVEN  {name}: {rule} is {before} without it\n{output}")
+            _say(f"UNPROVEN  {name}: {rule} is {before} without it\n{_tail(output)}")
         else:
             bad += not _caught(name, rule)
     _say(f"{len(chosen) - bad} of {len(chosen)} were caught by the rule they break")
@@ -45,15 +50,22 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _caught(name: str, rule: str) -> bool:
     verdicts, output = _run({rule}, "--mutant", name, "--maxfail=1")
     after = verdicts.get(rule, "no verdict")
+    if crash := _CRASH.search(output):
+        _say(f"CRASHED   {name}: {crash[0]}")
+        return False
     if after == "failed":
         _say(f"caught    {name} by {rule}")
         return True
-    _say(f"SURVIVED  {name}: {rule} is {after}\n{output}")
+    _say(f"SURVIVED  {name}: {rule} is {after}\n{_tail(output)}")
     return False
 
 
+def _tail(output: str) -> str:
+    return "\n".join(output.splitlines()[-15:])
+
+
 def _run(rules: Iterable[str], *more: str) -> tuple[dict[str, str], str]:
-    """Run some rules' tests in a subprocess; return the verdicts and the end of the output."""
+    """Run some rules' tests in a subprocess; return the verdicts and the output."""
     with tempfile.TemporaryDirectory(prefix="mutants-") as folder:
         return _report(Path(folder), rules, more)
 
@@ -69,7 +81,7 @@ def _report(folder: Path, rules: Iterable[str], more: Sequence[str]) -> tuple[di
         )
     except subprocess.TimeoutExpired:
         return {}, f"not done after {_RUN_SECONDS} s"
-    output = "\n".join(done.stdout.splitlines()[-15:]) + done.stderr
+    output = done.stdout + done.stderr
     if not report.exists():
         return {}, output
     found = json.loads(report.read_text(encoding="utf-8"))

@@ -106,7 +106,7 @@ def needs_one_call_more(patch: Patch) -> None:
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         digest = request.manifest_digest
-        if self._cache.trees.has(digest) and digest not in seen:
+        if self.cache.trees.has(digest) and digest not in seen:
             seen.add(digest)
             raise Pending(reporting.progress_message(digest, 1, 1))
         authorize_and_mount(self, request, token)
