@@ -139,11 +139,8 @@ def _show(identifier: str) -> int:
     rule = registry.load().rules.get(identifier)
     if rule is None:
         return _usage_error(f"there is no rule {identifier}: {links.RULES} has them all")
-    tests = (
-        importlib.import_module("spec_tests.rule_sources")
-        .tests(_PACKAGE.parent)
-        .get(identifier, [])
-    )
+    sources = importlib.import_module("spec_tests.rule_sources")
+    tests = sources.tests(_PACKAGE.parent).get(identifier, [])
     lines = [f"{rule.id}  {rule.text}", f"level       {levels.level_of(rule.id)}"]
     lines += [f"contract    {links.contract(rule)}", f"page        {links.page(rule)}"]
     lines += [f"tested by   {test}" for test in tests]
@@ -167,7 +164,7 @@ def _compare(first: str, second: str) -> int:
 
 
 def _verdicts(report: Path) -> Mapping[str, str]:
-    """Read verdicts from a report.json, or from the folder it lies in."""
+    """Read verdicts from a report.json, or from its folder."""
     file = report / "report.json" if report.is_dir() else report
     document: Any = json.loads(file.read_text(encoding="utf-8"))
     return {rule["id"]: rule["verdict"] for rule in document["rules"]}

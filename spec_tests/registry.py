@@ -124,7 +124,7 @@ def load(package: Traversable = _PACKAGE) -> RuleCatalogue:
         for item in yaml.safe_load(content):
             rule = Rule.from_yaml(item, file.name)
             if rule.id in rules:
-                raise CatalogueError(f"{file.name}: {rule.id} stands twice")
+                raise CatalogueError(f"{file.name}: {rule.id} appears twice")
             rules[rule.id] = rule
             digest.update(f"{rule.id} {rule.doc} {rule.seen} {rule.clock} {rule.text}\n".encode())
     pending = read_pending((package / "pending.txt").read_text(encoding="utf-8"))
@@ -137,7 +137,7 @@ def read_pending(text: str) -> frozenset[str]:
     """Return the identifiers of a pending list: the first word of each line; `#` begins a comment.
 
     Raises:
-        CatalogueError: an identifier stands twice.
+        CatalogueError: an identifier appears twice.
     """
     identifiers = [line.partition("#")[0].strip() for line in text.splitlines()]
     found = [identifier for identifier in identifiers if identifier]

@@ -193,8 +193,8 @@ class ClusterNode(SpecNode):
 
     def _answer(self, pod: Pod) -> CsiAnswer | None:
         """Return the plugin's latest new answer, or OK once the Pod runs."""
-        if output := self._new_event_answer(pod):
-            return output
+        if answer := self._new_event_answer(pod):
+            return answer
         if pod.phase() == "Running":
             return CsiAnswer("OK")
         pause(_POLL_SECONDS)
@@ -203,13 +203,13 @@ class ClusterNode(SpecNode):
     def _new_event_answer(self, pod: Pod) -> CsiAnswer | None:
         """Return a CSI error from the Pod's events that was not returned before."""
         for event in self._world.api.list("v1", "Event", namespace=pod.namespace):
-            output = _ANSWER.search(event["message"])
-            if event["involvedObject"].get("uid") != pod.uid or not output:
+            match = _ANSWER.search(event["message"])
+            if event["involvedObject"].get("uid") != pod.uid or not match:
                 continue
             uid, count = event["metadata"]["uid"], event.get("count") or 1
             if count > self._event_counts.get(uid, 0):
                 self._event_counts[uid] = count
-                return CsiAnswer(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", output[1]).upper(), output[2])
+                return CsiAnswer(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", match[1]).upper(), match[2])
         return None
 
     def _container_dump(self, pod: Pod) -> tuple[list[str], dict[str, bytes]]:

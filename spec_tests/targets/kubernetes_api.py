@@ -207,10 +207,8 @@ class KubernetesClient:
             return
         made = {(one[1], one[3]) for one in self._created}
         made.update(("Namespace", namespace) for namespace in self.namespaces)
-        if kind != "NodeModelStore" and (kind, name) not in {
-            *made,
-            ("Secret", oracle.SETTINGS_SECRET),
-        }:
+        made.add(("Secret", oracle.SETTINGS_SECRET))
+        if kind != "NodeModelStore" and (kind, name) not in made:
             raise Unsupported(f"the {kind} {name} is the cluster's own")
 
     def _check_labels(self, labels: Mapping[str, str | None]) -> None:

@@ -133,5 +133,5 @@ def counts_every_percent(patch: Patch) -> None:
 
 @breaks("AR-RES-08")
 def releases_referenced_artifacts(patch: Patch) -> None:
-    """Release an artifact whoever uses it."""
+    """Remove the finalizer although consumers exist."""
     patch.setattr(artifacts, "holders", lambda *_: ())

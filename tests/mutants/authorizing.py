@@ -61,7 +61,7 @@ def believes_the_pods_attributes(patch: Patch) -> None:
 
 @breaks("NS-AUT-10")
 def takes_content_for_permission(patch: Patch) -> None:
-    """Mount what lies on the disk for whoever knows its digest."""
+    """Mount a published digest without authorization."""
     authorize_and_mount = mounting.Mounting._authorize_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
@@ -215,7 +215,7 @@ def judges_running_mounts_again(patch: Patch) -> None:
 
 @breaks("NS-AUT-13")
 def unmounts_what_is_revoked(patch: Patch) -> None:
-    """Take a mount away whose artifact is no longer resolved, as soon as somebody looks."""
+    """Unmount the volumes of revoked artifacts at the next publish."""
     publish = Mounting.publish
 
     def published(self: Any, request: Any, *rest: Any) -> None:

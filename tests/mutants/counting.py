@@ -1,4 +1,4 @@
-"""Mutants of metrics."""
+"""Mutants of the plugin's metrics."""
 
 from __future__ import annotations
 

@@ -116,7 +116,7 @@ def records_after_the_bind(patch: Patch) -> None:
 
 @breaks("NS-REF-03")
 def mounts_without_a_record(patch: Patch) -> None:
-    """Mount although nobody will know of it after a restart."""
+    """Mount although the reference could not be recorded."""
     record = References.record
 
     def recorded(self: Any, reference: Any) -> None:
@@ -154,12 +154,12 @@ def believes_its_records(patch: Patch) -> None:
 
 @breaks("NS-REF-06")
 def keeps_what_no_attempt_owns(patch: Patch) -> None:
-    """Leave every partial directory where it lies."""
+    """Keep orphaned partials."""
     patch.setattr(Partials, "discard_orphans", do_nothing)
 
 
 @breaks("NS-REF-06")
 def clears_every_partial_at_the_start(patch: Patch) -> None:
-    """Take what was interrupted for what nobody owns."""
+    """Treat every partial as orphaned."""
     discard = Partials.discard_orphans
     patch.setattr(Partials, "discard_orphans", lambda self, _: discard(self, frozenset()))

@@ -100,7 +100,7 @@ def clears_up_after_the_driver(patch: Patch) -> None:
 
 @breaks("NS-OWN-13")
 def lets_anybody_write_a_status(patch: Patch) -> None:
-    """Guard a node's status against nobody."""
+    """Accept every write of a node's status."""
     patch.setattr(webhooks, "validate_store_status", lambda *_: ())
 
 
@@ -136,7 +136,7 @@ def looks_every_pod_up(patch: Patch) -> None:
 
 @breaks("NS-OWN-18")
 def lets_anybody_resolve(patch: Patch) -> None:
-    """Guard an artifact's status against nobody."""
+    """Accept every write of an artifact's status."""
 
     def allow(*_: Any) -> tuple[()]:
         return ()

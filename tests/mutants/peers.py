@@ -76,7 +76,7 @@ def follows_links_out_of_a_tree(patch: Patch) -> None:
 
 @breaks("PS-CLI-01")
 def ignores_downloading_peers(patch: Patch) -> None:
-    """Read from nobody who downloads, and wait for nobody else's copy."""
+    """Neither read from nor wait for peers that are still downloading."""
     patch.setattr(searching, "choose_downloading", lambda *_: "")
     patch.setattr(searching, "awaited", lambda *_, **__: "")
 
