@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,18 +21,18 @@ _SHOWN: Final = 6
 """How much of a secret a finding shows."""
 
 
-def signatures(queries: Iterable[str]) -> set[str]:
-    """Return the signatures in the query strings of signed URLs."""
-    return {found for query in queries for found in _SIGNATURE.findall(query)}
+def search(world: Any, caches: Iterable[Path]) -> Mapping[str, list[str]]:
+    """Return the findings in a world's log, objects and caches, by the rule they break."""
+    queries = (entry.query for entry in world.hub.requests.entries(host="cdn"))
+    signatures = {found for query in queries for found in _SIGNATURE.findall(query)}
+    secrets = {*world.planted, *world.seat.secrets, *signatures} - {""}
+    exposed = [*_in_text(world.log.text, "the log", secrets), *_in_objects(world.api, secrets)]
+    stored = [leak for cache in caches for leak in _in_files(cache, world.planted - {""})]
+    by_rule = {"NS-DL-22": [*exposed, *stored], "NS-FR-08": exposed}
+    return {rule: findings for rule, findings in by_rule.items() if findings}
 
 
-def by_rule(exposed: Sequence[str], stored: Sequence[str]) -> Mapping[str, list[str]]:
-    """Group findings by rule: `exposed` are in logs and objects, `stored` in the cache."""
-    rules = {"NS-DL-22": [*exposed, *stored], "NS-FR-08": [*exposed]}
-    return {rule: findings for rule, findings in rules.items() if findings}
-
-
-def in_text(text: str, where: str, secrets: Iterable[str]) -> Iterator[str]:
+def _in_text(text: str, where: str, secrets: Iterable[str]) -> Iterator[str]:
     """Yield a finding, with the redacted line, for each secret in a text."""
     for secret in secrets:
         if secret not in text:
@@ -42,15 +42,15 @@ def in_text(text: str, where: str, secrets: Iterable[str]) -> Iterator[str]:
         yield f"{where} holds the secret {secret[:_SHOWN]}…: {shown}"
 
 
-def in_objects(api: Any, secrets: Iterable[str]) -> Iterator[str]:
+def _in_objects(api: Any, secrets: Iterable[str]) -> Iterator[str]:
     """Yield a finding for each secret that an object of the cluster shows."""
     known = list(secrets)
     for version, kind in _WRITTEN if known else ():
         for found in api.list(version, kind):
-            yield from in_text(str(found), f"{kind} {found['metadata']['name']}", known)
+            yield from _in_text(str(found), f"{kind} {found['metadata']['name']}", known)
 
 
-def in_files(root: Path, secrets: Iterable[str]) -> Iterator[str]:
+def _in_files(root: Path, secrets: Iterable[str]) -> Iterator[str]:
     """Yield a finding for each secret below a folder."""
     for secret in secrets:
         for file in files_with_secret(root, secret):

@@ -314,18 +314,7 @@ class World(Access):
 
     def leaks(self) -> Mapping[str, list[str]]:
         """Return the leaked secrets, by the rule they break."""
-        signatures = [entry.query for entry in self.hub.requests.entries(host="cdn")]
-        secrets = {*self.planted, *self.seat.secrets, *leaks.signatures(signatures)} - {""}
-        exposed = [
-            *leaks.in_text(self.log.text, "the log", secrets),
-            *leaks.in_objects(self.api, secrets),
-        ]
-        stored = [
-            leak
-            for node in self.nodes.values()
-            for leak in leaks.in_files(node.cache_root, self.planted - {""})
-        ]
-        return leaks.by_rule(exposed, stored)
+        return leaks.search(self, [node.cache_root for node in self.nodes.values()])
 
     def _registered(self) -> bool:
         return all(self._has_driver(name) for name in self.nodes)

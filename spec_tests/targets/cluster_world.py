@@ -201,10 +201,4 @@ class ClusterWorld(World):
 
     def leaks(self) -> Mapping[str, list[str]]:
         """Return the secrets found in logs and objects, by the rule they break."""
-        signatures = [entry.query for entry in self.hub.requests.entries(host="cdn")]
-        secrets = {*self.planted, *leaks.signatures(signatures)} - {""}
-        exposed = [
-            *leaks.in_text(self.log.text, "the log", secrets),
-            *leaks.in_objects(self.api, secrets),
-        ]
-        return leaks.by_rule(exposed, [])
+        return leaks.search(self, caches=())
