@@ -11,8 +11,10 @@ from datetime import UTC, datetime
 from typing import Any
 
 from emulator.contracts import Json
+from emulator.errors import ApiError
 from spec_tests import oracle
 from spec_tests.pods import Artifact
+from spec_tests.waiting import eventually
 
 
 class StandIn:
@@ -52,10 +54,20 @@ class StandIn:
         )
 
     def reconfigure(self, node: str, change: Callable[[Json], None]) -> None:
-        """Change a node's spec in place and store it."""
-        store = self._api.get(oracle.API, "NodeModelStore", node)
-        change(store["spec"])
-        self._api.update(store)
+        """Change a node's spec, retrying if the plugin writes its status in between."""
+
+        def update() -> bool:
+            store = self._api.get(oracle.API, "NodeModelStore", node)
+            change(store["spec"])
+            try:
+                self._api.update(store)
+            except ApiError as error:
+                if error.code != 409:
+                    raise
+                return False
+            return True
+
+        eventually(update, f"the spec of {node} is updated")
 
     def resolve(self, artifact: Artifact, commit: str) -> None:
         """Write the status of a successful resolution."""

@@ -6,11 +6,14 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from emulator.clock import ManualClock
 from emulator.clock_service import ClockService
+from emulator.errors import ApiError
+from spec_tests.stand_in import StandIn
 from spec_tests.targets import Unsupported
 from spec_tests.targets.programs import Program
 from spec_tests.targets.real_time import RealTime
@@ -70,3 +73,12 @@ def test_a_long_wait_on_real_time_is_unsupported() -> None:
     """A step longer than --real-seconds is not slept."""
     with pytest.raises(Unsupported, match=r"longer at once than --real-seconds, 10"):
         RealTime(10).advance(3600)
+
+
+def test_reconfiguring_a_node_survives_a_conflict() -> None:
+    """A plugin may write its status between the suite's read and its update."""
+    api = Mock()
+    api.get.side_effect = [{"spec": {}}, {"spec": {}, "status": {}}]
+    api.update.side_effect = [ApiError({"code": 409, "message": "modified"}), None]
+    StandIn(api, "", ManualClock().now).reconfigure("node-a", lambda spec: spec.update(pinned=[]))
+    api.update.assert_called_with({"spec": {"pinned": []}, "status": {}})
