@@ -1,11 +1,13 @@
-"""Who may do what in a world, as tests ask for it and change it."""
+"""API users and their RBAC permissions."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import cached_property
 from typing import Any, Final
 
+from emulator.contracts import Json
 from spec_tests import oracle
 from spec_tests.observe import ApiAs
 from spec_tests.targets import Unsupported
@@ -14,17 +16,35 @@ _RBAC: Final = "rbac.authorization.k8s.io"
 
 
 class Access:
-    """The part of a world that is about rights."""
+    """The part of `World` that deals with users and permissions."""
 
     api: Any
     seat: Any
 
     def as_user(self, user: str, extra: Mapping[str, str]) -> ApiAs:
-        """Speak to the API server as somebody; an empty name is the cluster's admin."""
+        """Return a client that impersonates a user; "" is the cluster's administrator."""
         return ApiAs(self.seat.cluster.kubeconfig("admin"), user, extra)
 
+    @cached_property
+    def admin(self) -> ApiAs:
+        """Return an HTTP client of the cluster's administrator."""
+        return self.as_user("", {})
+
+    def write_node_status(self, store: Json, **status: Any) -> None:
+        """Write a NodeModelStore's status with the identity of its node's plugin."""
+        node = store["metadata"]["name"]
+        store["status"] = {"observedGeneration": store["metadata"]["generation"], **status}
+        extra = {
+            "authentication.kubernetes.io/pod-name": "plugin",
+            "authentication.kubernetes.io/pod-uid": "00000000-0000-0000-0000-000000000000",
+            "authentication.kubernetes.io/node-name": node,
+        }
+        path = f"/apis/{oracle.API}/nodemodelstores/{node}/status"
+        code, message = self.as_user(self.seat.plugin_user, extra).put(path, store)
+        assert code == 200, message
+
     def allow(self, user: str, resource: str, verb: str) -> None:
-        """Give somebody a right on a resource of ours everywhere; the admin has it already."""
+        """Grant a user a verb on a resource of the contract, cluster-wide."""
         if not user:
             return
         name = f"test-{resource.replace('/', '-')}-{verb}"
@@ -44,10 +64,10 @@ class Access:
 
     @contextmanager
     def rights_withdrawn(self) -> Iterator[None]:
-        """Take every right from the plugin's account, and give it back at the end.
+        """Remove the plugin's role bindings for the duration of the block.
 
         Raises:
-            Unsupported: it speaks as the cluster's administrator, who has all rights.
+            Unsupported: the plugin runs as the administrator.
         """
         bindings = [
             binding

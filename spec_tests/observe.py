@@ -1,13 +1,4 @@
-"""How the suite looks at an implementation, one observer a boundary, and none of them from inside.
-
-- csi: `CsiSocket` calls the plugin as kubelet does and keeps code and message.
-- api: `ApiAs` speaks to the API server over HTTP as somebody in particular.
-- http: `read_metrics` and `fetch` ask the plugin's own port.
-- log: `LogTail` keeps what the implementation wrote while a world stood.
-- disk: `listing` and `holds_secret` read the cache root as files, and never ask what they are for.
-
-The hub's request log and, for the cluster's admin, the emulator's client are used as they are.
-"""
+"""Clients that observe an implementation from outside: CSI, the API, metrics, logs and files."""
 
 from __future__ import annotations
 
@@ -17,13 +8,20 @@ import logging
 import os
 import ssl
 import stat
-import urllib.request
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
+from urllib.request import (
+    BaseHandler,
+    HTTPErrorProcessor,
+    HTTPSHandler,
+    ProxyHandler,
+    Request,
+    build_opener,
+)
 
 import grpc
 import yaml
@@ -38,27 +36,26 @@ _MOUNT: Final = "mount"
 
 @dataclass(frozen=True, slots=True, repr=False)
 class CsiAnswer:
-    """What a CSI call came back with: the gRPC code's name and the message, empty for OK."""
+    """The result of a CSI call: the gRPC status code's name and the message."""
 
     code: str
     message: str = ""
 
     @property
     def ok(self) -> bool:
-        """Say whether the call succeeded."""
+        """Return whether the call succeeded."""
         return self.code == "OK"
 
     def __repr__(self) -> str:
-        """Return what a failed test says was seen: pytest shows an answer so."""
+        """Return the text that a failed assertion shows."""
         return f"answered {self.code}" + (f": {self.message}" if self.message else "")
 
 
 @dataclass(frozen=True, slots=True)
 class PublishCall:
-    """One NodePublishVolume, in kubelet's words.
+    """A NodePublishVolume request.
 
-    `capability` is `mount`, `block`, `unstated` for one that names neither, or empty for none at
-    all.
+    `capability` is `mount`, `block`, `unstated` (no access type) or "" (no capability).
     """
 
     volume_id: str
@@ -73,11 +70,6 @@ class CsiChannel:
     """A CSI client with one connection to a running plugin, until it is closed."""
 
     def __init__(self, socket: Path, deadline_seconds: float = _DEADLINE_SECONDS) -> None:
-        """Connect with the first call.
-
-        Args:
-            deadline_seconds: what each call is given.
-        """
         self._deadline_seconds = deadline_seconds
         self._channel = grpc.insecure_channel(f"unix:{socket}")
 
@@ -107,7 +99,7 @@ class CsiChannel:
         return self._call("NodeUnpublishVolume", request)
 
     def close(self) -> None:
-        """Give the connection up."""
+        """Close the connection."""
         self._channel.close()
 
     def _call(self, name: str, request: Any) -> CsiAnswer:
@@ -120,13 +112,9 @@ class CsiChannel:
 
 
 class CsiSocket:
-    """A CSI client on a node's socket, which may come and go while it lives.
-
-    A channel a call: a restarted plugin has a new socket under the old name.
-    """
+    """A CSI client that reconnects for each call, so that it survives plugin restarts."""
 
     def __init__(self, socket: Path) -> None:
-        """Remember the socket; nothing is opened before the first call."""
         self._socket = socket
 
     def publish(self, call: PublishCall) -> CsiAnswer:
@@ -140,21 +128,27 @@ class CsiSocket:
             return channel.unpublish(volume_id, target)
 
 
-def fetch(url: str) -> tuple[int, bytes]:
-    """Return status and body of a GET at a port whose certificate is self-signed by contract."""
-    context = ssl.create_default_context()
+def unverified_context() -> ssl.SSLContext:
+    """Return a TLS context for a plugin's ports, whose certificates are self-signed."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    request = urllib.request.Request(url)  # noqa: S310 - the plugin's own port
-    opener = urllib.request.build_opener(
-        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context), _AnyStatus()
-    )
-    with opener.open(request, timeout=_DEADLINE_SECONDS) as response:
+    return context
+
+
+def fetch(url: str) -> tuple[int, bytes]:
+    """Return the status and body of a GET, without verifying the certificate."""
+    with _open(url, unverified_context(), _AnyStatus()) as response:
         return response.status, response.read()
 
 
-class _AnyStatus(urllib.request.HTTPErrorProcessor):
-    """Lets every status be an answer."""
+def _open(request: str | Request, context: ssl.SSLContext | None, *handlers: BaseHandler) -> Any:
+    opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context), *handlers)
+    return opener.open(request, timeout=_DEADLINE_SECONDS)
+
+
+class _AnyStatus(HTTPErrorProcessor):
+    """Returns error responses instead of raising."""
 
     def http_response(self, request: Any, response: Any) -> Any:
         """Return the response as it is."""
@@ -164,11 +158,7 @@ class _AnyStatus(urllib.request.HTTPErrorProcessor):
 
 
 class ApiAs:
-    """The API server, spoken to over HTTP by the cluster's admin as if somebody else were asking.
-
-    Impersonation lets a test choose every word of the requester's identity, the extras of a bound
-    token included, as a real cluster lets its admin do.
-    """
+    """An HTTP client of the API server that impersonates a user, token extras included."""
 
     def __init__(self, kubeconfig: Path, user: str, extra: Mapping[str, str]) -> None:
         """Read the admin's kubeconfig; an empty `user` is the admin, who has no extras."""
@@ -181,22 +171,22 @@ class ApiAs:
             "Authorization": f"Bearer {config['users'][0]['user']['token']}",
             "Content-Type": "application/json",
         }
-        self._headers.update(impersonated(user, extra))
+        self._headers.update(impersonation_headers(user, extra))
 
     def put(self, path: str, body: Mapping[str, Any]) -> tuple[int, str]:
         """Replace an object; return the HTTP status, and the Status message of a refusal."""
-        status, answer = self._ask("PUT", path, self._headers, json.dumps(body).encode())
+        status, answer = self.ask("PUT", path, body)
         return status, str(answer.get("message", ""))
 
     def create(self, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Create an object, or ask a review, and return the answer."""
-        status, answer = self._ask("POST", path, self._headers, json.dumps(body).encode())
+        status, answer = self.ask("POST", path, body)
         assert status == 201, f"POST {path} answered {status}: {answer}"
         return answer
 
     def read(self, path: str, accept: str = "application/json") -> dict[str, Any]:
-        """Return what a path answers to a GET, in the form that `accept` asks for."""
-        status, answer = self._ask("GET", path, {**self._headers, "Accept": accept})
+        """Return the body of a successful GET."""
+        status, answer = self.ask("GET", path, accept=accept)
         assert status == 200, f"GET {path} answered {status}: {answer}"
         return answer
 
@@ -209,43 +199,29 @@ class ApiAs:
         content_type: str = "application/json",
         accept: str = "application/json",
     ) -> tuple[int, dict[str, Any]]:
-        """Return status and body of any request; nothing is expected of either."""
+        """Send a request and return its status and body."""
         headers = {**self._headers, "Content-Type": content_type, "Accept": accept}
-        return self._ask(method, path, headers, None if body is None else json.dumps(body).encode())
+        data = None if body is None else json.dumps(body).encode()
+        request = Request(self._server + path, data, headers, method=method)  # noqa: S310 - the API server
+        with _open(request, self._context, _AnyStatus()) as response:
+            return response.status, _decoded(response.read())
 
     def watched(
         self, path: str, count: int, accept: str = "application/json"
     ) -> list[dict[str, Any]]:
-        """Return the first events of a watch; the query that makes it one is the caller's."""
+        """Return the first events of a watch; `path` includes the watch query."""
         headers = {**self._headers, "Accept": accept}
-        request = urllib.request.Request(self._server + path, headers=headers)  # noqa: S310 - the emulated API server
-        opener = urllib.request.build_opener(
-            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=self._context)
-        )
-        with opener.open(request, timeout=_DEADLINE_SECONDS) as response:
+        request = Request(self._server + path, headers=headers)  # noqa: S310 - the emulated API server
+        with _open(request, self._context) as response:
             return [json.loads(response.readline()) for _ in range(count)]
 
     def table(self, path: str) -> dict[str, Any]:
         """Return a collection as the table that kubectl prints."""
         return self.read(path, "application/json;as=Table;v=v1;g=meta.k8s.io")
 
-    def _ask(
-        self, method: str, path: str, headers: Mapping[str, str], body: bytes | None = None
-    ) -> tuple[int, dict[str, Any]]:
-        request = urllib.request.Request(  # noqa: S310 - the emulated API server
-            self._server + path, body, dict(headers), method=method
-        )
-        opener = urllib.request.build_opener(
-            urllib.request.ProxyHandler({}),
-            urllib.request.HTTPSHandler(context=self._context),
-            _AnyStatus(),
-        )
-        with opener.open(request, timeout=_DEADLINE_SECONDS) as response:
-            return response.status, _decoded(response.read())
 
-
-def impersonated(user: str, extra: Mapping[str, str]) -> dict[str, str]:
-    """Return the headers by which an admin speaks as somebody; none for nobody."""
+def impersonation_headers(user: str, extra: Mapping[str, str]) -> dict[str, str]:
+    """Return the Impersonate-* headers of a user; none for an empty name."""
     if not user:
         return {}
     extras = {f"Impersonate-Extra-{quote(key, safe='')}": value for key, value in extra.items()}
@@ -253,7 +229,7 @@ def impersonated(user: str, extra: Mapping[str, str]) -> dict[str, str]:
 
 
 def _decoded(body: bytes) -> dict[str, Any]:
-    """Return an answer's object; plain text, as for an API that nobody serves, is a message."""
+    """Parse a JSON body; plain text becomes its `message`."""
     try:
         found: dict[str, Any] = json.loads(body)
     except ValueError:
@@ -268,12 +244,8 @@ class MetricsPage:
     samples: Mapping[tuple[str, frozenset[tuple[str, str]]], float]
 
     def value(self, name: str, **labels: str) -> float:
-        """Return a sample; 0.0 for a counter's child that nobody has touched yet."""
+        """Return a sample, or 0.0 if it is absent."""
         return self.samples.get((name, frozenset(labels.items())), 0.0)
-
-    def names(self) -> set[str]:
-        """Return the names of all samples."""
-        return {name for name, _ in self.samples}
 
     def labels(self) -> Iterator[tuple[str, str, str]]:
         """Yield every label as sample name, label name and label value."""
@@ -296,10 +268,9 @@ def read_metrics(base_url: str) -> MetricsPage:
 
 
 class LogTail(logging.Handler):
-    """What the implementation's own loggers said, tracebacks included."""
+    """A logging handler that keeps formatted records."""
 
     def __init__(self) -> None:
-        """Listen at every level."""
         super().__init__(logging.DEBUG)
         self.setFormatter(logging.Formatter("%(levelname)s %(name)s %(message)s"))
         self.lines: list[str] = []
@@ -310,12 +281,12 @@ class LogTail(logging.Handler):
 
     @property
     def text(self) -> str:
-        """Return all of it."""
+        """Return the log as one string."""
         return "\n".join(self.lines)
 
 
-def below(root: Path) -> Iterator[Path]:
-    """Yield everything below a folder; what goes while we look is left out."""
+def walk(root: Path) -> Iterator[Path]:
+    """Yield every path below a folder, tolerating concurrent deletion."""
     for folder, folders, files in os.walk(root):
         yield from (Path(folder, name) for name in (*folders, *files))
 
@@ -323,24 +294,24 @@ def below(root: Path) -> Iterator[Path]:
 def listing(root: Path) -> dict[str, str]:
     """Return everything below a folder: relative path, and kind, mode and size."""
     found: dict[str, str] = {}
-    for path in sorted(below(root)):
+    for path in sorted(walk(root)):
         with suppress(FileNotFoundError):
             facts = path.lstat()
             found[str(path.relative_to(root))] = f"{stat.filemode(facts.st_mode)} {facts.st_size}"
     return found
 
 
-def holds_secret(root: Path, secret: str) -> list[str]:
-    """Return the files below a folder that hold a planted secret, or bear it in their name."""
-    named = {path for path in below(root) if secret in path.name}
-    found = named.union(holding(root, secret.encode()))
+def files_with_secret(root: Path, secret: str) -> list[str]:
+    """Return the files below a folder that have a secret in their content or name."""
+    named = {path for path in walk(root) if secret in path.name}
+    found = named.union(files_containing(root, secret.encode()))
     return [str(path.relative_to(root)) for path in sorted(found)]
 
 
-def holding(root: Path, content: bytes) -> list[Path]:
-    """Return the files below a folder that hold some content, whatever they are called."""
+def files_containing(root: Path, content: bytes) -> list[Path]:
+    """Return the files below a folder that contain some bytes."""
     found = []
-    for path in below(root):
+    for path in walk(root):
         with suppress(FileNotFoundError):
             if path.is_file() and content in path.read_bytes():
                 found.append(path)

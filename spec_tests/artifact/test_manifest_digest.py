@@ -9,13 +9,11 @@ from typing import Any, Final
 import pytest
 
 from emulator.hubs.wrong_answers import Rewrite
-from spec_tests.deciding import healthy
+from spec_tests.conditions import decided, healthy
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY
-
-Worlds = Callable[..., World]
 
 QWEN: Final = """\
 .gitattributes 1519 gitsha1:a6344aac8c09253b3b630fb776ae94478aa0275b
@@ -34,12 +32,6 @@ QWEN_DIGEST: Final = "sha256:669ed7b128b6ad1658d735326bd172a33497ecdb8bbd72dd0b2
 QWEN_FILTERED: Final = "sha256:79233f49816c89aac83af752d1701837f4fbeba3248d75c842cc7b279821aeb0"
 
 
-@pytest.fixture
-def world(worlds: Worlds) -> World:
-    """Give a world of a worker and a hub."""
-    return worlds(nodes=(), worker=True)
-
-
 def listing(lines: str) -> list[dict[str, Any]]:
     """Return a tree page of the hub for lines of path, size and digest, in reverse order."""
     entries = []
@@ -56,7 +48,7 @@ def listing(lines: str) -> list[dict[str, Any]]:
 
 @pytest.mark.rule("AR-DIG-01")
 def test_the_digest_is_the_canonical_manifests(world: World) -> None:
-    """Digest, file count and size are what the oracle works out, for LFS and git files together."""
+    """Digest, file count and size match the canonical manifest, for LFS and git files."""
     artifact = world.artifact()
     resolved = world.resolved(artifact)
     assert resolved["manifestDigest"] == TINY.digest
@@ -145,12 +137,8 @@ def test_one_bad_path_fails_the_whole(world: World, name: str) -> None:
 def resolution(world: World, change: Callable[[Any], Any]) -> tuple[str, str]:
     """Return how an artifact resolves whose listing says something else."""
     world.hub.faults.add(Rewrite(change), at="tree")
-    artifact = world.unresolved("odd", world.usual_repository())
-    return world.until(
-        lambda: found if (found := world.resolution(artifact))[0] in {"True", "False"} else None,
-        "the resolution is decided",
-        within_seconds=60,
-    )
+    artifact = world.unresolved("odd", world.default_repository())
+    return decided(world, artifact)
 
 
 def digest_of(entry: dict[str, Any], value: str) -> dict[str, Any]:

@@ -1,27 +1,26 @@
-"""artifact#the-resource: what an artifact may say, and that it says the same for ever."""
+"""artifact#the-resource: validation, defaults and immutability."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import pytest
 
+from emulator.contracts import Json
 from emulator.errors import ApiError
 from spec_tests import oracle
 from spec_tests.scenario import World
 
-Worlds = Callable[..., World]
-Json = dict[str, Any]
 HUB: Final[Json] = {"huggingFace": {"repository": "acme/tiny", "revision": "main"}}
 CLAIM: Final[Json] = {"persistentVolumeClaim": {"claimName": "weights"}}
 DIGEST: Final = "sha256:" + "0123456789abcdef" * 4
 
 
 @pytest.fixture
-def world(worlds: Worlds) -> World:
-    """Give a world of a worker, whose webhooks judge."""
-    world = worlds(nodes=(), worker=True)
+def world(world: World) -> World:
+    """Give a world with a worker and the namespace team-a."""
     world.namespace("team-a")
     return world
 
@@ -35,7 +34,7 @@ def create(world: World, spec: Json, name: str = "a") -> Json:
 
 
 def refusal(act: Callable[[], object]) -> str:
-    """Do what must be refused as invalid, and return the message."""
+    """Call a function, expect a 422, and return its message."""
     with pytest.raises(ApiError) as refused:
         act()
     assert refused.value.code == 422
@@ -59,9 +58,9 @@ def of_hub(**fields: Any) -> Json:
 
 
 @pytest.mark.rule("AR-RES-01")
-def test_the_kind_is_as_people_know_it(world: World) -> None:
+def test_discovery_lists_scope_short_name_and_category(world: World) -> None:
     """Namespaced, `mart` for short, and one of `kubectl get gpustack`."""
-    listed = world.as_user("", {}).read(f"/apis/{oracle.API}")["resources"]
+    listed = world.admin.read(f"/apis/{oracle.API}")["resources"]
     found = [entry for entry in listed if entry["name"] == "modelartifacts"]
     assert [entry["kind"] for entry in found] == ["ModelArtifact"]
     assert found[0]["namespaced"] is True
@@ -78,10 +77,10 @@ SOURCES: Final[dict[str, Json]] = {
 
 
 @pytest.mark.rule("AR-RES-01")
-@pytest.mark.parametrize("name", SOURCES)
-def test_a_source_has_exactly_one_member(world: World, name: str) -> None:
+def test_a_source_has_exactly_one_member(world: World) -> None:
     """None, and any two, are refused; each alone is taken."""
-    assert "spec.source" in refused(world, {"source": SOURCES[name]})
+    for name, source in SOURCES.items():
+        assert "spec.source" in refused(world, {"source": source}), name
     create(world, {"source": HUB})
     create(world, {"source": {"modelScope": {"repository": "acme/tiny"}}}, "b")
     create(world, {"source": CLAIM}, "c")
@@ -98,20 +97,20 @@ CHANGES: Final[dict[str, Json]] = {
 
 
 @pytest.mark.rule("AR-RES-02")
-@pytest.mark.parametrize("name", CHANGES)
-def test_no_field_of_the_spec_can_change(world: World, name: str) -> None:
+def test_no_field_of_the_spec_can_change(world: World) -> None:
     """Whatever is changed, the refusal says that an artifact is an identity."""
     create(world, {"source": HUB})
     world.advance(1)
-    before = get(world)
-    message = refusal(lambda: world.api.update(before | {"spec": CHANGES[name]}))
-    assert "a ModelArtifact is an identity" in message
-    assert get(world)["spec"] == before["spec"]
+    for name, spec in CHANGES.items():
+        before = get(world)
+        message = refusal(partial(world.api.update, before | {"spec": spec}))
+        assert "a ModelArtifact is an identity" in message, name
+        assert get(world)["spec"] == before["spec"], name
 
 
 @pytest.mark.rule("AR-RES-02")
 def test_an_unchanged_spec_is_not_judged_again(world: World) -> None:
-    """An artifact that came in before a rule did still takes labels, and can be let go."""
+    """An artifact that predates a validation rule can still be labelled and deleted."""
     version, kind = "admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration"
     (guard,) = world.api.list(version, kind)
     world.api.delete(version, kind, guard["metadata"]["name"])
@@ -196,7 +195,7 @@ GOOD: Final[dict[str, Json]] = {
 
 @pytest.mark.rule("AR-RES-04", "AR-RES-05", "AR-RES-06")
 def test_good_syntax_is_taken(world: World) -> None:
-    """What stands at the edges of the rules is inside."""
+    """Values at the limits are accepted."""
     for number, spec in enumerate(GOOD.values()):
         create(world, spec, f"good-{number}")
 
@@ -211,13 +210,10 @@ def test_secret_and_claim_may_come_later(world: World) -> None:
 
 @pytest.mark.rule("AR-RES-06")
 @pytest.mark.feature("expected-digest")
-@pytest.mark.parametrize(
-    "digest",
-    ["abc", DIGEST[:-1], DIGEST + "0", DIGEST.upper(), DIGEST[7:], "sha512:" + "0" * 64],
-)
-def test_an_expected_digest_is_a_sha256(world: World, digest: str) -> None:
+def test_an_expected_digest_is_a_sha256(world: World) -> None:
     """Anything but sha256: and 64 lowercase hex digits is refused."""
-    assert "expectedDigest" in refused(world, {"source": HUB, "expectedDigest": digest})
+    for bad in ("abc", DIGEST[:-1], DIGEST + "0", DIGEST.upper(), DIGEST[7:], "sha512:" + "0" * 64):
+        assert "expectedDigest" in refused(world, {"source": HUB, "expectedDigest": bad}), bad
 
 
 @pytest.mark.rule("AR-RES-05", "AR-RES-06")
@@ -225,6 +221,6 @@ def test_an_expected_digest_is_a_sha256(world: World, digest: str) -> None:
     "extra", [{"expectedDigest": DIGEST}, {"allowPatterns": ["*"]}, {"ignorePatterns": ["*"]}]
 )
 def test_patterns_and_digest_are_for_hub_sources(world: World, extra: Json) -> None:
-    """A claim has neither."""
+    """Patterns and an expected digest are refused on a claim source."""
     (field,) = extra
     assert field in refused(world, {"source": CLAIM, **extra})

@@ -8,10 +8,10 @@ import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
-from spec_tests.attempts import failed, retry_at
+from spec_tests.conditions import failed, ready, retry_at, stalled
 from spec_tests.judging import judging
-from spec_tests.nodes import lose
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large
+from spec_tests.nodes import remove_files
+from spec_tests.oracle import large, one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
@@ -26,8 +26,8 @@ def unavailable(world: World) -> Any:
 
 
 def slow(world: World, seconds: int) -> Artifact:
-    """Make an artifact whose download takes so long under the node's bandwidth limit."""
-    tree = ExpectedTree((ExpectedFile(MODEL, large(10, seed=6), lfs=True),))
+    """Create an artifact whose download takes so long under the node's bandwidth limit."""
+    tree = one_file(MODEL, large(10, seed=6))
     world.reconfigure(
         lambda spec: spec["download"].update(bytesPerSecond=tree.size_bytes // seconds)
     )
@@ -82,7 +82,7 @@ def test_a_success_resets_the_backoff(world: World) -> None:
         raise Unsupported("no file beside the tree names the digest, so none can be taken away")
     assert world.node.unpublish(call).ok
     world.node.stop_plugin()
-    lose(found)
+    remove_files(found)
     unavailable(world)
     world.node.start_plugin()
     world.advance(5)
@@ -135,7 +135,7 @@ def test_a_corrected_secret_succeeds_after_the_backoff(world: World) -> None:
     """A refused credential backs off; the call after that brings the new one."""
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
-    wrong = artifact.presenting("hf_wrong")
+    wrong = artifact.with_token("hf_wrong")
     world.node.publish(world.node.call(wrong))
     entry = failed(world, artifact)
     with judging("NS-FR-02"):
@@ -147,7 +147,7 @@ def test_a_corrected_secret_succeeds_after_the_backoff(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-29", "NS-FR-06", "NS-DL-28", "NS-MET-04")
-def test_an_attempt_that_nobody_wants_is_canceled(world: World) -> None:
+def test_an_attempt_without_mount_calls_is_canceled(world: World) -> None:
     """Five minutes without a mount end the attempt; the next mount resumes it at once."""
     artifact = slow(world, seconds=1200)
     call = world.node.call(artifact)
@@ -192,7 +192,7 @@ def test_a_silent_range_is_retried_from_its_last_byte(world: World) -> None:
     world.hub.faults.add(Stall(offset=200_000), path=MODEL, times=1)
     call = world.node.call(artifact)
     world.node.publish(call)
-    world.until(lambda: world.hub.faults.gate.waiting, "the range hangs", within_seconds=5)
+    stalled(world)
     asked = len(world.hub_requests(host="cdn"))
     world.advance(25)
     assert len(world.hub_requests(host="cdn")) == asked, "not before thirty seconds"
@@ -206,12 +206,12 @@ def test_a_silent_range_is_retried_from_its_last_byte(world: World) -> None:
 def test_a_resumed_file_asks_only_for_the_rest(world: World) -> None:
     """A plugin that stopped in the middle of a file continues where its hash stood."""
     size = 200 * 2**20
-    tree = ExpectedTree((ExpectedFile(MODEL, large(200, seed=5), lfs=True),))
+    tree = one_file(MODEL, large(200, seed=5))
     artifact = world.artifact(repository=world.repository("acme/large", tree))
     world.hub.faults.add(Stall(offset=150 * 2**20), path=MODEL)
     call = world.node.call(artifact)
     world.node.publish(call)
-    world.until(lambda: world.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
+    stalled(world)
     world.advance(1)
     world.node.stop_plugin()
     world.hub.faults.clear()
@@ -233,15 +233,11 @@ def test_a_pod_starts_at_kubelets_next_retry(world: World) -> None:
         world.advance(20)
         assert pod.phase() == "Pending"
     world.hub.faults.clear()
-    world.until(
-        lambda: world.node.entry(artifact.digest).get("state") == "Ready",
-        "the tree is published",
-        within_seconds=60,
-    )
+    ready(world, artifact)
 
-    def told_to_wait() -> float:
+    def pending_mounts() -> float:
         return world.node.metrics().value("gpustack_model_manager_mounts_total", result="pending")
 
-    before = told_to_wait()
+    before = pending_mounts()
     pod.wait_until_running(within_seconds=130)
-    assert told_to_wait() == before
+    assert pending_mounts() == before

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable
 from typing import Final
 
 import pytest
 
 from emulator.hubs.broken_bodies import Flip, Stall
-from spec_tests.attempts import failed
+from spec_tests.conditions import failed, stalled
 from spec_tests.judging import judging
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large, pseudo_random
+from spec_tests.oracle import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Unsupported
 
-Worlds = Callable[..., World]
 MEGABYTE: Final = 1_000_000
 DISK: Final = 10 * MEGABYTE
 
@@ -34,9 +32,9 @@ def roomy(worlds: Worlds) -> World:
 
 
 def model(world: World, name: str, size_bytes: int) -> Artifact:
-    """Make an artifact of one file."""
+    """Create an artifact of one file."""
     content = pseudo_random(size_bytes, seed=sum(name.encode()))
-    tree = ExpectedTree((ExpectedFile("model.bin", content, lfs=True),))
+    tree = one_file("model.bin", content)
     return world.artifact(name, repository=world.repository(f"acme/{name}", tree))
 
 
@@ -57,7 +55,7 @@ def failure(world: World, artifact: Artifact) -> str:
 
 
 @pytest.mark.rule("NS-DL-06", "NS-FR-05")
-def test_what_does_not_fit_is_refused(small: World) -> None:
+def test_an_oversized_model_is_refused(small: World) -> None:
     """A model larger than the room under the high watermark fails before it downloads a file."""
     artifact = model(small, "huge", 9 * MEGABYTE)
     assert failure(small, artifact) == "InsufficientCapacity"
@@ -83,7 +81,7 @@ def test_two_that_fit_singly_are_not_both_admitted(small: World, path: str, offs
     small.hub.faults.add(Stall(offset=offset), path=path)
     there = 0 if path == "*.bin" else 2 * 1_700_000
     small.node.publish(small.node.call(first))
-    small.until(lambda: small.hub.faults.gate.waiting, "the first hangs", within_seconds=5)
+    stalled(small)
     small.until(lambda: stored(small) >= there, "the rest of it is there", within_seconds=5)
     assert failure(small, second) == "InsufficientCapacity"
     with judging("NS-DL-09"):
@@ -164,7 +162,7 @@ def test_passing_the_high_watermark_collects_to_the_low_one(small: World) -> Non
 
 
 @pytest.mark.rule("NS-GC-03", "NS-GC-06")
-def test_what_is_used_or_fresh_is_no_candidate(small: World) -> None:
+def test_referenced_and_recent_trees_are_not_collected(small: World) -> None:
     """A referenced tree and one unreferenced for less than ten minutes survive a full disk."""
     used, fresh = model(small, "used", MEGABYTE), model(small, "fresh", MEGABYTE)
     small.node.mount(used, pod="holder")
@@ -199,29 +197,28 @@ def test_a_partial_goes_after_a_day_without_a_mount(roomy: World) -> None:
 
     Under a spec that fails its check nothing is collected, a partial of any age included.
     """
-    small = roomy
-    artifact = large_partial(small)
-    small.node.publish(small.node.call(artifact))
-    small.advance(4 * 3600)
-    small.node.publish(small.node.call(artifact))
-    small.advance(400)
-    small.node.disk.fill(95)
-    small.advance(22 * 3600)
-    held = stored(small)
+    artifact = large_partial(roomy)
+    roomy.node.publish(roomy.node.call(artifact))
+    roomy.advance(4 * 3600)
+    roomy.node.publish(roomy.node.call(artifact))
+    roomy.advance(400)
+    roomy.node.disk.fill(95)
+    roomy.advance(22 * 3600)
+    held = stored(roomy)
     assert held >= MEGABYTE, "26 hours after the first mount, and not a day after the last"
-    small.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
-    small.advance(3 * 3600)
-    assert stored(small) >= MEGABYTE, "not under an invalid spec"
-    small.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
-    small.until(lambda: stored(small) < MEGABYTE, "it is collected", within_seconds=10)
+    roomy.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
+    roomy.advance(3 * 3600)
+    assert stored(roomy) >= MEGABYTE, "not under an invalid spec"
+    roomy.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
+    roomy.until(lambda: stored(roomy) < MEGABYTE, "it is collected", within_seconds=10)
     with judging("NS-MET-06"):
-        counted = small.node.metrics().value("gpustack_model_manager_gc_removed_bytes_total")
+        counted = roomy.node.metrics().value("gpustack_model_manager_gc_removed_bytes_total")
         assert MEGABYTE <= counted <= held
 
 
 def large_partial(world: World) -> Artifact:
-    """Make an artifact large enough to be kept in part, whose download stops near its end."""
-    tree = ExpectedTree((ExpectedFile("model.bin", large(60, seed=7), lfs=True),))
+    """Create an artifact large enough to be kept in part, whose download stops near its end."""
+    tree = one_file("model.bin", large(60, seed=7))
     world.hub.faults.add(Stall(offset=58 * 2**20))
     return world.artifact("partial", repository=world.repository("acme/partial", tree))
 
@@ -248,41 +245,40 @@ def test_a_failure_is_forgotten_after_a_day(small: World) -> None:
 def refuse(world: World, artifact: Artifact, bundle: str) -> None:
     """Have a mount fail because the spec names a CA bundle that is not there, and mend the spec."""
 
-    def said(ready: str) -> None:
+    def wait_for_ready(ready: str) -> None:
         world.until(lambda: world.node.condition("Ready").get("status") == ready, f"Ready={ready}")
 
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap=bundle))
-    said("False")
+    wait_for_ready("False")
     call = world.node.call(artifact)
     answer = world.node.publish(call)
     assert "InvalidRequest" in answer.message, answer
     world.node.unpublish(call)  # a plugin may go on by itself for a Pod that waits
     world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
-    said("True")
+    wait_for_ready("True")
 
 
 @pytest.mark.rule("NS-REF-06")
 def test_a_partial_survives_a_restart_for_its_resume(roomy: World) -> None:
     """A start removes no partial that the next mount can continue."""
-    small = roomy
-    artifact = large_partial(small)
-    small.node.publish(small.node.call(artifact))
-    small.until(lambda: small.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
-    small.advance(1)
-    small.node.stop_plugin()
-    assert stored(small) >= MEGABYTE
-    small.node.start_plugin()
-    small.advance(10)
-    assert stored(small) >= MEGABYTE
+    artifact = large_partial(roomy)
+    roomy.node.publish(roomy.node.call(artifact))
+    stalled(roomy)
+    roomy.advance(1)
+    roomy.node.stop_plugin()
+    assert stored(roomy) >= MEGABYTE
+    roomy.node.start_plugin()
+    roomy.advance(10)
+    assert stored(roomy) >= MEGABYTE
 
 
 @pytest.mark.rule("NS-REF-06")
 def test_a_partial_of_no_attempt_goes_at_the_start(small: World) -> None:
-    """What lies beside a partial like another one, and is no digest's, is removed."""
+    """A directory among the partials that belongs to no digest is removed."""
     artifact = model(small, "partial", MEGABYTE)
     small.hub.faults.add(Stall(offset=1000))
     small.node.publish(small.node.call(artifact))
-    small.until(lambda: small.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
+    stalled(small)
     small.node.stop_plugin()
     name = artifact.digest.partition(":")[2]
     found = [path for path in small.node.cache_root.rglob(f"*{name}*") if path.is_dir()]
@@ -299,15 +295,15 @@ def test_saturation_is_reported(world: World) -> None:
     """Above the high watermark with every tree in use CapacityLow says NothingToRemove."""
     artifact = world.artifact()
     world.node.mount(artifact)
-    said = {}
+    reported = {}
     for percent in (10, 75, 90, 50):
         world.node.disk.fill(percent)
-        world.node.look_at_disk()
+        world.node.refresh_disk_usage()
         low = world.node.condition("CapacityLow")
-        said[percent] = (low.get("status"), low.get("reason"))
+        reported[percent] = (low.get("status"), low.get("reason"))
         with judging("NS-GC-06"):
             assert world.node.entry(artifact.digest)["state"] == "Ready", f"gone at {percent}%"
     with judging("NS-RES-24"):
-        assert said.pop(90) == ("True", "NothingToRemove")
+        assert reported.pop(90) == ("True", "NothingToRemove")
     with judging("NS-RES-25"):
-        assert set(said.values()) == {("False", "WithinWatermarks")}, said
+        assert set(reported.values()) == {("False", "WithinWatermarks")}, reported

@@ -9,7 +9,7 @@ import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
-from spec_tests.attempts import failed, ready
+from spec_tests.conditions import failed, ready, stalled
 from spec_tests.judging import judging
 from spec_tests.observe import fetch
 from spec_tests.scenario import World
@@ -34,7 +34,7 @@ def test_a_publication_is_counted(world: World) -> None:
     world.hub.faults.add(Stall(offset=1000), path="model.safetensors")
     began = world.now()
     world.node.publish(world.node.call(artifact))
-    world.until(lambda: world.hub.faults.gate.waiting, "the download hangs", within_seconds=5)
+    stalled(world)
     world.advance(5)
     least = world.now() - began
     world.node.publish(world.node.call(artifact))
@@ -106,8 +106,8 @@ def test_the_gauges_agree_with_the_status(world: World) -> None:
 
     def agree() -> bool:
         capacity, metrics = world.node.store()["status"]["capacity"], world.node.metrics()
-        told = (capacity["storedBytes"], capacity["totalBytes"])
-        return told == (
+        reported = (capacity["storedBytes"], capacity["totalBytes"])
+        return reported == (
             metrics.value(f"{PREFIX}_stored_bytes"),
             metrics.value(f"{PREFIX}_capacity_bytes"),
         )
@@ -123,6 +123,6 @@ def test_collected_bytes_are_counted(world: World) -> None:
     world.advance(900)
     world.node.disk.resize(1_000_000)
     world.node.disk.fill(90)
-    world.node.look_at_disk()
+    world.node.refresh_disk_usage()
     world.until(lambda: not world.node.entry(artifact.digest), "the tree is collected")
     assert world.node.metrics().value(f"{PREFIX}_gc_removed_bytes_total") == TINY.size_bytes

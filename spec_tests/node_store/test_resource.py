@@ -1,4 +1,4 @@
-"""node-store#the-resource: what a node's object says, to whom, and how often."""
+"""node-store#the-resource: the content of a node's status and when it is written."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ import pytest
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
 from spec_tests import oracle
-from spec_tests.attempts import failed, ready
+from spec_tests.conditions import failed, ready, stalled
 from spec_tests.judging import judging
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large, pseudo_random
+from spec_tests.oracle import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.worlds import TINY
@@ -48,8 +48,8 @@ def test_kubectl_would_print_ready_used_and_age(world: World) -> None:
         lambda: world.node.condition("Ready").get("status") == "True", "Ready", within_seconds=30
     )
     world.node.disk.fill(42)
-    world.node.look_at_disk()
-    table = world.as_user("", {}).table(f"/apis/{oracle.API}/nodemodelstores")
+    world.node.refresh_disk_usage()
+    table = world.admin.table(f"/apis/{oracle.API}/nodemodelstores")
     names = [column["name"] for column in table["columnDefinitions"]]
     assert names == ["Name", "Ready", "Used", "Age"]
     (row,) = table["rows"]
@@ -70,7 +70,7 @@ def test_the_status_follows_the_specs_generation(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-05")
-def test_capacity_tells_size_and_stored_bytes(world: World) -> None:
+def test_capacity_reports_size_and_stored_bytes(world: World) -> None:
     """totalBytes is the filesystem's size; storedBytes grows by the tree that was published."""
     artifact = world.artifact()
     world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
@@ -92,17 +92,17 @@ def test_capacity_tells_size_and_stored_bytes(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-06")
-@pytest.mark.parametrize(("filled", "said"), [(1, 0), (4.9, 0), (42, 40), (59.99, 55), (60, 60)])
-def test_used_percent_is_rounded_down_to_five(world: World, filled: float, said: int) -> None:
+@pytest.mark.parametrize(("filled", "percent"), [(1, 0), (4.9, 0), (42, 40), (59.99, 55), (60, 60)])
+def test_used_percent_is_rounded_down_to_five(world: World, filled: float, percent: int) -> None:
     """usedPercent is the whole filesystem's usage in steps of five, rounded down."""
     world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
     world.node.disk.fill(filled)
-    world.node.look_at_disk()
-    assert world.node.store()["status"]["capacity"]["usedPercent"] == said
+    world.node.refresh_disk_usage()
+    assert world.node.store()["status"]["capacity"]["usedPercent"] == percent
 
 
 @pytest.mark.rule("NS-RES-08")
-def test_last_use_is_told_to_the_hour(world: World) -> None:
+def test_last_use_is_truncated_to_the_hour(world: World) -> None:
     """lastUsedTime is the hour of the last use and no finer."""
     artifact = world.artifact()
     world.advance(2345)
@@ -142,7 +142,7 @@ def test_a_download_is_listed_with_its_size_and_bytes(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-05", "NS-RES-09")
-def test_what_an_earlier_attempt_left_counts(world: World) -> None:
+def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
     """A partial download is part of storedBytes, and of downloadedBytes as soon as it goes on."""
     tree = ExpectedTree(
         tuple(ExpectedFile(f"{n}.bin", pseudo_random(300_000, seed=n), lfs=True) for n in range(2))
@@ -153,7 +153,7 @@ def test_what_an_earlier_attempt_left_counts(world: World) -> None:
     world.hub.faults.add(Stall(offset=1000), path="1.bin")
     call = world.node.call(artifact)
     world.node.publish(call)
-    world.until(lambda: world.hub.faults.gate.waiting, "the second file hangs", within_seconds=5)
+    stalled(world)
     world.advance(200)
     world.until(
         lambda: world.node.entry(artifact.digest)["state"] == "Failed",
@@ -178,7 +178,7 @@ def test_what_an_earlier_attempt_left_counts(world: World) -> None:
 
 @pytest.mark.rule("NS-RES-11")
 def test_a_tree_from_before_the_field_has_no_source(world: World) -> None:
-    """What is not known of an old tree is not told, and not guessed either."""
+    """A tree whose marker has no source is listed without one."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
     assert ready(world, artifact)["source"] == "Hub"
@@ -206,7 +206,7 @@ def test_nothing_names_a_tenant(world: World) -> None:
     repository = world.repository("secretive-owner/hidden-model")
     good = world.artifact("quiet-artifact", namespace="tenant-x", repository=repository)
     world.node.mount(good, pod="shy-pod")
-    other = ExpectedTree((ExpectedFile("other-file.bin", b"x" * 999, lfs=True),))
+    other = one_file("other-file.bin", b"x" * 999)
     bad = world.artifact(
         "loud-artifact",
         namespace="tenant-x",
@@ -220,8 +220,8 @@ def test_nothing_names_a_tenant(world: World) -> None:
     store = world.node.store()
     tenants = ("tenant-x", "quiet", "loud", "shy-pod", "secretive", "hidden", "other-file")
     with judging("NS-RES-13"):
-        said = str(store["spec"]) + str(store["status"])
-        assert [name for name in tenants if name in said] == []
+        reported = str(store["spec"]) + str(store["status"])
+        assert [name for name in tenants if name in reported] == []
     with judging("NS-MET-08"):
         labels = str(list(world.node.metrics().labels()))
         assert [name for name in tenants if name in labels] == []
@@ -242,7 +242,7 @@ def test_a_quiet_node_writes_nothing(world: World) -> None:
 @pytest.mark.parametrize("seconds", [600, 120])
 def test_progress_is_written_on_thresholds(world: World, seconds: int) -> None:
     """While bytes trickle in, at most two progress writes a minute and twenty a download happen."""
-    tree = ExpectedTree((ExpectedFile(MODEL, bytes(range(256)) * 8_000, lfs=True),))
+    tree = one_file(MODEL, bytes(range(256)) * 8_000)
     artifact = world.artifact(repository=world.repository("acme/slow", tree))
     world.reconfigure(
         lambda spec: spec["download"].update(bytesPerSecond=tree.size_bytes // seconds)
@@ -270,44 +270,47 @@ def test_progress_is_written_on_thresholds(world: World, seconds: int) -> None:
 
 @pytest.mark.rule("NS-RES-18")
 @pytest.mark.feature("clock")
-def test_news_is_written_at_once_with_the_progress_of_the_moment(world: World) -> None:
-    """An unmounted tree is told within the thirty seconds, and with it how far a download is."""
+def test_a_change_is_written_at_once_with_current_progress(world: World) -> None:
+    """An unmount is written without the 30-second delay, and includes current progress."""
     call = world.node.mount(world.artifact("mounted"))
-    tree = ExpectedTree((ExpectedFile("slow.bin", large(2, seed=8), lfs=True),))
+    tree = one_file("slow.bin", large(2, seed=8))
     slow = world.artifact("slow", repository=world.repository("acme/slow", tree))
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=10_000))
     world.node.publish(world.node.call(slow))
 
-    def told() -> int:
+    def downloaded() -> int:
         return int(world.node.entry(slow.digest).get("downloadedBytes", 0))
 
-    begun = world.until(told, "a first figure", within_seconds=60)
+    begun = world.until(downloaded, "a first figure", within_seconds=60)
     before = world.until(
-        lambda: now if (now := told()) > begun else 0, "progress was written", within_seconds=60
+        lambda: now if (now := downloaded()) > begun else 0,
+        "progress was written",
+        within_seconds=60,
     )
     world.advance(5)
-    assert told() == before, "progress alone waits"
+    assert downloaded() == before, "progress alone waits"
     assert world.node.unpublish(call).ok
     world.until(
         lambda: not any(m.get("referenced") for m in world.node.store()["status"]["models"]),
         "nothing is referenced",
     )
-    assert told() > before
+    assert downloaded() > before
 
 
 @pytest.mark.rule("NS-RES-18")
-def test_a_changed_usage_is_news(world: World) -> None:
-    """How full the disk is gets told when the plugin has looked, with no other change."""
+def test_a_changed_usage_is_written(world: World) -> None:
+    """A change of usedPercent alone causes a status write."""
     world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
     world.node.disk.fill(52)
-    world.node.look_at_disk()
+    world.node.refresh_disk_usage()
     world.until(
-        lambda: world.node.store()["status"]["capacity"]["usedPercent"] == 50, "the usage is told"
+        lambda: world.node.store()["status"]["capacity"]["usedPercent"] == 50,
+        "the usage is reported",
     )
 
 
-def assert_invalid(world: World) -> None:
-    """Leave what is said of an invalid spec undecided where the plugin takes it for a valid one."""
+def require_invalid(world: World) -> None:
+    """Raise Unsupported if the plugin accepts the spec as valid."""
     if world.node.condition("Ready").get("status") == "True":
         raise Unsupported("the plugin is ready under a spec whose CA bundle does not exist")
 
@@ -317,7 +320,7 @@ def test_an_invalid_spec_stops_downloads_and_collection(world: World) -> None:
     """Under a spec that fails the plugin's check nothing starts and nothing is collected."""
     held = world.artifact("held")
     world.node.unpublish(world.node.mount(held))
-    tree = ExpectedTree((ExpectedFile("new.bin", b"new", lfs=True),))
+    tree = one_file("new.bin", b"new")
     new = world.artifact("new", repository=world.repository("acme/new", tree))
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
     with judging("NS-RES-22"):
@@ -333,12 +336,12 @@ def test_an_invalid_spec_stops_downloads_and_collection(world: World) -> None:
         assert not answer.ok
         assert len(world.hub_requests()) == asked, "a download started"
     with judging("NS-RES-23"):
-        assert_invalid(world)
+        require_invalid(world)
         assert world.node.publish(world.node.call(held, pod="again")).ok, "published content mounts"
     world.node.unpublish(world.node.call(held, pod="again"))
     world.node.disk.fill(95)
     with judging("NS-GC-08", "NS-GC-09"):
-        assert_invalid(world)
+        require_invalid(world)
         world.advance(3600)
         assert world.node.entry(held.digest)["state"] == "Ready", "the old watermarks are in force"
     with judging("NS-GC-08"):

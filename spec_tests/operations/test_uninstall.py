@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from spec_tests import oracle
 from spec_tests.nodes import SpecNode
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
-
-Worlds = Callable[..., World]
+from spec_tests.scenario import World, Worlds
 
 
 @pytest.mark.rule("OP-UNI-01")
@@ -42,11 +38,11 @@ def test_the_objects_go_with_the_driver_and_the_cache_stays(worlds: Worlds) -> N
     world.api.create(driver)
     for node in world.nodes.values():
         node.start_plugin()
-        picked_up(world, node, artifact)
+        wait_and_mount(world, node, artifact)
     assert world.hub_requests("*", host="cdn") == [], "nothing was downloaded again"
 
 
-def picked_up(world: World, node: SpecNode, artifact: Artifact) -> None:
+def wait_and_mount(world: World, node: SpecNode, artifact: Artifact) -> None:
     """Wait until a node reports its copy again, and mount it."""
     world.until(
         lambda: node.entry(artifact.digest).get("state") == "Ready",

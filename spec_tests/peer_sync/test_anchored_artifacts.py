@@ -6,10 +6,9 @@ from typing import Any
 
 import pytest
 
-from spec_tests.conftest import Builder
-from spec_tests.peers import Impostor
+from spec_tests.peers import FakePeer
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
 
@@ -32,14 +31,16 @@ def anchored(world: World) -> Artifact:
 
 
 @pytest.mark.rule("NS-DL-05")
-def test_an_anchored_tree_comes_from_a_peer_alone(worlds: Builder) -> None:
+def test_an_anchored_tree_comes_from_a_peer_alone(worlds: Worlds) -> None:
     """Listing and files are the peer's, and the hub hears nothing of it."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     first, second = world.nodes.values()
     first.mount(world.artifact("resolved", namespace="team-b"))
     artifact = anchored(world)
     world.until(
-        lambda: first.entry(artifact.digest).get("state") == "Ready", "it is told", within_seconds=9
+        lambda: first.entry(artifact.digest).get("state") == "Ready",
+        "the entry is Ready",
+        within_seconds=9,
     )
     asked = len(world.hub_requests())
     call = second.mount(artifact)
@@ -48,15 +49,15 @@ def test_an_anchored_tree_comes_from_a_peer_alone(worlds: Builder) -> None:
 
 
 @pytest.mark.rule("NS-DL-05")
-def test_a_forged_listing_is_not_trusted(worlds: Builder) -> None:
+def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
     """A peer that lists other files under the digest is passed over for one that does not."""
     world = worlds(peer_port=free_port())
     artifact = anchored(world)
     asked = len(world.hub_requests())
     with (
-        Impostor(world, "liar-1", TINY, listing=_other_files),
-        Impostor(world, "liar-2", TINY, listing=_other_files),
-        Impostor(world, "honest", TINY) as honest,
+        FakePeer(world, "liar-1", TINY, listing=_other_files),
+        FakePeer(world, "liar-2", TINY, listing=_other_files),
+        FakePeer(world, "honest", TINY) as honest,
     ):
         call = world.node.mount(artifact)
         assert honest.sent_bytes == TINY.size_bytes
@@ -67,7 +68,7 @@ def test_a_forged_listing_is_not_trusted(worlds: Builder) -> None:
 @pytest.mark.rule("NS-DL-05")
 @pytest.mark.parametrize("lied", [False, True], ids=["nobody-has-it", "a-liar-has-it"])
 def test_without_a_true_peer_it_fails_and_the_hub_is_not_asked(
-    worlds: Builder,
+    worlds: Worlds,
     lied: bool,  # noqa: FBT001 - a parameter of the test
 ) -> None:
     """SourceUnavailable, with the digest in the message."""
@@ -75,7 +76,7 @@ def test_without_a_true_peer_it_fails_and_the_hub_is_not_asked(
     artifact = anchored(world)
     asked = len(world.hub_requests())
     if lied:
-        with Impostor(world, "liar", TINY, listing=_other_files):
+        with FakePeer(world, "liar", TINY, listing=_other_files):
             _expect_failure(world, artifact)
     else:
         _expect_failure(world, artifact)
@@ -83,8 +84,8 @@ def test_without_a_true_peer_it_fails_and_the_hub_is_not_asked(
 
 
 @pytest.mark.rule("NS-DL-05")
-def test_an_anchored_tree_cannot_come_where_peer_sync_is_off(worlds: Builder) -> None:
-    """There is nobody else to ask."""
+def test_an_anchored_tree_cannot_come_where_peer_sync_is_off(worlds: Worlds) -> None:
+    """Without peers the attempt fails, and the hub is not asked."""
     world = worlds()
     artifact = anchored(world)
     asked = len(world.hub_requests())
@@ -95,7 +96,7 @@ def test_an_anchored_tree_cannot_come_where_peer_sync_is_off(worlds: Builder) ->
 def _expect_failure(world: World, artifact: Artifact) -> None:
     world.node.publish(world.node.call(artifact))
     entry = world.until(
-        lambda: _failed(world, artifact.digest), "the failure is told", within_seconds=60
+        lambda: _failed(world, artifact.digest), "the failure is reported", within_seconds=60
     )
     assert entry["reason"] == "SourceUnavailable"
     assert artifact.digest in entry["message"]

@@ -1,4 +1,4 @@
-"""prefetch#cache-resources: pools that override, grants that only grow, prefetches that end."""
+"""prefetch#cache-resources: ModelStore, ModelStoreBinding and ModelPrefetch."""
 
 from __future__ import annotations
 
@@ -7,14 +7,12 @@ from typing import Any, Final
 
 import pytest
 
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
-from spec_tests.warming import PrefetchWorld
+from spec_tests.oracle import one_file, pseudo_random
+from spec_tests.scenario import Worlds
+from spec_tests.warming import PrefetchWorld, registered
 
 NODES: Final = ("gpu-1", "gpu-2", "spare")
 GPU: Final = {"pool": "gpu"}
-Worlds = Callable[..., World]
 
 
 @pytest.fixture
@@ -23,9 +21,7 @@ def warming(worlds: Worlds) -> PrefetchWorld:
 
     What a pool is configured with, the worker writes; nothing is delivered in most of these tests.
     """
-    warming = PrefetchWorld(worlds(nodes=NODES, worker=True, plugins=False))
-    for node in NODES:
-        warming.register(node)
+    warming = registered(worlds, NODES)
     for node in NODES[:2]:
         warming.label(node, GPU)
     return warming
@@ -37,7 +33,9 @@ def spec(warming: PrefetchWorld, node: str) -> dict[str, Any]:
     return found
 
 
-def follows(warming: PrefetchWorld, node: str, ask: Callable[[dict[str, Any]], object]) -> None:
+def wait_for_spec(
+    warming: PrefetchWorld, node: str, ask: Callable[[dict[str, Any]], object]
+) -> None:
     """Wait until a node's configuration is as asked."""
     warming.world.until(
         lambda: ask(spec(warming, node)) or None, f"{node}'s configuration", within_seconds=60
@@ -48,8 +46,8 @@ def follows(warming: PrefetchWorld, node: str, ask: Callable[[dict[str, Any]], o
 def test_a_store_overrides_what_it_states_on_its_pool(warming: PrefetchWorld) -> None:
     """Watermarks come from the store, the limits it leaves out from the Settings, elsewhere all."""
     warming.store(labels=GPU, watermarks={"highPercent": 60, "lowPercent": 50})
-    follows(warming, "gpu-1", lambda found: found["watermarks"]["highPercent"] == 60)
-    follows(warming, "gpu-2", lambda found: found["watermarks"]["lowPercent"] == 50)
+    wait_for_spec(warming, "gpu-1", lambda found: found["watermarks"]["highPercent"] == 60)
+    wait_for_spec(warming, "gpu-2", lambda found: found["watermarks"]["lowPercent"] == 50)
     assert spec(warming, "gpu-1")["download"]["concurrency"] == 8
     assert spec(warming, "gpu-1")["store"] == "pool"
     assert spec(warming, "spare")["watermarks"] == {"highPercent": 80, "lowPercent": 70}
@@ -60,7 +58,7 @@ def test_a_store_overrides_what_it_states_on_its_pool(warming: PrefetchWorld) ->
 def test_fields_are_overridden_one_by_one(warming: PrefetchWorld) -> None:
     """A store of a concurrency alone keeps the cluster's watermarks and bandwidth."""
     warming.store(labels=GPU, download={"concurrency": 3})
-    follows(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 3)
+    wait_for_spec(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 3)
     assert spec(warming, "gpu-1")["watermarks"] == {"highPercent": 80, "lowPercent": 70}
     assert spec(warming, "gpu-1")["download"].get("bytesPerSecond", 0) == 0
 
@@ -68,23 +66,23 @@ def test_fields_are_overridden_one_by_one(warming: PrefetchWorld) -> None:
 @pytest.mark.rule("MP-RES-01")
 def test_an_explicit_zero_is_unlimited(warming: PrefetchWorld) -> None:
     """Where the cluster limits downloads, 0 frees a pool, and leaving it out does not."""
-    set_setting(warming.world, "model-store-download-bandwidth", "1Mi")
-    follows(warming, "gpu-1", lambda found: found["download"]["bytesPerSecond"] == 1 << 20)
+    warming.world.set_setting("model-store-download-bandwidth", "1Mi")
+    wait_for_spec(warming, "gpu-1", lambda found: found["download"]["bytesPerSecond"] == 1 << 20)
     warming.store(labels=GPU, download={"bytesPerSecond": 0})
-    follows(warming, "gpu-1", lambda found: not found["download"].get("bytesPerSecond"))
+    wait_for_spec(warming, "gpu-1", lambda found: not found["download"].get("bytesPerSecond"))
     assert spec(warming, "spare")["download"]["bytesPerSecond"] == 1 << 20
     warming.change("ModelStore", "pool", download={"bytesPerSecond": None, "concurrency": 2})
-    follows(warming, "gpu-1", lambda found: found["download"].get("bytesPerSecond") == 1 << 20)
+    wait_for_spec(
+        warming, "gpu-1", lambda found: found["download"].get("bytesPerSecond") == 1 << 20
+    )
 
 
 @pytest.mark.rule("MP-RES-01", "NS-OWN-05")
-@pytest.mark.parametrize(("high", "low"), [(70, 70), (96, 50), (60, 0)])
-def test_watermarks_that_no_node_can_follow_are_refused(
-    warming: PrefetchWorld, high: int, low: int
-) -> None:
-    """The low one below the high one, and both within their bounds."""
-    watermarks = {"highPercent": high, "lowPercent": low}
-    warming.refused(warming.store, labels=GPU, watermarks=watermarks)
+def test_watermarks_that_no_node_can_follow_are_refused(warming: PrefetchWorld) -> None:
+    """The low watermark must be below the high one, and both within their bounds."""
+    for high, low in ((70, 70), (96, 50), (60, 0)):
+        watermarks = {"highPercent": high, "lowPercent": low}
+        warming.refused(warming.store, labels=GPU, watermarks=watermarks)
 
 
 @pytest.mark.rule("MP-RES-02")
@@ -92,11 +90,11 @@ def test_a_node_joins_and_leaves_its_pool_by_label(warming: PrefetchWorld) -> No
     """The overrides come with the label and go with it, or with the store."""
     warming.store(labels=GPU, download={"concurrency": 3})
     warming.label("spare", GPU)
-    follows(warming, "spare", lambda found: found["download"]["concurrency"] == 3)
+    wait_for_spec(warming, "spare", lambda found: found["download"]["concurrency"] == 3)
     warming.label("spare", {"pool": None})
-    follows(warming, "spare", lambda found: found["download"]["concurrency"] == 8)
+    wait_for_spec(warming, "spare", lambda found: found["download"]["concurrency"] == 8)
     warming.delete("ModelStore", "pool")
-    follows(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 8)
+    wait_for_spec(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 8)
 
 
 @pytest.mark.rule("MP-RES-03")
@@ -109,7 +107,7 @@ def test_two_stores_on_one_node_say_so_and_the_first_name_wins(warming: Prefetch
     for name in ("a-gpu", "b-all"):
         found = warming.wait("SelectorOverlap", "SharedNodes", name, "ModelStore")
         assert found["status"] == "True"
-    follows(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 3)
+    wait_for_spec(warming, "gpu-1", lambda found: found["download"]["concurrency"] == 3)
     assert spec(warming, "gpu-1")["store"] == "a-gpu"
     assert spec(warming, "spare")["download"]["concurrency"] == 5
     warming.wait("Ready", "Applied", "a-gpu", "ModelStore")
@@ -208,12 +206,12 @@ def test_a_prefetch_names_objects_of_its_own_namespace(warming: PrefetchWorld) -
 
 
 @pytest.mark.rule("MP-RES-09")
-def test_a_deleted_prefetch_leaves_nothing_but_what_collection_takes(worlds: Worlds) -> None:
+def test_a_deleted_prefetch_leaves_only_collectable_trees(worlds: Worlds) -> None:
     """Its Pods and pins go at once; the bytes stay until the node needs the room."""
     world = worlds(worker=True)
     warming, node = PrefetchWorld(world), world.node
     node.disk.place(node.cache_root, "259:9", 10_000_000)
-    tree = ExpectedTree((ExpectedFile("model.bin", pseudo_random(5_000_000, seed=7), lfs=True),))
+    tree = one_file("model.bin", pseudo_random(5_000_000, seed=7))
     artifact = world.artifact(repository=world.repository("acme/five", tree))
     warming.store()
     warming.binding(allowPinned=True)

@@ -1,28 +1,23 @@
-"""prefetch#pinning-and-expiry: what stays, for whom, and until when."""
+"""prefetch#pinning-and-expiry: pins and their TTL."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 import pytest
 
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
-from spec_tests.scenario import World
-from spec_tests.settings import set_setting
-from spec_tests.warming import PrefetchWorld
+from spec_tests.oracle import one_file, pseudo_random
+from spec_tests.scenario import Worlds
+from spec_tests.warming import PrefetchWorld, registered
 
 NODES: Final = ("node-a", "node-b")
 PINNED: Final = {"pinned": True}
-Worlds = Callable[..., World]
 
 
 @pytest.fixture
 def warming(worlds: Worlds) -> PrefetchWorld:
     """Give a worker, two registered nodes whose reports the test writes, and grants to pin."""
-    warming = PrefetchWorld(worlds(nodes=NODES, worker=True, plugins=False))
-    for node in NODES:
-        warming.register(node)
+    warming = registered(worlds, NODES)
     warming.store()
     warming.binding(allowPinned=True)
     return warming
@@ -41,7 +36,7 @@ def test_a_pinned_copy_outlives_collection(worlds: Worlds) -> None:
     world = worlds(worker=True)
     warming, node = PrefetchWorld(world), world.node
     node.disk.place(node.cache_root, "259:9", 10_000_000)
-    tree = ExpectedTree((ExpectedFile("model.bin", pseudo_random(5_000_000, seed=7), lfs=True),))
+    tree = one_file("model.bin", pseudo_random(5_000_000, seed=7))
     artifact = world.artifact(repository=world.repository("acme/five", tree))
     warming.store()
     warming.binding(allowPinned=True)
@@ -76,7 +71,7 @@ def test_two_namespaces_keep_both_digests(warming: PrefetchWorld) -> None:
     """The list is the union; it shrinks only by what nobody asks for any longer."""
     world = warming.world
     warming.binding(namespace="team-b", allowPinned=True)
-    tree = ExpectedTree((ExpectedFile("model.bin", pseudo_random(1_000, seed=9), lfs=True),))
+    tree = one_file("model.bin", pseudo_random(1_000, seed=9))
     theirs = world.artifact("theirs", namespace="team-b", repository=world.repository("b/b", tree))
     mine = world.artifact()
     warming.prefetch(mine, retention=PINNED)
@@ -97,7 +92,7 @@ def test_pins_and_configuration_do_not_undo_each_other(warming: PrefetchWorld) -
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention=PINNED)
     until_pinned(warming, "node-a", artifact.digest)
-    set_setting(warming.world, "model-store-download-concurrency", "3")
+    warming.world.set_setting("model-store-download-concurrency", "3")
     warming.world.until(lambda: concurrency(warming) == 3, "the Setting", within_seconds=60)
     assert warming.pinned("node-a") == [artifact.digest]
     warming.delete("ModelPrefetch", "warm")
@@ -120,11 +115,11 @@ def test_a_copy_that_nothing_mounted_for_long_is_unpinned(warming: PrefetchWorld
     """Only on the node where it is stale; one in use or used lately keeps its pin."""
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "48h"})
-    warming.report("node-a", warming.held(artifact, unused_hours=50))
-    warming.report("node-b", warming.held(artifact, unused_hours=46))
+    warming.report("node-a", warming.entry(artifact, unused_hours=50))
+    warming.report("node-b", warming.entry(artifact, unused_hours=46))
     until_pinned(warming, "node-a")
     until_pinned(warming, "node-b", artifact.digest)
-    warming.report("node-a", warming.held(artifact))
+    warming.report("node-a", warming.entry(artifact))
     until_pinned(warming, "node-a", artifact.digest)
 
 
@@ -134,7 +129,7 @@ def test_a_copy_lapses_when_its_time_has_come(warming: PrefetchWorld) -> None:
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "1h"})
     for node in NODES:
-        warming.report(node, warming.held(artifact))
+        warming.report(node, warming.entry(artifact))
     until_pinned(warming, "node-a", artifact.digest)
     warming.world.advance(1800)
     assert warming.pinned("node-a") == [artifact.digest], "at most an hour after its last use"

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
 
 from spec_tests.pods import Artifact
-from spec_tests.scenario import World
+from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld, node_of
 
 NODES: Final = ("cpu-1", "gpu-1", "gpu-2")
@@ -17,7 +16,6 @@ GPU: Final = {
     "acceleratable.feature.gpustack.ai/nvidia": "true",
 }
 CPU: Final = {"feature.gpustack.ai/acceleratable": "false"}
-Worlds = Callable[..., World]
 
 
 @pytest.fixture
@@ -104,7 +102,7 @@ def test_a_node_that_leaves_the_selection_loses_its_pod(
 
 
 @pytest.mark.rule("MP-PLC-03")
-def test_without_placement_the_deployments_tell(warming: PrefetchWorld, artifact: Artifact) -> None:
+def test_placement_defaults_to_the_deployments(warming: PrefetchWorld, artifact: Artifact) -> None:
     """The InstanceTypes of the namespace's deployments of this artifact count, and no others."""
     other = warming.world.artifact("other", repository=warming.world.repository("acme/other"))
     warming.instance_type("a100", acceleratable=True, acceleratorGroup="nvidia")

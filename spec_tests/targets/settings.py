@@ -1,19 +1,16 @@
-"""What a worker must find when it starts: a hub that is not out in the world, and what it lacks."""
+"""Prepares an emulated cluster before its worker starts."""
 
 from __future__ import annotations
 
 import base64
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from spec_tests import oracle
 
-_SECRET: Final = "gpustack-settings"
-_ENDPOINT: Final = "model-artifact-huggingface-endpoint"
-
 
 def withdraw(cluster: Any, reviews: Sequence[str]) -> None:
-    """Let the API server know nothing of some reviews, as one that is too old for them."""
+    """Remove review resources from the API server, as in an older Kubernetes."""
     for plural in reviews:
         cluster.api.withdraw("authentication.k8s.io", plural)
 
@@ -24,7 +21,7 @@ def point_at_hub(cluster: Any, url: str) -> None:
         {
             "apiVersion": "v1",
             "kind": "Secret",
-            "metadata": {"name": _SECRET, "namespace": oracle.OPERATOR_NAMESPACE},
-            "data": {_ENDPOINT: base64.b64encode(url.encode()).decode()},
+            "metadata": {"name": oracle.SETTINGS_SECRET, "namespace": oracle.OPERATOR_NAMESPACE},
+            "data": {oracle.HUB_ENDPOINT_SETTING: base64.b64encode(url.encode()).decode()},
         }
     )

@@ -1,8 +1,4 @@
-"""Configures the nodes of a real cluster as an administrator does: by Settings.
-
-The cluster's own worker writes what they say into every node's configuration. Called by
-`cluster_world`.
-"""
+"""Changes a node's spec on a real cluster, through the Settings that the worker reads."""
 
 from __future__ import annotations
 
@@ -10,14 +6,13 @@ from collections.abc import Callable, Mapping
 from copy import deepcopy
 from typing import Any, Final
 
+from emulator.contracts import Json
 from spec_tests import oracle
-from spec_tests.settings import SECRET, set_setting
 from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually, pause
 
-Json = dict[str, Any]
-_PATIENCE_SECONDS: Final = 90
-_LOOK_SECONDS: Final = 0.2
+_TIMEOUT_SECONDS: Final = 90
+_POLL_SECONDS: Final = 0.2
 _SETTINGS: Final[Mapping[str, str]] = {
     "watermarks.highPercent": "model-store-high-watermark",
     "watermarks.lowPercent": "model-store-low-watermark",
@@ -45,7 +40,7 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
     change(wanted)
     old, new = _fields(before), _fields(wanted)
     stored = _stored(world)
-    # What is left out and was no more than a default stays as it is.
+    # Removing a field that only had its default changes nothing.
     changed = {
         field
         for field in {*old, *new}
@@ -56,23 +51,23 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
     for field in changed:
         value = new.get(field)
         text = str(value).lower() if isinstance(value, bool) else value
-        set_setting(world, _SETTINGS[field], None if text is None else str(text))
+        world.set_setting(_SETTINGS[field], None if text is None else str(text))
 
     def arrived() -> bool:
-        pause(_LOOK_SECONDS)
+        pause(_POLL_SECONDS)
         now = _fields(world.api.get(oracle.API, "NodeModelStore", node)["spec"])
         return all(
             now.get(field) == new[field] if field in new else now.get(field) != old[field]
             for field in changed
         )
 
-    eventually(arrived, f"{node} has its configuration", patience_seconds=_PATIENCE_SECONDS)
+    eventually(arrived, f"{node} has its configuration", patience_seconds=_TIMEOUT_SECONDS)
 
 
 def _stored(world: Any) -> Json:
-    """Return the Settings that somebody gave a value."""
+    """Return the explicitly stored Settings."""
     where = {"namespace": oracle.OPERATOR_NAMESPACE}
-    found: Json = world.api.get("v1", "Secret", SECRET, **where).get("data") or {}
+    found: Json = world.api.get("v1", "Secret", oracle.SETTINGS_SECRET, **where).get("data") or {}
     return found
 
 

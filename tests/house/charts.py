@@ -17,10 +17,13 @@ from tests.house.tree import ROOT
 CHART: Final = ROOT / "chart"
 RELEASE: Final = "gpustack-delivery"
 NAMESPACE: Final = "gpustack-system"
+MODE: Final = "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE"
+SCHEMA: Final = json.loads((CHART / "values.schema.json").read_text("utf-8"))
+DEFAULTS: Final = yaml.safe_load((CHART / "values.yaml").read_text("utf-8"))
 HELMS: Final = tuple(
     pytest.param(major, marks=pytest.mark.needs(f"helm-{major}")) for major in ("3", "4")
 )
-"""Helm's major versions, each where it is here."""
+"""Helm's major versions, each skipped if it is not installed."""
 VALUES: Final[dict[str, dict[str, Any]]] = {
     "as it comes": {},
     "the plugin alone": {"worker": {"enabled": False}},
@@ -70,7 +73,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
     "weights by the engine": {"worker": {"deliveryMode": "Engine"}},
     "weights by the engine, as before": {
         "worker": {
-            "env": [{"name": "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE", "value": "Engine"}],
+            "env": [{"name": MODE, "value": "Engine"}],
         },
     },
     "one replica": {"worker": {"replicas": 1}},
@@ -100,7 +103,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
     },
     "no policy": {"modelManager": {"networkPolicy": {"enabled": False}}},
 }
-"""Values that a chart is installed with, under what they mean."""
+"""Named sets of chart values."""
 _LOADER: Final = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 
 
@@ -112,7 +115,7 @@ def ours(
     return {f"{item['kind']} {item['metadata']['name']}": item for item in found}
 
 
-def helms(
+def render_with_helm(
     major: str, values: Mapping[str, Any], *, release: str = RELEASE, namespace: str = NAMESPACE
 ) -> dict[str, Any]:
     """Return the objects by the engine of a Helm.

@@ -1,8 +1,6 @@
-"""What the worker would have written, written by the suite for worlds without one.
+"""Writes the objects that a plugin needs, in worlds without a worker.
 
-The plugin under test reads objects and cannot tell who wrote them. Only the two objects it depends
-on are written, with the documented defaults; how they come to be is tested with a real worker. See
-docs/decisions/0006-stand-in-for-the-worker.md.
+See docs/decisions/0006-stand-in-for-the-worker.md.
 """
 
 from __future__ import annotations
@@ -12,10 +10,11 @@ from copy import deepcopy
 from datetime import UTC, datetime
 from typing import Any
 
+from emulator.contracts import Json
+from emulator.errors import ApiError
 from spec_tests import oracle
 from spec_tests.pods import Artifact
-
-Json = dict[str, Any]
+from spec_tests.waiting import eventually
 
 
 class StandIn:
@@ -55,13 +54,23 @@ class StandIn:
         )
 
     def reconfigure(self, node: str, change: Callable[[Json], None]) -> None:
-        """Change a node's spec in place and store it."""
-        store = self._api.get(oracle.API, "NodeModelStore", node)
-        change(store["spec"])
-        self._api.update(store)
+        """Change a node's spec, retrying if the plugin writes its status in between."""
+
+        def update() -> bool:
+            store = self._api.get(oracle.API, "NodeModelStore", node)
+            change(store["spec"])
+            try:
+                self._api.update(store)
+            except ApiError as error:
+                if error.code != 409:
+                    raise
+                return False
+            return True
+
+        eventually(update, f"the spec of {node} is updated")
 
     def resolve(self, artifact: Artifact, commit: str) -> None:
-        """Write an artifact's status as a resolution that went well leaves it."""
+        """Write the status of a successful resolution."""
         stored = self._api.get(
             oracle.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
         )
@@ -85,7 +94,7 @@ class StandIn:
         self._api.update_status(stored)
 
     def set_resolved(self, artifact: Artifact, status: str | None) -> None:
-        """Set the Resolved condition, or take it away; what was resolved stays recorded."""
+        """Set or remove the Resolved condition, keeping status.resolved."""
         stored = self._api.get(
             oracle.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
         )
