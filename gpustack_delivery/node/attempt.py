@@ -46,7 +46,7 @@ class Attempt:
         self._grants: dict[str, MountGrant] = {}
         self._tokens: dict[str, Token | None] = {}
         self._size_bytes: int | None = None
-        self._held_bytes = 0
+        self._resumed_bytes = 0
         self._received: dict[ByteSource, int] = dict.fromkeys(ByteSource, 0)
         self._measured: deque[tuple[float, int]] = deque()  # (time, held bytes)
 
@@ -86,7 +86,7 @@ class Attempt:
         """Note the manifest's size, and what an earlier attempt left that need not come again."""
         with self._lock:
             self._size_bytes = size_bytes
-            self._held_bytes = held_bytes
+            self._resumed_bytes = held_bytes
             self._received = dict.fromkeys(ByteSource, 0)
             self._measured.clear()
 
@@ -98,14 +98,13 @@ class Attempt:
     def roll_back(self, source: ByteSource, held_bytes: int) -> None:
         """Lower a source's count after a failure, so that the total is `held_bytes`."""
         with self._lock:
-            total = self._held_bytes + sum(self._received.values())
-            self._received[source] -= total - held_bytes
+            self._received[source] -= self._total_bytes() - held_bytes
             self._measured.clear()
 
     def held_bytes(self) -> int:
         """Return the bytes downloaded so far, including those of a resumed attempt."""
         with self._lock:
-            return self._held_bytes + sum(self._received.values())
+            return self._total_bytes()
 
     def seconds_needed(self, now: float) -> float | None:
         """Return how long the rest takes at the speed that was measured; None: not known yet.
@@ -128,7 +127,9 @@ class Attempt:
     def progress(self) -> AttemptProgress:
         """Return how far it is; the source is where most of the received bytes came from."""
         with self._lock:
-            total = self._held_bytes + sum(self._received.values())
             peers = self._received[ByteSource.PEER] > self._received[ByteSource.HUB]
             source = ByteSource.PEER if peers else ByteSource.HUB
-            return AttemptProgress(self.digest, self._size_bytes, total, source)
+            return AttemptProgress(self.digest, self._size_bytes, self._total_bytes(), source)
+
+    def _total_bytes(self) -> int:
+        return self._resumed_bytes + sum(self._received.values())

@@ -19,18 +19,8 @@ from typing import Final, NoReturn
 from gpustack_delivery.adapters.threads import start
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.backoff import Backoff, backoff_after, holds_back
-from gpustack_delivery.decisions.reporting import (
-    backoff_message,
-    failure_message,
-    progress_message,
-)
-from gpustack_delivery.errors import (
-    AttemptFault,
-    FailureReason,
-    HostFault,
-    NotReady,
-    Pending,
-)
+from gpustack_delivery.decisions.reporting import backoff_message, failure_message, progress_message
+from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
 from gpustack_delivery.node.attempt import Attempt, AttemptProgress
 from gpustack_delivery.node.cache import hex_of
 from gpustack_delivery.node.collector import Collector, NodeCache
@@ -38,6 +28,7 @@ from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.delivery import Delivery, deliver
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.peers.syncing import PeerSync
+from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.node.untried import UntriedCredentials
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token, describe_defect
@@ -139,7 +130,8 @@ class Attempts:
                 return
             if attempt is None:
                 self._check_can_start(digest, grant, token)
-            self._mark_requested(digest)
+            with log_host_fault(f"request for {digest} not recorded"):  # the attempt reports it
+                self._cache.digest_records.mark_requested(digest, self._clock.now())
             attempt = attempt or self._new_attempt(digest)[0]
             attempt.join(grant, token, self._clock.monotonic())
             if digest not in self._running:
@@ -173,17 +165,8 @@ class Attempts:
         records, now = self._cache.digest_records, self._clock.now()
         for digest, record in records.all().items():
             if record.reason in _RETRIED_WITH_ANOTHER_HUB_CLIENT and (record.retry_at or 0.0) > now:
-                try:
+                with log_host_fault("end of a backoff not recorded"):
                     records.update(digest, retry_at=now)
-                except HostFault as fault:
-                    _log.error("end of a pause not recorded: %s detail=%s", fault, fault.detail)
-
-    def _mark_requested(self, digest: str) -> None:
-        """Record the request time; a failed write is only logged, as the attempt reports it too."""
-        try:
-            self._cache.digest_records.mark_requested(digest, self._clock.now())
-        except HostFault as fault:
-            _log.error("request not recorded: digest=%s detail=%s", digest, fault.detail)
 
     def _check_can_start(
         self, digest: str, grant: MountGrant | None = None, token: Token | None = None

@@ -33,6 +33,7 @@ from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.digest_records import DigestRecord, DigestRecords
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.partials import Partials
+from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.node.references import References
 from gpustack_delivery.node.trees import Trees
 from gpustack_delivery.node.waiting_volumes import WaitingVolumes
@@ -214,10 +215,8 @@ class Collector:
             pinned = spec is not None and marker.digest in spec.pinned
             if records.get(marker.digest).pinned != pinned:
                 unpinned_at = None if pinned else self._clock.now()
-                try:
+                with log_host_fault("pin not recorded"):  # it is still kept in memory
                     records.update(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
-                except HostFault as fault:  # it is still kept in memory
-                    _log.error("pin not recorded: %s detail=%s", fault, fault.detail)
 
     def _last_asked(self, digest: str, now: float) -> float:
         """Return when a mount last asked for a digest; one day is counted from there.

@@ -17,11 +17,7 @@ from typing import Final, Protocol
 
 from gpustack_delivery.decisions import capacity
 from gpustack_delivery.decisions.configuration import check
-from gpustack_delivery.errors import (
-    AttemptFault,
-    ConfigurationFault,
-    FailureReason,
-)
+from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import FilesystemUsage, Hub

@@ -21,13 +21,7 @@ import grpc
 
 from gpustack_delivery.csi_wire import csi_pb2
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest
-from gpustack_delivery.errors import (
-    DeliveryError,
-    Malformed,
-    NotReady,
-    Pending,
-    Refused,
-)
+from gpustack_delivery.errors import DeliveryError, Malformed, NotReady, Pending, Refused
 from gpustack_delivery.node.mounting import Mounting, follow
 from gpustack_delivery.node.socket_server import SocketServer
 from gpustack_delivery.redaction import Token, describe_defect

@@ -149,9 +149,8 @@ class Delivery:
         try:
             return hub_client.hub(self.grant.source.hub)
         except ConfigurationFault as fault:
-            message = str(fault)
             raise AttemptFault(
-                FailureReason.INVALID_REQUEST, message, detail=fault.detail
+                FailureReason.INVALID_REQUEST, str(fault), detail=fault.detail
             ) from fault
 
     def _manifest(self, hub: Hub | None, search: PeerSearch | None) -> Manifest:

@@ -132,7 +132,7 @@ class DigestRecords:
         with self._lock:
             return dict(self._records)
 
-    def update(self, digest: str, **changes: Any) -> DigestRecord:
+    def update(self, digest: str, **changes: Any) -> None:
         """Change a digest's record: at once for this process, and durably before this returns.
 
         Raises:
@@ -142,7 +142,6 @@ class DigestRecords:
             changed = replace(self._records.get(digest, DigestRecord()), **changes)
             self._records[digest] = changed
             write_record(self._path(digest), changed.to_wire(), self._disk)
-        return changed
 
     def mark_requested(self, digest: str, now: float) -> None:
         """Record a mount request; written only once in ten minutes, as kubelet retries often.

@@ -12,9 +12,8 @@ from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.node.exporting import export_tree
 from gpustack_delivery.node.locations import add_cache_root
 from gpustack_delivery.node.media import write_medium
-from gpustack_delivery.node.verifying import published_digests
+from gpustack_delivery.node.verifying import select_digests
 from gpustack_delivery.terminal import filled
-from gpustack_delivery.vocabulary.manifest import is_digest
 
 EXAMPLES = """  gpustack-delivery export /media/usb sha256:4f1c…
   kubectl exec -n gpustack-system daemonset/gpustack-delivery-model-manager -c main -- \\
@@ -39,13 +38,7 @@ def run(args: argparse.Namespace) -> int:
         HostFault: a tree is damaged, or the medium cannot be written.
     """
     root = Path(args.cache_root)
-    present = published_digests(root)
-    digests = tuple(dict.fromkeys(args.digest or present))
-    for digest in digests:
-        if not is_digest(digest):
-            raise ConfigurationFault(f"DIGEST must be sha256: and 64 hex digits: {digest!r}")
-        if digest not in present:
-            raise ConfigurationFault(f"not published in {root}: {digest}")
+    digests = select_digests(root, args.digest)
     if not digests:
         raise ConfigurationFault(f"nothing is published in {root}")
     hashing = Hashing()

@@ -20,12 +20,7 @@ from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.errors import ConfigurationFault, NotFound
 from gpustack_delivery.node.cache import CacheRoot
 from gpustack_delivery.node.locations import add_cache_root, add_kubelet_dir
-from gpustack_delivery.node.planning import (
-    CollectionInputs,
-    Verdict,
-    effective_watermarks,
-    plan,
-)
+from gpustack_delivery.node.planning import CollectionInputs, Verdict, effective_watermarks, plan
 from gpustack_delivery.node.verifying import published_digests
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.terminal import say, whole_number, write_data

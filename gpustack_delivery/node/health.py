@@ -15,6 +15,7 @@ import logging
 from gpustack_delivery.errors import ConfigurationFault, HostFault, as_host_fault
 from gpustack_delivery.node.cache import is_unavailable
 from gpustack_delivery.node.collector import NodeCache
+from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.ports import Clock, Mounts
 
 _log = logging.getLogger(__name__)
@@ -98,13 +99,7 @@ class Health:
         with as_host_fault("the cache cannot be read"):
             for digest in cache.references.rebuild(table):
                 if cache.trees.has(digest):
-                    self._record_last_use(digest)
+                    with log_host_fault(f"last use of {digest} not recorded"):
+                        cache.digest_records.update(digest, used_at=self._clock.now())
             cache.trees.discard_unmarked(cache.references.digests())
             cache.trees.empty_trash(mount.root for mount in table)
-
-    def _record_last_use(self, digest: str) -> None:
-        """Record now as the last use of a tree whose mount vanished; a failed write is logged."""
-        try:
-            self._cache.digest_records.update(digest, used_at=self._clock.now())
-        except HostFault as fault:
-            _log.error("last use not recorded: digest=%s detail=%s", digest, fault.detail)

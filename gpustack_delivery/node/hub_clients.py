@@ -9,10 +9,7 @@ from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.adapters.http import Http
 from gpustack_delivery.adapters.hubs import hub_client
 from gpustack_delivery.adapters.rate_limits import RateLimits
-from gpustack_delivery.node.downloading import (
-    Downloader,
-    NodeDownloadLimits,
-)
+from gpustack_delivery.node.downloading import Downloader, NodeDownloadLimits
 from gpustack_delivery.node.sampling import Sampler
 from gpustack_delivery.ports import Clock, Disk, Hub
 from gpustack_delivery.vocabulary.artifact import HubKind

@@ -56,7 +56,7 @@ def place(workspace: Path, entries: Iterable[ManifestEntry]) -> int:
         OSError: a filesystem call failed.
     """
     state, tree = workspace / "state", workspace / "tree"
-    waiting = linked(state, entries := tuple(entries))
+    waiting = linked(state, entries)
     for path in waiting:
         name = tree / path
         name.parent.mkdir(parents=True, exist_ok=True)

@@ -15,6 +15,7 @@ from gpustack_delivery.terminal import absolute, filled
 _KUBELET_DIR: Final = "/var/lib/kubelet"
 _CACHE_ROOT: Final = "/var/lib/gpustack/models"
 _NAMESPACE: Final = "gpustack-system"
+_HELP: Final = "default: %(default)s"
 
 
 def operator_namespace() -> str:
@@ -25,14 +26,10 @@ def operator_namespace() -> str:
 def add_kubelet_dir(parser: argparse.ArgumentParser) -> None:
     """Declare --kubelet-dir."""
     default = os.environ.get("MODEL_MANAGER_KUBELET_DIR") or _KUBELET_DIR
-    _add(parser, "--kubelet-dir", type=absolute, default=default)
+    parser.add_argument("--kubelet-dir", type=absolute, default=default, metavar="DIR", help=_HELP)
 
 
 def add_cache_root(parser: argparse.ArgumentParser) -> None:
     """Declare --cache-root."""
     default = os.environ.get("MODEL_MANAGER_CACHE_ROOT") or _CACHE_ROOT
-    _add(parser, "--cache-root", type=filled, default=default)
-
-
-def _add(parser: argparse.ArgumentParser, flag: str, **options: object) -> None:
-    parser.add_argument(flag, metavar="DIR", help="default: %(default)s", **options)  # type: ignore[arg-type]  # as they are
+    parser.add_argument("--cache-root", type=filled, default=default, metavar="DIR", help=_HELP)

@@ -8,7 +8,7 @@ Rules: NS-MET-02..08.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 
@@ -26,50 +26,34 @@ class Metrics:
 
     def __init__(self) -> None:
         self._registry = CollectorRegistry(auto_describe=True)
-        prefix = "gpustack_model_manager"
-        self._received = Counter(
-            f"{prefix}_download_bytes", "Bytes received.", ["source"], registry=self._registry
-        )
-        self._mounts = Counter(
-            f"{prefix}_mounts", "Mount calls.", ["result"], registry=self._registry
-        )
-        self._attempts = Counter(
-            f"{prefix}_materializations", "Finished attempts.", ["result"], registry=self._registry
-        )
+        common: dict[str, Any] = {"namespace": "gpustack_model_manager", "registry": self._registry}
+        self._received = Counter("download_bytes", "Bytes received.", ["source"], **common)
+        self._mounts = Counter("mounts", "Mount calls.", ["result"], **common)
+        self._attempts = Counter("materializations", "Finished attempts.", ["result"], **common)
         self._published = Histogram(
-            f"{prefix}_publish_duration_seconds",
+            "publish_duration_seconds",
             "From an attempt's start to its publication.",
             buckets=_BUCKETS,
-            registry=self._registry,
+            **common,
         )
-        self._removed = Counter(
-            f"{prefix}_gc_removed_bytes", "Bytes collection removed.", registry=self._registry
-        )
-        self._stored = Gauge(
-            f"{prefix}_stored_bytes", "The cache's bytes.", registry=self._registry
-        )
-        self._capacity = Gauge(
-            f"{prefix}_capacity_bytes", "The filesystem's size.", registry=self._registry
-        )
+        self._removed = Counter("gc_removed_bytes", "Bytes collection removed.", **common)
+        self._stored = Gauge("stored_bytes", "The cache's bytes.", **common)
+        self._capacity = Gauge("capacity_bytes", "The filesystem's size.", **common)
         self._used = Gauge(
-            f"{prefix}_used_bytes",
-            "What is taken of the filesystem, by everything on it.",
-            registry=self._registry,
+            "used_bytes", "What is taken of the filesystem, by everything on it.", **common
         )
         self._watermarks = Gauge(
-            f"{prefix}_watermark_ratio",
+            "watermark_ratio",
             "The last watermarks in force, as shares of the filesystem.",
             ["watermark"],
-            registry=self._registry,
+            **common,
         )
-        self._waiting = Gauge(
-            f"{prefix}_waiting_pods", "Pods that wait for a model.", registry=self._registry
-        )
+        self._waiting = Gauge("waiting_pods", "Pods that wait for a model.", **common)
         self._waits = Histogram(
-            f"{prefix}_mount_wait_seconds",
+            "mount_wait_seconds",
             "From a volume's first mount call to its mount.",
             buckets=_BUCKETS,
-            registry=self._registry,
+            **common,
         )
         # Create every series at zero, so that rate() sees its first increment.
         for source in ByteSource:

@@ -48,6 +48,7 @@ from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.collector import NodeCache
 from gpustack_delivery.node.health import Health
 from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.node.references import Reference
 from gpustack_delivery.node.views import HubCacheViews
 from gpustack_delivery.ports import Clock, Mount, Mounts
@@ -272,7 +273,8 @@ class Mounting:
             )
         )
         try:
-            _make_target(target)
+            with as_host_fault("the target directory cannot be made"):
+                target.mkdir(mode=0o750, parents=True, exist_ok=True)
             self.mounts.bind_read_only(tree, target)
         except HostFault:
             references.drop(str(target))
@@ -288,13 +290,11 @@ class Mounting:
     def _record_use(self, digest: str) -> None:
         """Record the last use; a failed write is logged and does not fail the call."""
         cache, now = self.cache, self.clock.now()
-        try:
+        with log_host_fault(f"last use of {digest} not recorded"):
             if cache.references.is_referenced(digest):
                 cache.digest_records.mark_used(digest, now)
             else:  # the last reference: the grace period starts now and must survive a restart
                 cache.digest_records.update(digest, used_at=now)
-        except HostFault as fault:
-            _log.error("last use not recorded: digest=%s detail=%s", digest, fault.detail)
 
     def _mounts_at(self, target: Path) -> list[Mount]:
         return [mount for mount in self.mounts.table() if mount.target == target]
@@ -323,8 +323,3 @@ def follow(target: str) -> str:
         return target
     parent, name = os.path.split(os.path.normpath(target))
     return str(Path(os.path.realpath(parent)) / name)
-
-
-def _make_target(target: Path) -> None:
-    with as_host_fault("the target directory cannot be made"):
-        target.mkdir(mode=0o750, parents=True, exist_ok=True)

@@ -33,13 +33,13 @@ def record_name(target: str) -> str:
     return hashlib.sha256(target.encode("utf-8", "surrogateescape")).hexdigest() + ".json"
 
 
-def write_record(path: Path, record: Json, disk: Disk, *, mode: int = 0o600) -> None:
+def write_record(path: Path, record: Json, disk: Disk) -> None:
     """Write a record atomically and durably.
 
     Raises:
         HostFault: a filesystem call failed; the previous record is intact.
     """
-    write_durably(path, msgspec.json.encode(record), disk, mode=mode)
+    write_durably(path, msgspec.json.encode(record), disk)
 
 
 def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) -> None:
@@ -135,3 +135,12 @@ def remove_record(path: Path, disk: Disk) -> None:
     with as_host_fault("a record cannot be removed"):
         path.unlink(missing_ok=True)
         disk.sync_directory(path.parent)
+
+
+@contextmanager
+def log_host_fault(message: str) -> Iterator[None]:
+    """Log and suppress a HostFault, for a record whose loss must not fail the caller."""
+    try:
+        yield
+    except HostFault as fault:
+        _log.error("%s: %s detail=%s", message, fault, fault.detail)

@@ -14,15 +14,19 @@ import hashlib
 import logging
 import re
 import threading
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final, Self
 
-from gpustack_delivery.errors import HostFault
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
-from gpustack_delivery.node.records import read_record, record_name, remove_record, write_record
+from gpustack_delivery.node.records import (
+    log_host_fault,
+    read_record,
+    record_name,
+    remove_record,
+    write_record,
+)
 from gpustack_delivery.ports import Disk, Mount
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import present
@@ -130,7 +134,7 @@ class References:
                 _log.info("mount without a reference adopted: target=%s digest=%s", target, digest)
                 reference, kept = _adopted(target, digest), False
             if not kept:
-                with _log_write_failure():
+                with log_host_fault("reference not recorded"):
                     write_record(self._path(target), reference.to_wire(), self._disk)
             found[target] = reference
         with self._lock:
@@ -191,7 +195,7 @@ class References:
         return digest in self.digests()
 
     def _remove(self, path: Path) -> None:
-        with _log_write_failure():
+        with log_host_fault("reference not removed"):
             remove_record(path, self._disk)
 
     def _path(self, target: str) -> Path:
@@ -202,14 +206,6 @@ def digest_of_mount(mount: Mount) -> str | None:
     """Return the digest of a mounted tree, wherever that is, or None."""
     match = _MOUNTED_TREE.search(mount.root)
     return f"sha256:{match[1]}" if match else None
-
-
-@contextmanager
-def _log_write_failure() -> Iterator[None]:
-    try:
-        yield
-    except HostFault as fault:
-        _log.error("record of a reference left as it is: %s detail=%s", fault, fault.detail)
 
 
 def _read(path: Path) -> Reference | None:

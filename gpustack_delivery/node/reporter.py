@@ -21,13 +21,7 @@ from typing import Final
 
 from gpustack_delivery.decisions.capacity import used_percent
 from gpustack_delivery.decisions.reporting import ReportFacts, content, worth_writing
-from gpustack_delivery.errors import (
-    ApiFault,
-    Conflict,
-    FailureReason,
-    HostFault,
-    NotFound,
-)
+from gpustack_delivery.errors import ApiFault, Conflict, FailureReason, HostFault, NotFound
 from gpustack_delivery.informer import Informer, Key
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.changes import Changes
@@ -48,11 +42,7 @@ from gpustack_delivery.vocabulary.node_store import (
     NodeStoreStatus,
     ca_bundle_of,
 )
-from gpustack_delivery.vocabulary.resources import (
-    CONFIG_MAPS,
-    NODE_MODEL_STORES,
-    Json,
-)
+from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, NODE_MODEL_STORES, Json
 
 ROUND_SECONDS: Final = 300.0
 DOWNLOADING_SECONDS: Final = 10.0
@@ -140,12 +130,12 @@ class Reporter:
             try:
                 self._reconcile()
                 retry, pause = FIRST_RETRY_SECONDS, self._interval()
+                continue
             except (ApiFault, HostFault) as fault:
                 _log.warning("report failed: %s detail=%s", fault, fault.detail)
-                pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
             except Exception as error:  # noqa: BLE001 - the thread must keep reporting
                 _log.error("report failed by a mistake of ours: %s", describe_defect(error))
-                pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
+            pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
 
     def _interval(self) -> float:
         soon = self._attempts.running() or self._health.problem

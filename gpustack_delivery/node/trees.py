@@ -30,11 +30,7 @@ from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, delete_tree, digest_of, hex_of
 from gpustack_delivery.node.inspection import Inspection
 from gpustack_delivery.node.links import place
-from gpustack_delivery.node.markers import (
-    Marker,
-    read_listing,
-    read_marker,
-)
+from gpustack_delivery.node.markers import Marker, read_listing, read_marker
 from gpustack_delivery.node.occupancy import Occupancy
 from gpustack_delivery.node.records import raise_if_exhausted
 from gpustack_delivery.node.sealing import seal
@@ -286,14 +282,12 @@ class Trees:
         trashed = (
             self._root.trash / f"{path.name}-{int(self._clock.now() * 1e9)}-{next(self._serial)}"
         )
-        try:
-            path.rename(trashed)
-            self._disk.sync_directory(path.parent)
-        except FileNotFoundError:
-            _log.warning("a tree vanished by another hand: path=%s", path)
-        except OSError as error:
-            message = f"a tree cannot be taken out: {error.strerror}"
-            raise HostFault(message, detail=str(error)) from error
+        with as_host_fault("a tree cannot be taken out"):
+            try:
+                path.rename(trashed)
+                self._disk.sync_directory(path.parent)
+            except FileNotFoundError:
+                _log.warning("a tree was deleted by another process: path=%s", path)
         return trashed
 
 
@@ -303,14 +297,12 @@ def directories(parent: Path) -> list[Path]:
     Raises:
         HostFault: it cannot be read.
     """
-    try:
-        with os.scandir(parent) as found:
-            return sorted(Path(one.path) for one in found if one.is_dir(follow_symlinks=False))
-    except FileNotFoundError:
-        return []
-    except OSError as error:
-        message = f"the cache cannot be read: {error.strerror}"
-        raise HostFault(message, detail=str(error)) from error
+    with as_host_fault("the cache cannot be read"):
+        try:
+            with os.scandir(parent) as entries:
+                return sorted(Path(e.path) for e in entries if e.is_dir(follow_symlinks=False))
+        except FileNotFoundError:
+            return []
 
 
 def clear(path: Path) -> None:

@@ -12,11 +12,9 @@ from typing import Final
 
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.decisions.reporting import amount
-from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.node.locations import add_cache_root
-from gpustack_delivery.node.verifying import Shared, TreeReport, examine, published_digests
+from gpustack_delivery.node.verifying import Shared, TreeReport, examine, select_digests
 from gpustack_delivery.terminal import Progress, add_output_argument, say, write_data
-from gpustack_delivery.vocabulary.manifest import is_digest
 from gpustack_delivery.vocabulary.resources import Json
 
 EXAMPLES: Final = """\
@@ -41,17 +39,9 @@ def run(args: argparse.Namespace) -> int:
         ConfigurationFault: the cache cannot be read, or a digest is malformed or is not published.
     """
     root = Path(args.cache_root)
-    present = published_digests(root)
-    for digest in args.digest:
-        if not is_digest(digest):
-            raise ConfigurationFault(
-                f"DIGEST must be sha256: and 64 lowercase hex digits: {digest!r}"
-            )
-        if digest not in present:
-            raise ConfigurationFault(f"not published in {root}: {digest}")
     hashing = Hashing()
     findings, shared = [], Shared()
-    for digest in dict.fromkeys(args.digest or present):
+    for digest in select_digests(root, args.digest):
         with Progress(f"hashing {digest[:15]}…") as progress:
             finding = examine(root, digest, hashing, shared, progress.show)
         if finding is not None:  # or it was collected while it was read

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NoReturn
@@ -23,7 +23,7 @@ from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
 from gpustack_delivery.node.markers import read_listing, read_marker
 from gpustack_delivery.node.records import open_nofollow
 from gpustack_delivery.node.trees import directories
-from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry
+from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry, is_digest
 
 READ_BYTES: Final = 1 << 20
 Shared = dict[tuple[int, str], str]
@@ -74,6 +74,23 @@ def published_digests(cache_root: Path) -> tuple[str, ...]:
     except OSError as error:
         raise ConfigurationFault(f"{cache_root} cannot be read: {error.strerror}") from error
     return tuple(digest for path in found if (digest := digest_of(path.name)))
+
+
+def select_digests(cache_root: Path, requested: Sequence[str]) -> tuple[str, ...]:
+    """Return the digests of a command line without duplicates, or all published ones for none.
+
+    Raises:
+        ConfigurationFault: the cache cannot be read, or a digest is malformed or not published.
+    """
+    published = published_digests(cache_root)
+    for digest in requested:
+        if not is_digest(digest):
+            raise ConfigurationFault(
+                f"DIGEST must be sha256: and 64 lowercase hex digits: {digest!r}"
+            )
+        if digest not in published:
+            raise ConfigurationFault(f"not published in {cache_root}: {digest}")
+    return tuple(dict.fromkeys(requested or published))
 
 
 def examine(

@@ -3,25 +3,29 @@
 After a restart these records say which downloads to resume and which calls are retries. A record is
 written when a volume's call first ends as pending, and removed on mount or unmount. At the start,
 records are dropped if kubelet has removed the volume's folder. No credential is ever written.
+The records only speed up resuming, so a failed write is logged and fails no call.
 
 Rules: NS-DL-22, NS-REF-06.
 """
 
 from __future__ import annotations
 
-import logging
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
 from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest
-from gpustack_delivery.errors import HostFault, as_host_fault
+from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.node.cache import CacheRoot
-from gpustack_delivery.node.records import read_record, record_name, remove_record, write_record
+from gpustack_delivery.node.records import (
+    log_host_fault,
+    read_record,
+    record_name,
+    remove_record,
+    write_record,
+)
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.resources import Json
 
@@ -36,7 +40,6 @@ _FIELDS: Final = {
     "manifestDigest": "manifest_digest",
 }
 _SINCE: Final = "waitingSince"
-_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +65,7 @@ class WaitingVolumes:
         for path in sorted(self._folder.glob("*.json")):
             wait = _read(path)
             if wait is None or not Path(wait.request.target).parent.is_dir():
-                with _log_write_failure():
+                with log_host_fault("record of a waiting volume not removed"):
                     remove_record(path, self._disk)
                 continue
             with self._lock:
@@ -77,8 +80,9 @@ class WaitingVolumes:
             since = clock.now() if known is None or is_new else known.since
             self._waits[target] = _Wait(request, since, now)
         if is_new:
-            with _log_write_failure():
-                _make_folder(self._folder)
+            with log_host_fault("waiting volume not recorded"):
+                with as_host_fault("a folder cannot be made"):  # older caches lack it
+                    self._folder.mkdir(mode=0o700, exist_ok=True)
                 record = _to_wire(request) | {_SINCE: since}
                 write_record(self._path(target), record, self._disk)
 
@@ -94,7 +98,7 @@ class WaitingVolumes:
             known = self._waits.pop(target, None)
         if known is None:
             return None
-        with _log_write_failure():
+        with log_host_fault("record of a waiting volume not removed"):
             remove_record(self._path(target), self._disk)
         return known.since
 
@@ -119,12 +123,6 @@ class WaitingVolumes:
         return self._folder / record_name(target)
 
 
-def _make_folder(folder: Path) -> None:
-    """Make the folder of the records, which caches of earlier versions lack."""
-    with as_host_fault("a folder cannot be made"):
-        folder.mkdir(mode=0o700, exist_ok=True)
-
-
 def _to_wire(request: MountRequest) -> Json:
     return {key: getattr(request, field) for key, field in _FIELDS.items()}
 
@@ -139,12 +137,3 @@ def _read(path: Path) -> _Wait | None:
     request = MountRequest(target=target, access=AccessType.MOUNT, ephemeral=True, **fields)  # type: ignore[arg-type]  # all are strings
     since = record.get(_SINCE)  # earlier versions wrote none
     return _Wait(request, since if isinstance(since, int | float) else inf, -inf)
-
-
-@contextmanager
-def _log_write_failure() -> Iterator[None]:
-    """Log a failed write or removal: the records only speed up resuming after a restart."""
-    try:
-        yield
-    except HostFault as fault:
-        _log.error("record of a waiting volume: %s detail=%s", fault, fault.detail)

@@ -196,7 +196,7 @@ def test_a_last_use_that_cannot_be_written_costs_no_mount(
     stage.clock.advance(USED_STEP_SECONDS)
     stage.disk.fail_sync = lambda path: "digests" in path.parts
     assert stage.publish(digest, "u2") == ("OK", "")
-    assert "last use not recorded" in caplog.text
+    assert f"last use of {digest} not recorded" in caplog.text
     stage.disk.fail_sync = lambda path: False
 
 
