@@ -23,10 +23,11 @@ from gpustack_delivery.decisions.reporting import backoff_message, failure_messa
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
 from gpustack_delivery.node.attempt import Attempt, AttemptProgress
 from gpustack_delivery.node.cache import hex_of
-from gpustack_delivery.node.collector import Collector, NodeCache
+from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.delivery import Delivery, deliver
 from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.peers.syncing import PeerSync
 from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.node.untried import UntriedCredentials

@@ -28,15 +28,11 @@ from gpustack_delivery.decisions.collection import (
 )
 from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
-from gpustack_delivery.node.cache import CacheRoot
 from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
-from gpustack_delivery.node.digest_records import DigestRecord, DigestRecords
+from gpustack_delivery.node.digest_records import DigestRecord
 from gpustack_delivery.node.metrics import Metrics
-from gpustack_delivery.node.partials import Partials
+from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.records import log_host_fault
-from gpustack_delivery.node.references import References
-from gpustack_delivery.node.trees import Trees
-from gpustack_delivery.node.waiting_volumes import WaitingVolumes
 from gpustack_delivery.ports import Clock, Disk, FilesystemUsage, Mounts
 from gpustack_delivery.vocabulary.node_store import Watermarks
 from gpustack_delivery.vocabulary.quantity import format_binary
@@ -55,18 +51,6 @@ class CollectionResult:
 
 
 FAILED: Final = CollectionResult(skipped="the filesystem failed")
-
-
-@dataclass(frozen=True, slots=True)
-class NodeCache:
-    """The cache root and the stores below it."""
-
-    root: CacheRoot
-    trees: Trees
-    partials: Partials
-    digest_records: DigestRecords
-    references: References
-    waiting: WaitingVolumes
 
 
 @dataclass(frozen=True, slots=True)

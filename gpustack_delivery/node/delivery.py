@@ -35,7 +35,7 @@ from gpustack_delivery.errors import (
     ResolutionReason,
 )
 from gpustack_delivery.node.attempt import Attempt
-from gpustack_delivery.node.collector import Collector, NodeCache
+from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration, HubClient
 from gpustack_delivery.node.downloading import (
     Cancellation,
@@ -48,6 +48,7 @@ from gpustack_delivery.node.linking import Linker
 from gpustack_delivery.node.links import linked_bytes
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.peers.hub_turns import BetterSource
 from gpustack_delivery.node.peers.searching import PeerSearch
 from gpustack_delivery.node.peers.syncing import PeerSync

@@ -14,7 +14,7 @@ import logging
 
 from gpustack_delivery.errors import ConfigurationFault, HostFault, as_host_fault
 from gpustack_delivery.node.cache import is_unavailable
-from gpustack_delivery.node.collector import NodeCache
+from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.ports import Clock, Mounts
 
@@ -72,20 +72,7 @@ class Health:
         self._problem = str(fault)
 
     def _open(self) -> None:
-        """Open the root, load the records, and delete orphaned partial downloads."""
-        cache = self._cache
-        cache.root.open()
-        try:
-            with as_host_fault("the cache cannot be read"):
-                cache.digest_records.load()
-                cache.trees.load()
-                cache.waiting.load()
-                cache.partials.discard_orphans(cache.digest_records.all().keys())
-            # Unreadable markers count as missing, so rule out that the filesystem has failed.
-            cache.root.probe(writable=False)
-        except BaseException:
-            cache.root.close()
-            raise
+        self._cache.open()
         self._opened = True
 
     def _rebuild(self) -> None:

@@ -22,10 +22,10 @@ import msgspec
 
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
+from gpustack_delivery.node.directories import try_delete_tree
 from gpustack_delivery.node.markers import Marker, manifest_of, read_marker
 from gpustack_delivery.node.media import COPY_BYTES, LISTING, LISTING_BYTES, MediumReader
 from gpustack_delivery.node.sealing import seal
-from gpustack_delivery.node.trees import clear
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 
@@ -150,7 +150,7 @@ class _Tree:
             manifest.digest, manifest.size_bytes, manifest.file_count, importer.clock.now()
         )
         seal(self._part, manifest, marker, importer.disk)
-        clear(self._destination)
+        try_delete_tree(self._destination)
         self._part.rename(self._destination)
         importer.disk.sync_directory(importer.root.imported)
 

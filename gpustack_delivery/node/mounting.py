@@ -45,9 +45,9 @@ from gpustack_delivery.errors import (
 )
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
-from gpustack_delivery.node.collector import NodeCache
 from gpustack_delivery.node.health import Health
 from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.node.references import Reference
 from gpustack_delivery.node.views import HubCacheViews

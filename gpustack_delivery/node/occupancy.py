@@ -15,7 +15,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from gpustack_delivery.node.cache import hex_of, walk
+from gpustack_delivery.node.cache import hex_of
+from gpustack_delivery.node.directories import walk
 from gpustack_delivery.node.markers import Marker
 
 

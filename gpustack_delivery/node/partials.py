@@ -16,8 +16,8 @@ from collections.abc import Set
 from pathlib import Path
 
 from gpustack_delivery.errors import as_host_fault
-from gpustack_delivery.node.cache import CacheRoot, delete_tree, digest_of, hex_of
-from gpustack_delivery.node.trees import clear, directories
+from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
+from gpustack_delivery.node.directories import delete_tree, subdirectories, try_delete_tree
 from gpustack_delivery.node.workspace import Workspace
 
 _log = logging.getLogger(__name__)
@@ -62,7 +62,7 @@ class Partials:
 
     def digests(self) -> frozenset[str]:
         """Return every digest that is partly on disk."""
-        found = (digest_of(path.name) for path in directories(self._root.partial))
+        found = (digest_of(path.name) for path in subdirectories(self._root.partial))
         return frozenset(digest for digest in found if digest)
 
     def sizes(self) -> dict[str, int]:
@@ -74,19 +74,19 @@ class Partials:
         """Delete everything unfinished of a digest."""
         with self._lock:
             self._known.pop(digest, None)
-        clear(self._root.partial / hex_of(digest))
+        try_delete_tree(self._root.partial / hex_of(digest))
 
     def discard_orphans(self, recorded: Set[str]) -> None:
         """Delete what belongs to no attempt: foreign names, unrecorded digests, older attempts."""
-        for path in directories(self._root.partial):
+        for path in subdirectories(self._root.partial):
             numbers = sorted(_attempt_numbers(path))
             if digest_of(path.name) not in recorded or not numbers:
                 _log.info("partial download of no attempt removed: path=%s", path)
-                clear(path)
+                try_delete_tree(path)
                 continue
-            for child in directories(path):
+            for child in subdirectories(path):
                 if child.name != str(numbers[-1]):
-                    clear(child)
+                    try_delete_tree(child)
 
     def _workspace(self, digest: str) -> Workspace:
         """Return the newest attempt's directory of a digest."""
@@ -114,5 +114,5 @@ def _remove_non_files(folder: Path) -> None:
 
 def _attempt_numbers(parent: Path) -> list[int]:
     """Return the attempt numbers among a directory's children."""
-    names = (child.name for child in directories(parent))
+    names = (child.name for child in subdirectories(parent))
     return [int(name) for name in names if name.isascii() and name.isdecimal() and name[0] != "0"]

@@ -25,12 +25,12 @@ from gpustack_delivery.decisions.collection import (
 )
 from gpustack_delivery.node.cache import CacheRoot, digest_of
 from gpustack_delivery.node.digest_records import DigestRecord, DigestRecords
+from gpustack_delivery.node.directories import subdirectories
 from gpustack_delivery.node.markers import Marker, read_marker
 from gpustack_delivery.node.occupancy import Occupancy
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.records import read_record
 from gpustack_delivery.node.references import digest_of_mount
-from gpustack_delivery.node.trees import directories
 from gpustack_delivery.ports import Disk, FilesystemUsage, Mount
 from gpustack_delivery.vocabulary.node_store import NodeStoreSpec, Watermarks
 
@@ -140,7 +140,7 @@ def _trees(
 
 
 def _markers(root: CacheRoot) -> Iterator[Marker]:
-    for directory in directories(root.published):
+    for directory in subdirectories(root.published):
         digest = digest_of(directory.name)
         marker = read_marker(directory, digest) if digest else None
         if marker is not None:

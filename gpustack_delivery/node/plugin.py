@@ -21,26 +21,22 @@ from gpustack_delivery.decisions.authorization import KubeletDirectory
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
-from gpustack_delivery.node.cache import CacheRoot
 from gpustack_delivery.node.changes import Changes
-from gpustack_delivery.node.collector import Collector, NodeCache
+from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration, Connect
 from gpustack_delivery.node.csi import DriverSocket
-from gpustack_delivery.node.digest_records import DigestRecords
 from gpustack_delivery.node.downloading import NodeDownloadLimits
 from gpustack_delivery.node.endpoints import Endpoints
 from gpustack_delivery.node.health import Health
 from gpustack_delivery.node.hub_clients import HubClientFactory
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.mounting import Mounting
-from gpustack_delivery.node.partials import Partials
+from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.peers.options import OFF, PeerOptions
 from gpustack_delivery.node.peers.syncing import PeerSync
-from gpustack_delivery.node.references import References
 from gpustack_delivery.node.reporter import Reporter
 from gpustack_delivery.node.resuming import Resuming
 from gpustack_delivery.node.trees import Trees
-from gpustack_delivery.node.waiting_volumes import WaitingVolumes
 from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection, Mounts
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
@@ -130,7 +126,7 @@ class Plugin:
         self._ports = ports
         kubelet = _kubelet_directory(options.kubelet_dir)
         clock, disk, mounts = ports.clock, ports.disk, ports.mounts
-        self._cache = _node_cache(CacheRoot(options.cache_root, disk), kubelet, ports)
+        self._cache = NodeCache(options.cache_root, kubelet, disk, clock)
         self._health = Health(self._cache, mounts, clock)
         self._metrics = Metrics()
         changes = Changes(clock)
@@ -259,17 +255,6 @@ class Plugin:
 def _kubelet_directory(path: Path) -> KubeletDirectory:
     return KubeletDirectory(
         PurePosixPath(os.path.normpath(path)), PurePosixPath(os.path.realpath(path))
-    )
-
-
-def _node_cache(root: CacheRoot, kubelet: KubeletDirectory, ports: PluginPorts) -> NodeCache:
-    return NodeCache(
-        root=root,
-        trees=Trees(root, ports.disk, ports.clock),
-        partials=Partials(root),
-        digest_records=DigestRecords(root, ports.disk),
-        references=References(root, ports.disk, (Path(kubelet.path), Path(kubelet.resolved))),
-        waiting=WaitingVolumes(root, ports.disk),
     )
 
 

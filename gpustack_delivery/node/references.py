@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final, Self
 
+from gpustack_delivery.decisions.authorization import KubeletDirectory
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
 from gpustack_delivery.node.records import (
     log_host_fault,
@@ -84,14 +85,13 @@ class References:
     Args:
         root: the cache they are recorded in.
         disk: for fsync.
-        kubelet: the kubelet directory as configured and with its symlinks followed; only mounts
-            below count.
+        kubelet: only mounts below it count.
     """
 
-    def __init__(self, root: CacheRoot, disk: Disk, kubelet: tuple[Path, Path]) -> None:
+    def __init__(self, root: CacheRoot, disk: Disk, kubelet: KubeletDirectory) -> None:
         self._root = root
         self._disk = disk
-        self._kubelet = kubelet
+        self._kubelet = (Path(kubelet.path), Path(kubelet.resolved))
         self._lock = threading.Lock()
         self._by_target: dict[str, Reference] = {}
         self._dropped_early: set[str] = set()  # dropped before the references were known

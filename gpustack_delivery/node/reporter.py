@@ -25,12 +25,13 @@ from gpustack_delivery.errors import ApiFault, Conflict, FailureReason, HostFaul
 from gpustack_delivery.informer import Informer, Key
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.changes import Changes
-from gpustack_delivery.node.collector import FAILED, CollectionResult, Collector, NodeCache
+from gpustack_delivery.node.collector import FAILED, CollectionResult, Collector
 from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.node.digest_records import DigestRecord
 from gpustack_delivery.node.health import Health
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.resuming import Resuming
 from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection
 from gpustack_delivery.redaction import describe_defect

@@ -18,8 +18,8 @@ from gpustack_delivery.decisions.authorization import KubeletDirectory, authoriz
 from gpustack_delivery.errors import AttemptFault, HostFault, NotReady, Pending, Refused
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.node.attempts import ABANDONED_SECONDS, Attempts
-from gpustack_delivery.node.collector import NodeCache
 from gpustack_delivery.node.configuration import Configuration, HubClient
+from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 

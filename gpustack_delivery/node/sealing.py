@@ -11,7 +11,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from gpustack_delivery.errors import HostFault
-from gpustack_delivery.node.cache import walk
+from gpustack_delivery.node.directories import walk
 from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
 from gpustack_delivery.node.markers import Marker, write_listing, write_marker
 from gpustack_delivery.ports import Disk

@@ -15,7 +15,6 @@ Rules: NS-MNT-05, NS-DL-19, NS-DL-20, NS-REF-02, NS-RES-11, NS-GC-06.
 from __future__ import annotations
 
 import logging
-import os
 import re
 import threading
 from collections import Counter
@@ -27,7 +26,8 @@ from typing import Final
 
 from gpustack_delivery.decisions.collection import STALE_SECONDS
 from gpustack_delivery.errors import HostFault, as_host_fault
-from gpustack_delivery.node.cache import CacheRoot, delete_tree, digest_of, hex_of
+from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
+from gpustack_delivery.node.directories import subdirectories, try_delete_tree
 from gpustack_delivery.node.inspection import Inspection
 from gpustack_delivery.node.links import place
 from gpustack_delivery.node.markers import Marker, read_listing, read_marker
@@ -58,21 +58,21 @@ class Trees:
     def load(self) -> None:
         """Read every marker; clean up after interrupted publications and abandoned imports."""
         found = {}
-        for directory in directories(self._root.published):
+        for directory in subdirectories(self._root.published):
             digest = digest_of(directory.name)
             if digest is not None and (marker := read_marker(directory, digest)):
                 found[digest] = marker
-                clear(directory / "state")
-        for directory in directories(self._root.imported):
+                try_delete_tree(directory / "state")
+        for directory in subdirectories(self._root.imported):
             age = self._clock.now() - directory.stat().st_mtime
             if directory.suffix == ".part" and age > STALE_SECONDS:
-                clear(directory)
+                try_delete_tree(directory)
         with self._lock:
             self._markers = found
 
     def discard_unmarked(self, mounted: Set[str]) -> None:
         """Move directories without a valid marker to the trash, unless they are mounted."""
-        for directory in directories(self._root.published):
+        for directory in subdirectories(self._root.published):
             digest = digest_of(directory.name)
             with self._lock:
                 if digest in self._markers or digest in mounted:
@@ -156,7 +156,7 @@ class Trees:
             if links:
                 self._occupancy.linked()
         # The checkpoints are deleted only now, so that a crash leaves either them or the tree.
-        clear(self._root.published / hex_of(manifest.digest) / "state")
+        try_delete_tree(self._root.published / hex_of(manifest.digest) / "state")
         with suppress(OSError):  # not empty: the collector removes the rest
             workspace.parent.rmdir()
 
@@ -166,7 +166,7 @@ class Trees:
         Raises:
             HostFault: a filesystem call failed.
         """
-        for directory in directories(self._root.imported):
+        for directory in subdirectories(self._root.imported):
             digest = digest_of(directory.name)
             marker = read_marker(directory, digest) if digest else None
             if marker is None:  # an import that is under way
@@ -185,7 +185,7 @@ class Trees:
             if self._held[digest] or digest not in self._markers or in_use(digest):
                 return False
             trashed = self._move_out(digest)
-        clear(trashed)
+        try_delete_tree(trashed)
         return True
 
     def empty_trash(self, mounted_roots: Iterable[str]) -> None:
@@ -195,9 +195,9 @@ class Trees:
             mounted_roots: the roots of all live mounts, as the mount table writes them.
         """
         mounted = {match[1] for root in mounted_roots if (match := _TRASHED.search(root))}
-        for path in directories(self._root.trash):
+        for path in subdirectories(self._root.trash):
             if path.name not in mounted:
-                clear(path)
+                try_delete_tree(path)
 
     def _intact_tree(self, digest: str) -> Path | None:
         """Return the published tree if it is intact; move a damaged one to the trash."""
@@ -269,7 +269,7 @@ class Trees:
                     raise
                 self._inspections.pop(digest, None)
                 self._markers[digest] = marker
-        clear(workspace)
+        try_delete_tree(workspace)
 
     def _move_out(self, digest: str) -> Path:
         trashed = self._discard(self._root.published / hex_of(digest))
@@ -289,26 +289,3 @@ class Trees:
             except FileNotFoundError:
                 _log.warning("a tree was deleted by another process: path=%s", path)
         return trashed
-
-
-def directories(parent: Path) -> list[Path]:
-    """Return the directories in a directory, by name; none for one that is missing.
-
-    Raises:
-        HostFault: it cannot be read.
-    """
-    with as_host_fault("the cache cannot be read"):
-        try:
-            with os.scandir(parent) as entries:
-                return sorted(Path(e.path) for e in entries if e.is_dir(follow_symlinks=False))
-        except FileNotFoundError:
-            return []
-
-
-def clear(path: Path) -> None:
-    """Delete a directory if it exists; a failure is logged and left for later."""
-    try:
-        if path.exists():
-            delete_tree(path)
-    except OSError as error:
-        _log.warning("cannot delete, will try again: path=%s error=%s", path, error)

@@ -19,10 +19,10 @@ from typing import Final, NoReturn
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.node.cache import LAYOUT, digest_of, hex_of
+from gpustack_delivery.node.directories import subdirectories
 from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
 from gpustack_delivery.node.markers import read_listing, read_marker
 from gpustack_delivery.node.records import open_nofollow
-from gpustack_delivery.node.trees import directories
 from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry, is_digest
 
 READ_BYTES: Final = 1 << 20
@@ -66,7 +66,7 @@ def published_digests(cache_root: Path) -> tuple[str, ...]:
     try:
         if (cache_root / "layout").read_bytes() != LAYOUT:
             raise ConfigurationFault(f"{cache_root} has another layout than this version's")
-        found = directories(cache_root / "published")
+        found = subdirectories(cache_root / "published")
     except HostFault as fault:
         raise ConfigurationFault(f"{cache_root} cannot be read: {fault}") from fault
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError):

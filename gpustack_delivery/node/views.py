@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.errors import as_host_fault
-from gpustack_delivery.node.cache import walk
+from gpustack_delivery.node.directories import walk
 from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
 from gpustack_delivery.node.records import write_new_file
 from gpustack_delivery.vocabulary.artifact import HubSource

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
-from gpustack_delivery.node.cache import walk
+from gpustack_delivery.node.directories import walk
 from gpustack_delivery.vocabulary.manifest import Folders, ManifestEntry
 
 _PATH_MARGIN_BYTES: Final = 64

@@ -30,7 +30,7 @@ from gpustack_delivery.adapters import kernel
 from gpustack_delivery.adapters.host import KernelMounts
 from gpustack_delivery.decisions import collection
 from gpustack_delivery.node import attempts
-from gpustack_delivery.node.cache import delete_tree
+from gpustack_delivery.node.directories import delete_tree
 from gpustack_delivery.node.downloading import Downloader, DownloadOptions
 from tests.soak.mutants import MUTANTS
 from tests.soak.steps import KillPlan, StepCounter

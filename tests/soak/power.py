@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.node.cache import delete_tree
+from gpustack_delivery.node.directories import delete_tree
 from tests.soak.steps import keep
 
 PAGE: Final = 4096

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.errors import ConfigurationFault, HostFault
-from gpustack_delivery.node.cache import CacheRoot, delete_tree
+from gpustack_delivery.node.cache import CacheRoot
+from gpustack_delivery.node.directories import delete_tree
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
 from tests.unit.node.stage import Stage

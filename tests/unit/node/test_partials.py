@@ -11,7 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
-from gpustack_delivery.node.cache import CacheRoot, delete_tree, walk
+from gpustack_delivery.node.cache import CacheRoot
+from gpustack_delivery.node.directories import delete_tree, walk
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
