@@ -1,7 +1,6 @@
 """The node plugin: a CSI driver that downloads a model once, verifies it and mounts it read-only.
 
-`plugin` composes it. A mount call runs down `csi` to `mounting`; downloads run in `attempts`; the
-two meet only in `trees` (is it published?) and `attempts` (how far?). Everything on the disk is
-written so that a kill at any instruction leaves a state the next start understands: there is no
-shutdown work.
+`plugin` builds it. A mount call goes from `csi` to `mounting`, which looks the digest up in `trees`
+and otherwise starts a download in `attempts`. There is no shutdown work: the files on disk are
+consistent after a kill at any instruction.
 """

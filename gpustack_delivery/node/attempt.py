@@ -1,4 +1,4 @@
-"""One running download: who asked for it, with which credential, and how far it is.
+"""One running download: the artifacts that requested it, their credentials, and its progress.
 
 Every artifact that asks brings its own repository, commit, patterns and credential; all of them
 mean the same digest. Credentials are kept in memory until the attempt ends, and each is used only
@@ -26,7 +26,7 @@ SPEED_WINDOW_SECONDS: Final = 120.0
 
 @dataclass(frozen=True, slots=True)
 class AttemptProgress:
-    """How far an attempt is; `size_bytes` is None until the manifest is listed."""
+    """An attempt's progress; `size_bytes` is None until the manifest is listed."""
 
     digest: str
     size_bytes: int | None
@@ -48,10 +48,10 @@ class Attempt:
         self._size_bytes: int | None = None
         self._resumed_bytes = 0
         self._received: dict[ByteSource, int] = dict.fromkeys(ByteSource, 0)
-        self._measured: deque[tuple[float, int]] = deque()  # (time, held bytes)
+        self._samples: deque[tuple[float, int]] = deque()  # (time, held bytes)
 
     def join(self, grant: MountGrant, token: Token | None, now: float) -> None:
-        """Note that an artifact asks, at `now` on the monotonic clock.
+        """Add an artifact's request, made at `now` on the monotonic clock.
 
         Its newest credential is used; a call without one does not clear it.
         """
@@ -67,7 +67,7 @@ class Attempt:
         return self._requested_at
 
     def sources(self) -> Iterator[MountGrant]:
-        """Yield the artifacts that asked, in the order they first did; latecomers included."""
+        """Yield the artifacts in the order they joined, including those that join meanwhile."""
         index = 0
         while True:
             with self._lock:
@@ -78,17 +78,17 @@ class Attempt:
             index += 1
 
     def credential(self, grant: MountGrant) -> Token | None:
-        """Return the newest credential that this very artifact has brought."""
+        """Return the newest credential of this artifact, never that of another."""
         with self._lock:
             return self._tokens[grant.artifact_uid]
 
     def listed(self, size_bytes: int, held_bytes: int) -> None:
-        """Note the manifest's size, and what an earlier attempt left that need not come again."""
+        """Set the manifest's size and the bytes resumed from an earlier attempt."""
         with self._lock:
             self._size_bytes = size_bytes
             self._resumed_bytes = held_bytes
             self._received = dict.fromkeys(ByteSource, 0)
-            self._measured.clear()
+            self._samples.clear()
 
     def received(self, source: ByteSource, size_bytes: int) -> None:
         """Count bytes that arrived and were kept."""
@@ -99,7 +99,7 @@ class Attempt:
         """Lower a source's count after a failure, so that the total is `held_bytes`."""
         with self._lock:
             self._received[source] -= self._total_bytes() - held_bytes
-            self._measured.clear()
+            self._samples.clear()
 
     def held_bytes(self) -> int:
         """Return the bytes downloaded so far, including those of a resumed attempt."""
@@ -107,25 +107,25 @@ class Attempt:
             return self._total_bytes()
 
     def seconds_needed(self, now: float) -> float | None:
-        """Return how long the rest takes at the speed that was measured; None: not known yet.
+        """Estimate the remaining seconds at the measured speed; None until that is known.
 
         Each call adds a sample to the speed measurement.
         """
-        held, measured = self.held_bytes(), self._measured
+        held, samples = self.held_bytes(), self._samples
         with self._lock:
             if not self._size_bytes:
                 return None
-            if not measured or now - measured[-1][0] >= 1:
-                measured.append((now, held))
-            while len(measured) > 1 and measured[1][0] <= now - SPEED_WINDOW_SECONDS:
-                measured.popleft()
-            seconds, arrived = now - measured[0][0], held - measured[0][1]
+            if not samples or now - samples[-1][0] >= 1:
+                samples.append((now, held))
+            while len(samples) > 1 and samples[1][0] <= now - SPEED_WINDOW_SECONDS:
+                samples.popleft()
+            seconds, arrived = now - samples[0][0], held - samples[0][1]
             if seconds < 1 or arrived <= 0:
                 return None
             return (self._size_bytes - held) * seconds / arrived
 
     def progress(self) -> AttemptProgress:
-        """Return how far it is; the source is where most of the received bytes came from."""
+        """Return the progress; the source is the one that sent the most bytes."""
         with self._lock:
             peers = self._received[ByteSource.PEER] > self._received[ByteSource.HUB]
             source = ByteSource.PEER if peers else ByteSource.HUB

@@ -53,7 +53,7 @@ class Attempts:
 
     Args:
         peers: None when peer sync is off.
-        changed: called after every beginning, listing and end; must be quick.
+        changed: called when an attempt starts, is listed or ends; must not block.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class Attempts:
         self._watcher = threading.Thread(target=self._watch, name="attempts", daemon=True)
 
     def start(self) -> None:
-        """Begin to watch for attempts that nobody asks for any more."""
+        """Start the thread that cancels abandoned attempts."""
         self._watcher.start()
 
     def stop(self) -> None:
@@ -109,7 +109,7 @@ class Attempts:
             self._watcher.join()
 
     def running(self) -> tuple[AttemptProgress, ...]:
-        """Return how far each attempt is, by digest."""
+        """Return the progress of each attempt, sorted by digest."""
         with self._condition:
             attempts = list(self._running.values())
         return tuple(sorted((a.progress() for a in attempts), key=lambda found: found.digest))
@@ -118,7 +118,7 @@ class Attempts:
         """Start or join the attempt for a digest; return only if it is published by now.
 
         Raises:
-            Pending: an attempt runs, perhaps from this call on; the message says how far it is.
+            Pending: an attempt runs, perhaps started by this call; the message has its progress.
             NotReady: none runs, and none begins now; the message says why.
             HostFault: an invalid configuration's record cannot be written.
         """
@@ -144,7 +144,6 @@ class Attempts:
         """Wait until no attempt for a digest runs, or until it is time to answer.
 
         Args:
-            digest: what is waited for.
             seconds_left: returns how much longer to wait, given how long the download still needs.
         """
         clock = self._clock
@@ -305,7 +304,7 @@ class Attempts:
         )
 
     def _watch(self) -> None:
-        """Cancel attempts that no mount has asked for in five minutes."""
+        """Cancel attempts without a mount call for five minutes, and retry untried credentials."""
         clock = self._clock
         with self._condition:
             while not self._stopping:

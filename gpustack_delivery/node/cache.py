@@ -1,19 +1,18 @@
 """The cache root: one directory that belongs to one plugin, and how it is laid out.
 
     layout                            names the format; any other content and the root is left alone
-    published/<hex>/marker            what makes a tree a published one
+    published/<hex>/marker            marks the tree as published
     published/<hex>/manifest.json     the listing it was checked against
     published/<hex>/tree/             what Pods mount: files 0444, directories 0555
     published/<hex>/views/            links to the same files in other layouts
     partial/<hex>/<attempt>/          a download: tree/ and the engine's state/
     trash/<hex>-<nanoseconds>/        being deleted
-    imported/<hex>/                   a sealed tree that `import` brought, until the plugin takes it
+    imported/<hex>/                   a sealed tree from `import`, until the plugin publishes it
     ledger/refs/, ledger/digests/     references, and a record per digest
     ledger/waiting/                   volumes whose Pods wait for a download
 
-`<hex>` is the digest without its algorithm. A root that holds anything else is refused before a
-byte of it is touched, and a second plugin on the same root is refused by a lock that the kernel
-releases with the process.
+`<hex>` is the digest without its algorithm. A root that holds anything else is refused and left
+unchanged. An flock keeps a second plugin from using the same root.
 """
 
 from __future__ import annotations
@@ -32,8 +31,8 @@ from gpustack_delivery.ports import Disk
 from gpustack_delivery.vocabulary.manifest import is_digest
 
 LAYOUT: Final = b"gpustack-model-store v1\n"
-# What a fresh filesystem, or a start that was cut short, may have left in an otherwise empty root.
-_HARMLESS: Final = frozenset({"lost+found", "layout.tmp"})
+# A new filesystem or an interrupted first start leaves these in an otherwise empty root.
+_IGNORED_NAMES: Final = frozenset({"lost+found", "layout.tmp"})
 # Errors of a filesystem that is broken or has lost its disk or server; it may recover.
 _UNAVAILABLE_ERRNOS: Final = frozenset(
     {
@@ -143,7 +142,7 @@ class CacheRoot:
                 )
             self._check_directories()
             return
-        foreign = sorted({entry.name for entry in self.path.iterdir()} - _HARMLESS)
+        foreign = sorted({entry.name for entry in self.path.iterdir()} - _IGNORED_NAMES)
         if foreign:
             raise ConfigurationFault(
                 f"the cache root {self.path} is not empty and is no model cache (it holds "
@@ -156,14 +155,14 @@ class CacheRoot:
 
         Publishing is also a rename, which cannot cross filesystems.
         """
-        for place in (*self._directories(), self.waiting):
-            elsewhere = place.exists() and (
-                self._disk.device(place) != self._disk.device(self.path)
-                or place.stat().st_dev != self.path.stat().st_dev  # a subvolume of its own
+        for directory in (*self._directories(), self.waiting):
+            other_device = directory.exists() and (
+                self._disk.device(directory) != self._disk.device(self.path)
+                or directory.stat().st_dev != self.path.stat().st_dev  # a subvolume of its own
             )
-            if place.is_symlink() or elsewhere:
+            if directory.is_symlink() or other_device:
                 raise ConfigurationFault(
-                    f"{place} must be a plain directory on the filesystem of the cache root; it is "
+                    f"{directory} must be a plain directory on the filesystem of the cache root; it is "
                     "left untouched: to keep models on another disk, move the whole root"
                 )
 
@@ -180,11 +179,11 @@ class CacheRoot:
                 if self._lock and not os.path.samestat(os.fstat(self._lock), self.path.stat()):
                     self.close()
                     self._acquire_lock()
-            if all(place.exists() for place in (*self._directories(), layout)):
+            if all(directory.exists() for directory in (*self._directories(), layout)):
                 return
-            for place in self._directories():
-                mode = 0o700 if place.is_relative_to(private) else 0o755
-                place.mkdir(mode=mode, exist_ok=True)
+            for directory in self._directories():
+                mode = 0o700 if directory.is_relative_to(private) else 0o755
+                directory.mkdir(mode=mode, exist_ok=True)
             if not layout.exists():
                 write_durably(layout, LAYOUT, self._disk, mode=0o644)
         except OSError as error:
@@ -208,9 +207,9 @@ class CacheRoot:
     def _remove_temporary_files(self) -> None:
         """Remove records that a kill left half written."""
         for directory in (self.references, self.digests, self.waiting):
-            for scratch in directory.glob("*.tmp"):
+            for temporary in directory.glob("*.tmp"):
                 with suppress(OSError):  # on a filesystem that is read-only now, Pods still unmount
-                    scratch.unlink()
+                    temporary.unlink()
 
     def _acquire_lock(self) -> None:
         # The root itself carries the lock: it is there before the first start has written anything.

@@ -64,7 +64,7 @@ class _RunningReservation:
 
 
 class Collector:
-    """Admits downloads and removes what may go. Thread-safe."""
+    """Reserves space for downloads and collects unused content. Thread-safe."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class Collector:
             self._running.add(digest)
 
     def end(self, digest: str) -> None:
-        """Give back an attempt's protection and its reservation."""
+        """Release an attempt's protection and its reservation."""
         with self._lock:
             self._running.discard(digest)
             self._reservations.pop(digest, None)
@@ -101,9 +101,9 @@ class Collector:
         """Reserve space for a download under the high watermark, collecting first if needed.
 
         Args:
-            digest: what is downloaded; `end` gives the reservation back.
-            size_bytes: what it will hold in the end.
-            written: returns what it holds already.
+            digest: identifies the reservation; `end` releases it.
+            size_bytes: the download's final size.
+            written: returns the bytes already on disk.
 
         Raises:
             AttemptFault: `InsufficientCapacity`, or `InvalidRequest` without a valid configuration.
@@ -135,7 +135,7 @@ class Collector:
             self._reservations[digest] = reservation
 
     def collect(self) -> CollectionResult:
-        """Remove what is too old, and down to the low watermark if usage is above the high one."""
+        """Remove stale partials and records; above the high watermark, also unused trees."""
         with self._lock:
             try:
                 return self._collect(0)
@@ -162,7 +162,7 @@ class Collector:
         self._record_pins()
         usage = self._usage()
         effective = self._configuration.watermarks(usage)
-        if effective is None:  # the spec was withdrawn in this very moment
+        if effective is None:  # the spec was withdrawn meanwhile
             return CollectionResult(skipped=INVALID)
         wanted = need_bytes + self._reserved()
         if need_bytes or not fits(usage, wanted, effective.watermarks.high_percent):
@@ -175,7 +175,8 @@ class Collector:
         now = self._clock.now()
         cache, records = self._cache, self._cache.digest_records.all()
         partials = [
-            Partial(digest, self._last_asked(digest, now)) for digest in cache.partials.digests()
+            Partial(digest, self._last_requested(digest, now))
+            for digest in cache.partials.digests()
         ]
         stale = choose_partials(partials, downloading=self._running, now=now)
         sizes = cache.partials.sizes() if stale else {}
@@ -202,7 +203,7 @@ class Collector:
                 with log_host_fault("pin not recorded"):  # it is still kept in memory
                     records.update(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
 
-    def _last_asked(self, digest: str, now: float) -> float:
+    def _last_requested(self, digest: str, now: float) -> float:
         """Return when a mount last asked for a digest; one day is counted from there.
 
         A future time means that the node booted with its clock behind. It is reset to now, so that
@@ -224,7 +225,7 @@ class Collector:
             return records.get(digest, DigestRecord()).used_at
 
         def in_use(digest: str) -> bool:
-            """Say whether a tree is in use or was since it was chosen: removals take their time."""
+            """Say whether a tree is mounted or was used since it was chosen: removals are slow."""
             used_since = cache.digest_records.get(digest).used_at != used_at(digest)
             return used_since or cache.references.is_referenced(digest)
 

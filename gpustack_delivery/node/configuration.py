@@ -60,7 +60,7 @@ class HubClient(Protocol):
         """Return a piece of a file, as `sampling.Sampler.sample` does."""
 
     def close(self) -> None:
-        """Start nothing new; what runs may finish."""
+        """Refuse new requests; running ones may finish."""
 
 
 Connect = Callable[[HubAccess, str], HubClient]
@@ -175,7 +175,7 @@ def _hub_changed(before: _State, spec: NodeStoreSpec, bundle: str) -> bool:
 
 
 def _bundle(name: str, bundle_of: Callable[[str], str | None]) -> tuple[str, str]:
-    """Return the bundle of a CA ConfigMap and what is wrong with it, one of them empty."""
+    """Return a CA ConfigMap's bundle and an error message, one of them empty."""
     if not name:
         return "", ""
     text = bundle_of(name)

@@ -62,39 +62,39 @@ class DriverSocket(SocketServer):
 class _Identity:
     """csi.v1.Identity."""
 
-    def GetPluginInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the wire's name
+    def GetPluginInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Return the driver's name and version."""
         return csi_pb2.GetPluginInfoResponse(
             name=DRIVER_NAME, vendor_version=version("gpustack-delivery")
         )
 
-    def GetPluginCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
+    def GetPluginCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Return no capabilities: there is no controller service."""
         return csi_pb2.GetPluginCapabilitiesResponse()
 
-    def Probe(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
+    def Probe(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Report the plugin as healthy."""
         return csi_pb2.ProbeResponse()
 
 
 class _Node:
-    """csi.v1.Node. What is not here answers Unimplemented."""
+    """csi.v1.Node."""
 
     def __init__(self, node_name: str, mounting: Mounting, extra_thread: ExtraThread) -> None:
         self._node_name = node_name
         self._mounting = mounting
         self._extra_thread = extra_thread
 
-    def NodeGetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the wire's name
+    def NodeGetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Return the node's name."""
         return csi_pb2.NodeGetInfoResponse(node_id=self._node_name)
 
-    def NodeGetCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
+    def NodeGetCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Return no capabilities: no staging, statistics or expansion."""
         return csi_pb2.NodeGetCapabilitiesResponse()
 
-    def NodePublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
-        """Mount, or answer why not yet."""
+    def NodePublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
+        """Mount the volume, or fail with the reason or the download's progress."""
         token = Token.of_text(request.secrets.get(TOKEN_KEY, ""))
         caller = _Caller(context, self._extra_thread)
         _abort_on_error(
@@ -102,8 +102,8 @@ class _Node:
         )
         return csi_pb2.NodePublishVolumeResponse()
 
-    def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
-        """Unmount."""
+    def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
+        """Unmount the volume."""
         volume_id, target = request.volume_id, request.target_path
         _abort_on_error(context, lambda: self._mounting.unpublish(volume_id, target))
         return csi_pb2.NodeUnpublishVolumeResponse()
@@ -142,7 +142,7 @@ def _abort_on_error(context: Any, call: Callable[[], None]) -> None:
 
 
 def _read(request: Any) -> MountRequest:
-    """Translate a publish call; everything in it but the secrets."""
+    """Translate a NodePublishVolumeRequest, without its secrets."""
     context = request.volume_context
     access = AccessType.ABSENT
     if request.HasField("volume_capability"):

@@ -137,7 +137,7 @@ class Delivery:
         self.cache.trees.publish(self.workspace.path, manifest, self._marker(manifest))
 
     def _search(self) -> AbstractContextManager[PeerSearch | None]:
-        """Return a search for peers, None while nothing may come from them."""
+        """Return a search for peers, or None while peer sync is off."""
         peers, spec = self.peers, self.configuration.spec
         if peers is None or spec is None or spec.peer_sync_enabled is False:
             return nullcontext()
@@ -235,7 +235,7 @@ class Delivery:
     def _fetched_from_peers(
         self, search: PeerSearch, manifest: Manifest, targets: Sequence[TargetFile], hub: Hub | None
     ) -> bool:
-        """Download from one peer after the other; say whether everything came."""
+        """Download from one peer after the other; say whether all files are complete."""
         search.begun(manifest, self.workspace, resumable(targets, self.workspace.state))
         while (peer := search.next_peer(wait=hub is not None)) is not None:
             fetch = partial(search.fetch, peer, manifest, self.workspace)
@@ -309,7 +309,7 @@ class Delivery:
 
 def _listing_fault(fault: HubFault, summary: str) -> AttemptFault:
     """Translate a failed listing into an AttemptFault; `summary` overrides the hub's message."""
-    kept = {
+    reasons = {
         ResolutionReason.ACCESS_DENIED: FailureReason.ACCESS_DENIED,
         ResolutionReason.SOURCE_UNAVAILABLE: FailureReason.SOURCE_UNAVAILABLE,
     }
@@ -317,8 +317,8 @@ def _listing_fault(fault: HubFault, summary: str) -> AttemptFault:
         # Its message quotes the repository's file names, and every tenant reads a node's status.
         message = "the listing cannot be a manifest; the plugin's log says why"
         return AttemptFault(FailureReason.INTEGRITY_MISMATCH, message, detail=str(fault))
-    # Whatever else it is, the commit does not hold what the artifact was resolved to.
-    reason = kept.get(fault.reason, FailureReason.INTEGRITY_MISMATCH)
+    # Any other reason means that the commit does not have the resolved files.
+    reason = reasons.get(fault.reason, FailureReason.INTEGRITY_MISMATCH)
     return AttemptFault(
         reason, summary or str(fault), detail=fault.detail, pause_seconds=fault.pause_seconds
     )

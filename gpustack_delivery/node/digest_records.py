@@ -23,9 +23,9 @@ from gpustack_delivery.ports import Disk
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import format_micro_time, optional_time, present
 
-ASKED_STEP_SECONDS: Final = 600.0
+REQUESTED_STEP_SECONDS: Final = 600.0
 USED_STEP_SECONDS: Final = 60.0
-_LAST_ATTEMPT: Final = 1 << 53
+_MAX_ATTEMPT: Final = 1 << 53
 _log = logging.getLogger(__name__)
 
 
@@ -57,8 +57,8 @@ class DigestRecord:
             TypeError, ValueError: it is damaged.
         """
         reason, last_attempt = wire.get("reason"), int(wire.get("lastAttempt", 0))
-        if not 0 <= last_attempt <= _LAST_ATTEMPT:
-            raise ValueError("no node makes that many attempts")
+        if not 0 <= last_attempt <= _MAX_ATTEMPT:
+            raise ValueError("lastAttempt is out of range")
         return cls(
             last_attempt=last_attempt,
             used_at=optional_time(wire.get("lastUsedTime")),
@@ -94,8 +94,8 @@ class DigestRecord:
 
         A recreated NodeModelStore has no pins until the worker writes them again.
         """
-        lately = self.unpinned_at is not None and abs(now - self.unpinned_at) < GRACE_SECONDS
-        return self.pinned or lately
+        recently = self.unpinned_at is not None and abs(now - self.unpinned_at) < GRACE_SECONDS
+        return self.pinned or recently
 
 
 class DigestRecords:
@@ -149,7 +149,7 @@ class DigestRecords:
         Raises:
             HostFault: it could not be written.
         """
-        due = _in_new_step(now, self.get(digest).asked_at, ASKED_STEP_SECONDS)
+        due = _in_new_step(now, self.get(digest).asked_at, REQUESTED_STEP_SECONDS)
         self._set(digest, asked_at=now, durably=due)
 
     def mark_used(self, digest: str, now: float) -> None:
@@ -184,7 +184,7 @@ class DigestRecords:
 
 
 def _in_new_step(now: float, before: float | None, step_seconds: float) -> bool:
-    """Say whether a time lies in another step than the one that was noted before."""
+    """Say whether two times fall into different intervals of `step_seconds`."""
     return before is None or now // step_seconds != before // step_seconds
 
 

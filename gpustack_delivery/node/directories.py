@@ -27,9 +27,9 @@ def subdirectories(parent: Path) -> list[Path]:
 
 
 def walk(top: Path) -> Iterator[os.DirEntry[str]]:
-    """Yield what is below a directory, however deep, each directory before what is in it.
+    """Yield every entry below a directory, parents first.
 
-    Symlinks are not followed. What has been yielded may be deleted, and made accessible.
+    The caller may delete a yielded file or chmod a yielded directory.
 
     Raises:
         OSError: a directory cannot be read.
@@ -37,8 +37,8 @@ def walk(top: Path) -> Iterator[os.DirEntry[str]]:
     pending = [str(top)]
     while pending:
         with os.scandir(pending.pop()) as listing:
-            found = list(listing)
-        for entry in found:
+            entries = list(listing)
+        for entry in entries:
             yield entry
             if entry.is_dir(follow_symlinks=False):
                 pending.append(entry.path)
@@ -46,8 +46,6 @@ def walk(top: Path) -> Iterator[os.DirEntry[str]]:
 
 def delete_tree(path: Path) -> None:
     """Delete a directory and everything below it, write-protected directories included.
-
-    Symlinks are removed, never followed.
 
     Raises:
         OSError: something could not be deleted; the rest stays for another try.
@@ -57,12 +55,12 @@ def delete_tree(path: Path) -> None:
         return
     path.chmod(0o700)
     folders = [path]
-    for found in walk(path):
-        if found.is_dir(follow_symlinks=False):
-            folders.append(Path(found.path))
+    for entry in walk(path):
+        if entry.is_dir(follow_symlinks=False):
+            folders.append(Path(entry.path))
             folders[-1].chmod(0o700)
         else:
-            Path(found.path).unlink()
+            Path(entry.path).unlink()
     for folder in reversed(folders):
         folder.rmdir()
 

@@ -3,7 +3,7 @@
 /metrics            Prometheus' text format
 /readyz             200 once mounts are answered, 503 with the reason before
 /livez              200 while the process answers at all
-/model/downloads    how far each running download is, for live progress between two status writes
+/model/downloads    the live progress of each running download
 
 The certificate is self-signed and made at the start: callers read numbers, they send no secret.
 
@@ -31,9 +31,8 @@ class Endpoints:
 
     Args:
         address: host and port to listen on; port 0 takes a free one.
-        metrics: what /metrics shows.
         unready: returns why mounts are not answered yet, "" when they are.
-        running: returns how far each running download is, sorted by digest.
+        running: returns the progress of each running download, sorted by digest.
     """
 
     def __init__(

@@ -21,7 +21,7 @@ from gpustack_delivery.ports import Clock, Mounts
 _log = logging.getLogger(__name__)
 
 
-class Health:
+class CacheHealth:
     """The state of one cache. `start` comes first, then one thread calls `check`."""
 
     def __init__(self, cache: NodeCache, mounts: Mounts, clock: Clock) -> None:
@@ -33,7 +33,7 @@ class Health:
 
     @property
     def problem(self) -> str:
-        """Return what is wrong with the cache or with what is known of it, "" if nothing is."""
+        """Return why the cache cannot be used, "" if it can."""
         return self._problem
 
     def start(self) -> None:

@@ -36,7 +36,7 @@ class HttpHubClient:
         return hub_client(kind, self._access, self._http)
 
     def close(self) -> None:
-        """Start nothing new on these connections."""
+        """Refuse new requests on these connections."""
         self._http.close()
 
 

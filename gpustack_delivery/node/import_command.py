@@ -44,11 +44,11 @@ def run(args: argparse.Namespace) -> int:
     published_digests(path)  # raises unless it is a cache of this layout
     if not os.access(path, os.W_OK, effective_ids=True):
         raise ConfigurationFault(f"{path} may not be written: run this as root, as the plugin is")
-    outcomes: list[str] = []
+    problems: list[str] = []
 
-    def report(digest: str, wrong: str) -> None:
-        outcomes.append(wrong)
-        say(f"{digest}: {f'not imported, {wrong}' if wrong else 'imported'}")
+    def report(digest: str, problem: str) -> None:
+        problems.append(problem)
+        say(f"{digest}: not imported, {problem}" if problem else f"{digest}: imported")
 
     importer = Importer(CacheRoot(path, disk), disk, SystemClock(), Hashing())
     try:
@@ -57,6 +57,6 @@ def run(args: argparse.Namespace) -> int:
     except OSError as error:
         message = f"the import of {args.source} has failed: {error.strerror or error}"
         raise HostFault(message) from error
-    if not outcomes:
+    if not problems:
         raise ConfigurationFault(f"there is no exported tree in {args.source}")
-    return 1 if any(outcomes) else 0
+    return 1 if any(problems) else 0

@@ -43,12 +43,12 @@ class Importer:
     hashing: Hashing
 
     def run(self, medium: MediumReader, report: ReportResult) -> None:
-        """Import every tree of a medium that is whole.
+        """Import every intact tree of a medium.
 
         Raises:
             HostFault, OSError: the cache or the medium failed; what was imported before stays.
         """
-        tree: _Tree | None = None
+        tree: _TreeImport | None = None
         try:
             for name, size_bytes, content in medium.members():
                 folder, _, path = name.removeprefix("./").partition("/")
@@ -63,7 +63,7 @@ class Importer:
             if tree is not None:
                 report(tree.digest, tree.end())
 
-    def _begin(self, folder: str, listing: bytes, report: ReportResult) -> _Tree | None:
+    def _begin(self, folder: str, listing: bytes, report: ReportResult) -> _TreeImport | None:
         digest = digest_of(folder)
         if digest is None:
             return None
@@ -74,14 +74,14 @@ class Importer:
         if manifest is None:
             report(digest, "its listing is damaged or makes another digest")
             return None
-        places = (self.root.published / folder, self.root.imported / folder)
-        if any(read_marker(destination, digest) for destination in places):
+        destinations = (self.root.published / folder, self.root.imported / folder)
+        if any(read_marker(destination, digest) for destination in destinations):
             report(digest, "")
             return None
-        return _Tree(self, manifest)
+        return _TreeImport(self, manifest)
 
 
-class _Tree:
+class _TreeImport:
     """One tree while it is imported."""
 
     def __init__(self, importer: Importer, manifest: Manifest) -> None:
@@ -105,7 +105,7 @@ class _Tree:
             self._problem = f"{needed} bytes more do not fit on the cache's filesystem"
 
     def copy_file(self, path: str, size_bytes: int, content: IO[bytes]) -> None:
-        """Copy a file that is missing, and keep it if it is what the listing says."""
+        """Copy a missing file, and keep it if it matches its manifest entry."""
         entry = self._manifest.by_path.get(path)
         if self._problem or entry is None or path not in self._missing:
             return
@@ -133,7 +133,7 @@ class _Tree:
             return b""
 
     def end(self) -> str:
-        """Finish the tree if it is whole; return what is wrong with it, "" if nothing is."""
+        """Seal the tree if it is complete; return its problem, "" if there is none."""
         try:
             if not self._problem and self._missing:
                 self._problem = f"{len(self._missing)} of its files are missing on the medium"

@@ -23,11 +23,11 @@ FILE_MODE: Final = 0o444
 DIRECTORY_MODE: Final = 0o555
 _FILE: Final = stat.S_IFREG | FILE_MODE
 _DIRECTORY: Final = stat.S_IFDIR | DIRECTORY_MODE
-_REMEMBERED_DIRECTORIES: Final = 1000
+_MAX_CACHED_DIRECTORIES: Final = 1000
 FRESH_SECONDS: Final = 2.0
 
 
-class Inspection:
+class TreeInspector:
     """Checks one published tree. Thread-safe.
 
     Args:
@@ -45,7 +45,7 @@ class Inspection:
         self._tree = str(tree)
         self._clock = clock
         self.manifest = manifest
-        self._changed_at: dict[str, int] = {}  # ctimes at the last successful check
+        self._ctimes: dict[str, int] = {}  # ctimes at the last successful check
 
     def difference(self) -> str:
         """Return how the tree differs in names, kinds, sizes and modes; "" if it does not.
@@ -53,17 +53,17 @@ class Inspection:
         Raises:
             OSError: it cannot be read.
         """
-        if self._changed_at and self._is_unchanged():
+        if self._ctimes and self._is_unchanged():
             return ""
-        changed_at: dict[str, int] = {}
+        ctimes: dict[str, int] = {}
         now = self._clock.now()
-        found = self._difference(changed_at)
-        remembered = (
+        found = self._difference(ctimes)
+        cacheable = (
             not found
-            and len(changed_at) <= _REMEMBERED_DIRECTORIES
-            and all(abs(now - ctime_ns / 1e9) >= FRESH_SECONDS for ctime_ns in changed_at.values())
+            and len(ctimes) <= _MAX_CACHED_DIRECTORIES
+            and all(abs(now - ctime_ns / 1e9) >= FRESH_SECONDS for ctime_ns in ctimes.values())
         )
-        self._changed_at = changed_at if remembered else {}
+        self._ctimes = ctimes if cacheable else {}
         return found
 
     def _is_unchanged(self) -> bool:
@@ -71,7 +71,7 @@ class Inspection:
         try:
             return all(
                 os.lstat(directory).st_ctime_ns == before
-                for directory, before in self._changed_at.items()
+                for directory, before in self._ctimes.items()
             ) and all(
                 (info := os.lstat(f"{self._tree}/{entry.path}")).st_mode == _FILE
                 and info.st_size == entry.size_bytes
@@ -80,21 +80,21 @@ class Inspection:
         except OSError:
             return False
 
-    def _difference(self, changed_at: dict[str, int]) -> str:
+    def _difference(self, ctimes: dict[str, int]) -> str:
         """Check the whole tree, and store each directory's ctime from before it was listed."""
         sizes = {entry.path: entry.size_bytes for entry in self.manifest.entries}
         start = len(self._tree) + 1
         top = os.lstat(self._tree)
         if top.st_mode != _DIRECTORY:
             return "its top directory's mode has changed"
-        changed_at[self._tree] = top.st_ctime_ns
+        ctimes[self._tree] = top.st_ctime_ns
         pending = [self._tree]
         while pending:
             with os.scandir(pending.pop()) as listing:
                 for found in listing:
                     info = found.stat(follow_symlinks=False)
                     if info.st_mode == _DIRECTORY:
-                        changed_at[found.path] = info.st_ctime_ns
+                        ctimes[found.path] = info.st_ctime_ns
                         pending.append(found.path)
                     elif info.st_mode != _FILE:
                         return f"a file's or directory's mode has changed: {found.path}"

@@ -3,9 +3,9 @@
 A file is linked when three things are true:
 
 1. A published tree lists a file of the same digest and size.
-2. The artifact's own hub sends a piece of the file, from a random place, to the artifact's own
-   credential, and the local file has the same bytes there. Knowing a digest gives nobody a file.
-3. The local file, read once more, has its digest. What a disk changed silently does not spread.
+2. The artifact's hub serves a random range of the file to the artifact's credential, and the local
+   file has the same bytes there. Knowing a digest is not enough to get a file.
+3. The local file is hashed again and has its digest, so that silent corruption does not spread.
 
 On any failure the file is downloaded instead. `delivery` calls `Linker.link` before it reserves
 space. Rules: NS-DL-16, NS-DL-22, NS-AUT-10.
@@ -116,12 +116,12 @@ class Linker:
 
     def _run(self, jobs: Sequence[tuple[list[TargetFile], list[_Copy]]]) -> None:
         """Run the jobs on this thread and on as many helper threads as can be started."""
-        waiting = deque(jobs)
+        queue = deque(jobs)
 
         def work() -> None:
             while not (self._hub_failed or self._cancellation.requested):
                 try:
-                    targets, copies = waiting.popleft()
+                    targets, copies = queue.popleft()
                 except IndexError:
                     return
                 self._link(targets, copies)

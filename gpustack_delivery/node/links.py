@@ -1,7 +1,7 @@
-"""Links to files of other trees, between the moment they are made and the tree's publication.
+"""Hard links to files of published trees, kept beside a download until it is published.
 
 A file in a published tree is shared by every tree that links it, and must never be opened for
-writing. So links are not created in the tree that the download engine writes: they wait in its
+writing. So links are not created in the tree that the download engine writes: they are kept in its
 state directory, under the hash of their path, and are added to the tree when all other files are
 complete. An older version that finds them there ignores them and downloads the files.
 
@@ -29,9 +29,9 @@ def link_of(state: Path, path: str) -> Path:
 
 
 def linked(state: Path, entries: Iterable[ManifestEntry]) -> set[str]:
-    """Return the paths of those files whose link waits in a state directory."""
+    """Return the paths of the entries that have a link in a state directory."""
     sizes = {}
-    with suppress(OSError), os.scandir(state) as listing:  # what is not seen is downloaded
+    with suppress(OSError), os.scandir(state) as listing:  # on an error the files are downloaded
         for found in listing:
             if found.name.endswith(_SUFFIX) and found.is_file(follow_symlinks=False):
                 sizes[found.name] = found.stat(follow_symlinks=False).st_size
@@ -41,31 +41,30 @@ def linked(state: Path, entries: Iterable[ManifestEntry]) -> set[str]:
 
 
 def linked_bytes(state: Path, entries: Iterable[ManifestEntry]) -> int:
-    """Return the size of the files whose link waits: they take no space of their own."""
-    waiting = linked(state, entries := tuple(entries))
-    return sum(entry.size_bytes for entry in entries if entry.path in waiting)
+    """Return the size of the linked files, which need no space of their own."""
+    paths = linked(state, entries := tuple(entries))
+    return sum(entry.size_bytes for entry in entries if entry.path in paths)
 
 
-def place(workspace: Path, entries: Iterable[ManifestEntry]) -> int:
-    """Give every waiting link its name in the attempt's tree; return how many there are.
+def place_links(workspace: Path, entries: Iterable[ManifestEntry]) -> int:
+    """Add the links of the state directory to the attempt's tree; return their number.
 
-    They keep their names in the state directory too, so that a publication which is cut short
-    loses none.
+    The links also stay in the state directory, so that an interrupted publication loses none.
 
     Raises:
         OSError: a filesystem call failed.
     """
     state, tree = workspace / "state", workspace / "tree"
-    waiting = linked(state, entries)
-    for path in waiting:
-        name = tree / path
-        name.parent.mkdir(parents=True, exist_ok=True)
+    paths = linked(state, entries)
+    for path in paths:
+        destination = tree / path
+        destination.parent.mkdir(parents=True, exist_ok=True)
         try:
-            os.link(link_of(state, path), name)
-        except FileExistsError:  # it was downloaded all the same
+            os.link(link_of(state, path), destination)
+        except FileExistsError:  # it was downloaded anyway
             continue
         except OSError as error:
             if error.errno != errno.EMLINK:
                 raise
-            link_of(state, path).rename(name)
-    return len(waiting)
+            link_of(state, path).rename(destination)
+    return len(paths)

@@ -1,7 +1,6 @@
-"""Where kubelet and the cache are on a node, and the worker in its cluster.
+"""The kubelet directory, the cache root and the operator namespace, as defaults of flags.
 
-The chart names all three in the environment of the plugin's container, so that every command that
-is run there finds them.
+The chart sets all three in the environment of the plugin's container.
 """
 
 from __future__ import annotations

@@ -32,14 +32,14 @@ _COMPRESSED: Final = (".gz", ".tgz", ".bz2", ".xz", ".zst", ".zip")
 
 
 class MediumWriter(Protocol):
-    """Takes a medium's members in their order."""
+    """Writes a medium's members in order."""
 
     def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
         """Write a member, reading `content` to its end."""
 
 
 class MediumReader(Protocol):
-    """Gives a medium's members in their order."""
+    """Reads a medium's members in order."""
 
     def members(self) -> Iterator[tuple[str, int, IO[bytes]]]:
         """Yield each member's name, size and content, to be read before the next is asked for."""
@@ -122,7 +122,7 @@ class _FolderReader:
             for folder, _, files in os.walk(tree / "tree"):
                 for path in (Path(folder, name) for name in sorted(files)):
                     info = path.lstat()
-                    if stat.S_ISREG(info.st_mode):  # a link or a pipe is as good as missing
+                    if stat.S_ISREG(info.st_mode):  # a symlink or FIFO counts as missing
                         with path.open("rb", buffering=0) as file:
                             yield str(path.relative_to(self._folder)), info.st_size, file
 
@@ -143,7 +143,7 @@ def read_medium(source: str) -> Iterator[MediumReader]:
     """Open a medium to read: `-` is standard input, a file is an archive.
 
     Raises:
-        ConfigurationFault: there is nothing, or something else.
+        ConfigurationFault: it is missing, a terminal, or no complete tar archive.
         OSError: it cannot be read.
     """
     if source == PIPE and sys.stdin.isatty():

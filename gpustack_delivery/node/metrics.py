@@ -22,7 +22,7 @@ _BUCKETS: Final = tuple(float(2**power) for power in range(16))
 
 
 class Metrics:
-    """What one plugin counts. Thread-safe."""
+    """The metrics of one plugin. Thread-safe."""
 
     def __init__(self) -> None:
         self._registry = CollectorRegistry(auto_describe=True)
@@ -90,7 +90,7 @@ class Metrics:
         self._attempts.labels(result=reason.value).inc()
 
     def removed(self, size_bytes: int) -> None:
-        """Count what collection removed."""
+        """Count bytes that collection freed."""
         self._removed.inc(size_bytes)
 
     def measured(self, stored_bytes: int, usage: DiskUsage, watermarks: Watermarks | None) -> None:

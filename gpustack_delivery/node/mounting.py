@@ -45,7 +45,7 @@ from gpustack_delivery.errors import (
 )
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
-from gpustack_delivery.node.health import Health
+from gpustack_delivery.node.health import CacheHealth
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.records import log_host_fault
@@ -109,11 +109,11 @@ class Mounting:
 
     Args:
         kubelet: the directory that every target lies in.
-        changed: called after a reference is added or removed; must be quick.
+        changed: called after a reference is added or removed; must not block.
     """
 
     cache: NodeCache
-    health: Health
+    health: CacheHealth
     artifacts: Informer[ModelArtifact]
     attempts: Attempts
     mounts: Mounts
@@ -125,12 +125,7 @@ class Mounting:
     _views: HubCacheViews = field(default_factory=HubCacheViews, init=False)
 
     def publish(self, request: MountRequest, token: Token | None, caller: Caller) -> None:
-        """Mount what a request may have, or say why not yet.
-
-        Args:
-            request: the call.
-            token: the credential that came with it, if any.
-            caller: the RPC's context.
+        """Authorize a request and mount its tree, or start the download with `token`.
 
         Raises:
             Malformed, Refused: this request can never succeed.
@@ -158,7 +153,7 @@ class Mounting:
     def _publish(
         self, request: MountRequest, token: Token | None, caller: Caller, *, waited: bool = False
     ) -> Pending | None:
-        """Mount, or return how far the download is."""
+        """Mount, or return the download's progress."""
         with self._targets.locked(request.resolved_target):
             if self._is_mounted(Path(request.resolved_target), request.manifest_digest):
                 # The record remains if the plugin was killed right after the mount.
@@ -186,16 +181,16 @@ class Mounting:
         return None
 
     def _wait(self, request: MountRequest, caller: Caller, last_pending_at: float) -> bool:
-        """Wait for a digest's download as long as that helps; say whether that was possible."""
+        """Wait for the download as `decisions.waiting` allows; say whether the call waited."""
         began = self.clock.monotonic()
-        patience = WaitingCall(caller.deadline_seconds, began - last_pending_at)
-        if not patience.waits:
+        policy = WaitingCall(caller.deadline_seconds, began - last_pending_at)
+        if not policy.waits:
             return False
 
         def seconds_left(needed: float | None) -> float:
             if caller.cancelled or not self._is_waiting(request):
                 return 0.0
-            return patience.seconds_left(self.clock.monotonic() - began, needed)
+            return policy.seconds_left(self.clock.monotonic() - began, needed)
 
         try:
             with caller.waiting():

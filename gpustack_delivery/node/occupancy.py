@@ -20,7 +20,7 @@ from gpustack_delivery.node.directories import walk
 from gpustack_delivery.node.markers import Marker
 
 
-class Occupancy:
+class TreeSizes:
     """The hard-linked files in a cache's published trees. Thread-safe.
 
     Args:
@@ -53,7 +53,7 @@ class Occupancy:
         return total + sum(size for _, size in once)
 
     def own_bytes(self, marker: Marker, markers: Iterable[Marker]) -> int:
-        """Return what the removal of a tree would free while the others stay."""
+        """Return the bytes that removing a tree would free while the others stay."""
         others = [other for other in markers if other.digest != marker.digest]
         return self.total_bytes([marker, *others]) - self.total_bytes(others)
 

@@ -1,8 +1,8 @@
 """Partial downloads: one directory per attempt, renamed to the next attempt's number to resume.
 
-An attempt's number is never used twice on a node, so two attempts of one digest never meet in one
-directory. What is kept for a resume is the newest attempt of a digest that has a record; older
-ones, and directories that no attempt can own, are deleted when the plugin starts.
+An attempt's number is never used twice on a node, so two attempts never share a directory. At the
+start, only the newest attempt of a digest that has a record is kept; all other directories are
+deleted.
 
 Rules: NS-DL-18, NS-DL-29, NS-REF-06, NS-GC-04, NS-RES-05.
 """
@@ -29,13 +29,12 @@ class Partials:
     def __init__(self, root: CacheRoot) -> None:
         self._root = root
         self._lock = threading.Lock()
-        self._known: dict[str, Workspace] = {}
+        self._workspaces: dict[str, Workspace] = {}
 
     def begin(self, digest: str, last_attempt: int) -> Workspace:
         """Make or take over a digest's directory for its next attempt.
 
         Args:
-            digest: what will be downloaded.
             last_attempt: the newest number on record; the directories on disk are counted too.
 
         Raises:
@@ -57,7 +56,7 @@ class Partials:
             _remove_non_files(workspace.state)
             (workspace.path / "marker").unlink(missing_ok=True)  # of an interrupted publication
         with self._lock:
-            self._known[digest] = workspace
+            self._workspaces[digest] = workspace
         return workspace
 
     def digests(self) -> frozenset[str]:
@@ -67,17 +66,16 @@ class Partials:
 
     def sizes(self) -> dict[str, int]:
         """Return the bytes of each digest's partial files; each partial is scanned once."""
-        found = {digest: self._workspace(digest) for digest in self.digests()}
-        return {digest: one.size_bytes() for digest, one in found.items()}
+        return {digest: self._workspace(digest).size_bytes() for digest in self.digests()}
 
     def discard(self, digest: str) -> None:
-        """Delete everything unfinished of a digest."""
+        """Delete a digest's partial download."""
         with self._lock:
-            self._known.pop(digest, None)
+            self._workspaces.pop(digest, None)
         try_delete_tree(self._root.partial / hex_of(digest))
 
     def discard_orphans(self, recorded: Set[str]) -> None:
-        """Delete what belongs to no attempt: foreign names, unrecorded digests, older attempts."""
+        """Delete directories with unknown names, of unrecorded digests, and of older attempts."""
         for path in subdirectories(self._root.partial):
             numbers = sorted(_attempt_numbers(path))
             if digest_of(path.name) not in recorded or not numbers:
@@ -92,10 +90,10 @@ class Partials:
         """Return the newest attempt's directory of a digest."""
         parent = self._root.partial / hex_of(digest)
         with self._lock:
-            if digest not in self._known:
+            if digest not in self._workspaces:
                 newest = max(_attempt_numbers(parent), default=0)
-                self._known[digest] = Workspace(parent / str(newest), newest)
-            return self._known[digest]
+                self._workspaces[digest] = Workspace(parent / str(newest), newest)
+            return self._workspaces[digest]
 
 
 def _remove_non_directory(path: Path) -> None:
@@ -107,8 +105,10 @@ def _remove_non_directory(path: Path) -> None:
 def _remove_non_files(folder: Path) -> None:
     """Delete everything but regular files from a folder."""
     with os.scandir(folder) as listing:
-        odd = [Path(found.path) for found in listing if not found.is_file(follow_symlinks=False)]
-    for path in odd:
+        special = [
+            Path(found.path) for found in listing if not found.is_file(follow_symlinks=False)
+        ]
+    for path in special:
         delete_tree(path)
 
 

@@ -27,7 +27,7 @@ from gpustack_delivery.node.cache import CacheRoot, digest_of
 from gpustack_delivery.node.digest_records import DigestRecord, DigestRecords
 from gpustack_delivery.node.directories import subdirectories
 from gpustack_delivery.node.markers import Marker, read_marker
-from gpustack_delivery.node.occupancy import Occupancy
+from gpustack_delivery.node.occupancy import TreeSizes
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.records import read_record
 from gpustack_delivery.node.references import digest_of_mount
@@ -40,7 +40,7 @@ PARTIAL: Final = "partial download"
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What would become of a tree or a partial download, and what that would free."""
+    """Whether a tree or partial download would be removed, why, and the bytes freed."""
 
     digest: str
     kind: str
@@ -118,7 +118,7 @@ def _trees(
     recently_pinned = {digest for digest, record in records.items() if record.is_pinned(inputs.now)}
     pinned = inputs.pinned | recently_pinned
     protected = {"referenced": referenced, "pinned": pinned, "downloading": frozenset[str]()}
-    usage, occupancy, left = inputs.usage, Occupancy(root.published), dict(markers)
+    usage, sizes, left = inputs.usage, TreeSizes(root.published), dict(markers)
     collects = not fits(usage, -freed_bytes, inputs.watermarks.high_percent)
     for tree in choose_trees(trees, **protected, now=inputs.now):
         if not collects:
@@ -126,7 +126,7 @@ def _trees(
         elif fits(usage, -freed_bytes, inputs.watermarks.low_percent):
             reason = "usage is down to the low watermark without it"
         else:
-            own_bytes = occupancy.own_bytes(left.pop(tree.digest), left.values())
+            own_bytes = sizes.own_bytes(left.pop(tree.digest), left.values())
             freed_bytes += own_bytes
             reason = "usage is above the watermark, and nothing unused is older"
             yield Verdict(

@@ -21,21 +21,21 @@ from gpustack_delivery.decisions.authorization import KubeletDirectory
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
-from gpustack_delivery.node.changes import Changes
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration, Connect
 from gpustack_delivery.node.csi import DriverSocket
 from gpustack_delivery.node.downloading import NodeDownloadLimits
 from gpustack_delivery.node.endpoints import Endpoints
-from gpustack_delivery.node.health import Health
+from gpustack_delivery.node.health import CacheHealth
 from gpustack_delivery.node.hub_clients import HubClientFactory
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.mounting import Mounting
 from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.peers.options import OFF, PeerOptions
 from gpustack_delivery.node.peers.syncing import PeerSync
+from gpustack_delivery.node.report_trigger import ReportTrigger
 from gpustack_delivery.node.reporter import Reporter
-from gpustack_delivery.node.resuming import Resuming
+from gpustack_delivery.node.resuming import Resumer
 from gpustack_delivery.node.trees import Trees
 from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection, Mounts
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
@@ -127,9 +127,9 @@ class Plugin:
         kubelet = _kubelet_directory(options.kubelet_dir)
         clock, disk, mounts = ports.clock, ports.disk, ports.mounts
         self._cache = NodeCache(options.cache_root, kubelet, disk, clock)
-        self._health = Health(self._cache, mounts, clock)
+        self._health = CacheHealth(self._cache, mounts, clock)
         self._metrics = Metrics()
-        changes = Changes(clock)
+        trigger = ReportTrigger(clock)
         self._artifacts = Informer(
             ports.kube, clock, ListSelection(MODEL_ARTIFACTS), ModelArtifact.from_wire
         )
@@ -147,10 +147,10 @@ class Plugin:
             metrics=self._metrics,
             clock=clock,
             peers=self._peers,
-            changed=changes.add,
+            changed=trigger.fire,
         )
-        self._artifacts.when_synced(changes.add)
-        self._reporter = self._new_reporter(kubelet, changes)
+        self._artifacts.when_synced(trigger.fire)
+        self._reporter = self._new_reporter(kubelet, trigger)
         mounting = Mounting(
             cache=self._cache,
             health=self._health,
@@ -160,7 +160,7 @@ class Plugin:
             metrics=self._metrics,
             clock=clock,
             kubelet=kubelet,
-            changed=changes.add,
+            changed=trigger.fire,
         )
         self._socket = DriverSocket(options.csi_socket, options.node_name, mounting)
         address = (options.host, options.secure_port)
@@ -214,9 +214,9 @@ class Plugin:
         self._configuration.close()
         self._cache.root.close()
 
-    def _new_reporter(self, kubelet: KubeletDirectory, changes: Changes) -> Reporter:
+    def _new_reporter(self, kubelet: KubeletDirectory, trigger: ReportTrigger) -> Reporter:
         options, clock = self._options, self._ports.clock
-        resuming = Resuming(
+        resumer = Resumer(
             self._cache, kubelet, self._artifacts, self._attempts, self._configuration, clock
         )
         return Reporter(
@@ -225,13 +225,13 @@ class Plugin:
             kube=self._ports.kube,
             clock=clock,
             disk=self._ports.disk,
-            changes=changes,
+            trigger=trigger,
             cache=self._cache,
             health=self._health,
             collector=self._collector,
             configuration=self._configuration,
             attempts=self._attempts,
-            resuming=resuming,
+            resumer=resumer,
             metrics=self._metrics,
         )
 

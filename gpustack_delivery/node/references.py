@@ -149,7 +149,7 @@ class References:
         """Return the digest of a mounted tree, or None for any other mount.
 
         The device is not compared: some filesystems have several numbers, and it is better to keep
-        a tree too long than to take one from under a Pod.
+        a tree too long than to delete one that a Pod uses.
         """
         below = any(directory in mount.target.parents for directory in self._kubelet)
         return digest_of_mount(mount) if below else None

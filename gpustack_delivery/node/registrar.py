@@ -62,14 +62,14 @@ class Registrar:
         self._server = SocketServer(socket, {service: self._service})
         self._server.start()
 
-    def run(self, end: threading.Event) -> None:
-        """Serve until `end` is set, and register again whenever kubelet rejects the driver.
+    def run(self, stopping: threading.Event) -> None:
+        """Serve until `stopping` is set, and register again whenever kubelet rejects the driver.
 
         Kubelet may start before the driver answers, and before Kubernetes 1.36 it never asks again
         at a socket where a registration failed. A new socket waits until the driver answers.
         """
         self.start()
-        while not end.wait(_POLL_SECONDS):
+        while not stopping.wait(_POLL_SECONDS):
             if self.refused:
                 self.stop()
                 self.start()
@@ -94,7 +94,7 @@ class _Registration:
         self._endpoint = endpoint
         self.refusal = ""
 
-    def GetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the wire's name
+    def GetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Return the driver's type, name and endpoint."""
         return pluginregistration_pb2.PluginInfo(
             type="CSIPlugin",
@@ -103,7 +103,7 @@ class _Registration:
             supported_versions=VERSIONS,
         )
 
-    def NotifyRegistrationStatus(self, request: Any, context: Any) -> Any:  # noqa: N802 - likewise
+    def NotifyRegistrationStatus(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Record whether kubelet accepted the registration."""
         self.refusal = "" if request.plugin_registered else request.error
         if self.refusal:

@@ -24,15 +24,15 @@ from gpustack_delivery.decisions.reporting import ReportFacts, content, worth_wr
 from gpustack_delivery.errors import ApiFault, Conflict, FailureReason, HostFault, NotFound
 from gpustack_delivery.informer import Informer, Key
 from gpustack_delivery.node.attempts import Attempts
-from gpustack_delivery.node.changes import Changes
 from gpustack_delivery.node.collector import FAILED, CollectionResult, Collector
 from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.node.digest_records import DigestRecord
-from gpustack_delivery.node.health import Health
+from gpustack_delivery.node.health import CacheHealth
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.node_cache import NodeCache
-from gpustack_delivery.node.resuming import Resuming
+from gpustack_delivery.node.report_trigger import ReportTrigger
+from gpustack_delivery.node.resuming import Resumer
 from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection
 from gpustack_delivery.redaction import describe_defect
 from gpustack_delivery.vocabulary.node_store import (
@@ -49,7 +49,7 @@ ROUND_SECONDS: Final = 300.0
 DOWNLOADING_SECONDS: Final = 10.0
 FIRST_RETRY_SECONDS: Final = 1.0
 LONGEST_RETRY_SECONDS: Final = 60.0
-_CONFLICTS: Final = 3
+_CONFLICT_TRIES: Final = 3
 _log = logging.getLogger(__name__)
 
 
@@ -59,7 +59,7 @@ class Reporter:
     Args:
         node_name: which NodeModelStore is ours.
         namespace: where CA ConfigMaps live.
-        changes: triggers a reconcile.
+        trigger: starts a reconcile.
     """
 
     def __init__(
@@ -70,13 +70,13 @@ class Reporter:
         kube: Kube,
         clock: Clock,
         disk: Disk,
-        changes: Changes,
+        trigger: ReportTrigger,
         cache: NodeCache,
-        health: Health,
+        health: CacheHealth,
         collector: Collector,
         configuration: Configuration,
         attempts: Attempts,
-        resuming: Resuming,
+        resumer: Resumer,
         metrics: Metrics,
     ) -> None:
         self._node_name = node_name
@@ -84,13 +84,13 @@ class Reporter:
         self._kube = kube
         self._clock = clock
         self._disk = disk
-        self._changes = changes
+        self._trigger = trigger
         self._cache = cache
         self._health = health
         self._collector = collector
         self._configuration = configuration
         self._attempts = attempts
-        self._resuming = resuming
+        self._resumer = resumer
         self._metrics = metrics
         own = ListSelection(NODE_MODEL_STORES, field_selector=f"metadata.name={node_name}")
         self._stores: Informer[Json] = Informer(kube, clock, own, _checked_store)
@@ -98,9 +98,9 @@ class Reporter:
             kube, clock, ListSelection(CONFIG_MAPS, namespace), ca_bundle_of
         )
         self._stores.subscribe(self._store_changed)
-        self._bundles.subscribe(lambda key, old, new: changes.add())
-        self._stores.when_synced(changes.add)
-        self._bundles.when_synced(changes.add)
+        self._bundles.subscribe(lambda key, old, new: trigger.fire())
+        self._stores.when_synced(trigger.fire)
+        self._bundles.when_synced(trigger.fire)
         self._missing_logged_at: float | None = None
         self._capacity = Capacity()
         self._written: Json | None = None
@@ -108,14 +108,14 @@ class Reporter:
         self._thread = threading.Thread(target=self._run, name="reporter", daemon=True)
 
     def start(self) -> None:
-        """Begin to report."""
+        """Start the informers and the reporting thread."""
         self._stores.start()
         self._bundles.start()
         self._thread.start()
 
     def stop(self) -> None:
         """Stop after the running reconcile; idempotent, and safe before `start`."""
-        self._changes.stop()
+        self._trigger.stop()
         self._stores.stop()
         self._bundles.stop()
         if self._thread.ident is not None:
@@ -123,11 +123,11 @@ class Reporter:
 
     def _store_changed(self, key: Key, old: Json | None, new: Json | None) -> None:
         if old is None or new is None or _identity(old) != _identity(new):
-            self._changes.add()
+            self._trigger.fire()
 
     def _run(self) -> None:
         retry, pause = FIRST_RETRY_SECONDS, 0.0
-        while self._changes.wait(pause):
+        while self._trigger.wait(pause):
             try:
                 self._reconcile()
                 retry, pause = FIRST_RETRY_SECONDS, self._interval()
@@ -152,7 +152,7 @@ class Reporter:
         if body is not None and self._bundles.synced:
             spec = NodeModelStore.from_wire(body | {"status": {}}).spec
             self._configuration.apply(spec, self._bundle_of)
-            self._resuming.resume()
+            self._resumer.resume()
             # Skip collection while the cache fails: it would log an error every time.
             cache_failed = self._health.problem and self._cache.references.rebuilt
             self._report(body, FAILED if cache_failed else self._collector.collect())
@@ -175,7 +175,7 @@ class Reporter:
         return self._bundles.get(name, self._namespace)
 
     def _current(self) -> Json | None:
-        """Return our object as the informer or the answer to our own last write has it."""
+        """Return the newer of the informer's copy and the response to our last write."""
         seen, written = self._stores.get(self._node_name), self._written
         if seen is None or written is None:
             return seen
@@ -185,7 +185,7 @@ class Reporter:
 
     def _report(self, body: Json, collection: CollectionResult) -> None:
         """Write the status if it is due; on a conflict, read the object again and retry."""
-        for _ in range(_CONFLICTS):
+        for _ in range(_CONFLICT_TRIES):
             stored = _stored_status(body)
             facts = self._facts(body, collection)
             status = content(facts, stored.conditions, now=self._clock.now())
@@ -201,8 +201,8 @@ class Reporter:
             except Conflict:
                 body = self._kube.get(NODE_MODEL_STORES, self._node_name)
             except NotFound:
-                return  # it was deleted; its successor will be seen
-        self._changes.add()
+                return  # deleted; the informer reports a recreated one
+        self._trigger.fire()
 
     def _facts(self, body: Json, collection: CollectionResult) -> ReportFacts:
         markers, trouble = self._cache.trees.markers(), self._health.problem
@@ -235,7 +235,7 @@ class Reporter:
         return effective.note if effective else ""
 
     def _entries(self, markers: Iterable[Marker]) -> Iterator[ModelEntry]:
-        """Yield what the node has of each digest: published, else running, else failed."""
+        """Yield a status entry per digest: published, else running, else failed."""
         records, referenced = self._cache.digest_records.all(), self._cache.references.digests()
         listed = set()
         for marker in markers:

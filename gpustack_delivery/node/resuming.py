@@ -27,7 +27,7 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
-class Resuming:
+class Resumer:
     """Restarts the downloads of one node; one thread calls `resume`."""
 
     cache: NodeCache

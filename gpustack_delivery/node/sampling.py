@@ -26,7 +26,7 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 
 _LIMIT_BYTES: Final = 1 << 20
-"""What is read of a hub that ignores ranges; larger files are downloaded from it."""
+"""The most that is read from a hub that ignores ranges; larger files are not linked."""
 _RETRY_DELAYS: Final = (1.0, 3.0)
 
 

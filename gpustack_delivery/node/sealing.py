@@ -45,7 +45,7 @@ def seal_tree(tree: Path, manifest: Manifest, disk: Disk) -> None:
     if missing:  # a case-insensitive filesystem, or another process deleted them
         message = f"{len(missing)} of the download's files are not on the disk"
         raise HostFault(message, detail=min(missing))
-    # All modes first: the first sync then carries them all, and the others have little to do.
+    # All modes first: the first fsync commits them together, which makes the others cheap.
     for file in files:
         file.chmod(FILE_MODE)
     for file in files:

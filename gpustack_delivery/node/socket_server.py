@@ -98,17 +98,17 @@ def driver_name(path: Path, *, timeout_seconds: float) -> str:
         ConfigurationFault: it did not answer in time.
     """
     with grpc.insecure_channel(f"unix:{path}") as channel:
-        ask = channel.unary_unary(
+        get_plugin_info = channel.unary_unary(
             "/csi.v1.Identity/GetPluginInfo",
             response_deserializer=csi_pb2.GetPluginInfoResponse.FromString,
         )
         try:
-            answer = ask(b"", timeout=timeout_seconds, wait_for_ready=True)
+            response = get_plugin_info(b"", timeout=timeout_seconds, wait_for_ready=True)
         except grpc.RpcError as error:
             raise ConfigurationFault(
                 f"no CSI driver answers at {path}: {error.code().name}"
             ) from None
-    name: str = answer.name
+    name: str = response.name
     return name
 
 
@@ -128,7 +128,7 @@ def _start_threads(name: str) -> CallThreads:
 
 
 def _prepare_path(path: Path) -> None:
-    """Make the socket's directory, and remove a socket on which nobody listens any more."""
+    """Make the socket's directory, and remove a stale socket."""
     try:
         path.parent.mkdir(mode=0o750, parents=True, exist_ok=True)
         if not path.exists() and not path.is_symlink():

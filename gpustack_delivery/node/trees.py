@@ -1,8 +1,8 @@
 """Published trees: publication, the check before a mount, and removal.
 
 A tree is published when its directory is under `published/` with a marker that names its digest. It
-gets there in one rename, after every file, every directory and the marker are durable; whatever a
-kill leaves before that is a partial, and whatever it leaves after that is whole.
+gets there in one rename, after every file, every directory and the marker are durable. A kill
+before the rename leaves a partial download, a kill after it a complete tree.
 
 A mount holds the digest from its lookup until its bind is done, and removal refuses what is held.
 Removal, too, is one rename, out into the trash; deleting comes after. Before a tree is mounted its
@@ -28,10 +28,10 @@ from gpustack_delivery.decisions.collection import STALE_SECONDS
 from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
 from gpustack_delivery.node.directories import subdirectories, try_delete_tree
-from gpustack_delivery.node.inspection import Inspection
-from gpustack_delivery.node.links import place
+from gpustack_delivery.node.inspection import TreeInspector
+from gpustack_delivery.node.links import place_links
 from gpustack_delivery.node.markers import Marker, read_listing, read_marker
-from gpustack_delivery.node.occupancy import Occupancy
+from gpustack_delivery.node.occupancy import TreeSizes
 from gpustack_delivery.node.records import raise_if_exhausted
 from gpustack_delivery.node.sealing import seal
 from gpustack_delivery.ports import Clock, Disk
@@ -51,9 +51,9 @@ class Trees:
         self._lock = threading.Lock()
         self._held: Counter[str] = Counter()
         self._markers: dict[str, Marker] = {}
-        self._inspections: dict[str, Inspection] = {}
+        self._inspectors: dict[str, TreeInspector] = {}
         self._serial = count()
-        self._occupancy = Occupancy(root.published)
+        self._sizes = TreeSizes(root.published)
 
     def load(self) -> None:
         """Read every marker; clean up after interrupted publications and abandoned imports."""
@@ -77,7 +77,7 @@ class Trees:
             with self._lock:
                 if digest in self._markers or digest in mounted:
                     continue
-                _log.warning("not a published tree, taken out: path=%s", directory)
+                _log.warning("not a published tree, moved to the trash: path=%s", directory)
                 self._discard(directory)
 
     def markers(self) -> tuple[Marker, ...]:
@@ -87,13 +87,13 @@ class Trees:
 
     def stored_bytes(self) -> int:
         """Return the space that the published trees take, shared files counted once."""
-        return self._occupancy.total_bytes(self.markers())
+        return self._sizes.total_bytes(self.markers())
 
     def own_bytes(self, digest: str) -> int:
-        """Return what the removal of a tree would free; 0 for one that is not there."""
+        """Return the bytes that removing a tree would free; 0 if it is not published."""
         markers = self.markers()
         found = (marker for marker in markers if marker.digest == digest)
-        return sum(self._occupancy.own_bytes(marker, markers) for marker in found)
+        return sum(self._sizes.own_bytes(marker, markers) for marker in found)
 
     def has(self, digest: str) -> bool:
         """Say whether a digest is published, without looking into its tree."""
@@ -124,8 +124,8 @@ class Trees:
 
     def manifest(self, digest: str) -> Manifest | None:
         """Return the listing of a published tree, or None if none matches the digest."""
-        inspection = self._inspection(digest)
-        return None if inspection is None else inspection.manifest
+        inspector = self._inspector(digest)
+        return None if inspector is None else inspector.manifest
 
     def discard_damaged(self, digest: str, damage: str) -> None:
         """Move a damaged tree to the trash; existing mounts keep working.
@@ -150,18 +150,18 @@ class Trees:
             HostFault: a filesystem call failed; the download stays a partial and can be resumed.
         """
         with as_host_fault("the download cannot be published"):
-            links = place(workspace, manifest.entries)
+            links = place_links(workspace, manifest.entries)
             seal(workspace, manifest, marker, self._disk)
             self._move_in(workspace, marker)
             if links:
-                self._occupancy.linked()
+                self._sizes.linked()
         # The checkpoints are deleted only now, so that a crash leaves either them or the tree.
         try_delete_tree(self._root.published / hex_of(manifest.digest) / "state")
         with suppress(OSError):  # not empty: the collector removes the rest
             workspace.parent.rmdir()
 
     def publish_imported(self) -> None:
-        """Publish what another process has imported: sealed trees that need no more than a rename.
+        """Publish the sealed trees that `import` has left.
 
         Raises:
             HostFault: a filesystem call failed.
@@ -221,35 +221,35 @@ class Trees:
         digest = marker.digest
         _log.error("published tree is damaged, delivering again: digest=%s %s", digest, damage)
         with self._lock:
-            if self._markers.get(digest) is marker:  # and not its successor, published meanwhile
+            if self._markers.get(digest) is marker:  # not a replacement published meanwhile
                 self._move_out(digest)
 
     def _damage(self, digest: str, directory: Path) -> str:
         """Return what is wrong with a published tree, "" if nothing is."""
         if read_marker(directory, digest) is None:
             return "its marker is missing or names another digest"
-        inspection = self._inspection(digest)
-        if inspection is None:
+        inspector = self._inspector(digest)
+        if inspector is None:
             return "its listing is missing or makes another digest"
         try:
             with raise_if_exhausted():
-                return inspection.difference()
+                return inspector.difference()
         except OSError as error:
             return f"it cannot be read: {error}"
 
-    def _inspection(self, digest: str) -> Inspection | None:
+    def _inspector(self, digest: str) -> TreeInspector | None:
         with self._lock:
-            known = self._inspections.get(digest)
+            known = self._inspectors.get(digest)
         if known is not None:
             return known
         directory = self._root.published / hex_of(digest)
         manifest = read_listing(directory, digest)
         if manifest is None:
             return None
-        inspection = Inspection(directory / "tree", manifest)
+        inspector = TreeInspector(directory / "tree", manifest)
         with self._lock:
-            self._inspections[digest] = inspection
-        return inspection
+            self._inspectors[digest] = inspector
+        return inspector
 
     def _move_in(self, workspace: Path, marker: Marker) -> None:
         """Publish a sealed tree; one whose digest was published meanwhile is deleted."""
@@ -267,15 +267,15 @@ class Trees:
                     with suppress(OSError):  # if this fails too, the next start finds it
                         target.rename(workspace)
                     raise
-                self._inspections.pop(digest, None)
+                self._inspectors.pop(digest, None)
                 self._markers[digest] = marker
         try_delete_tree(workspace)
 
     def _move_out(self, digest: str) -> Path:
         trashed = self._discard(self._root.published / hex_of(digest))
         self._markers.pop(digest, None)
-        self._inspections.pop(digest, None)
-        self._occupancy.removed(digest)
+        self._inspectors.pop(digest, None)
+        self._sizes.removed(digest)
         return trashed
 
     def _discard(self, path: Path) -> Path:

@@ -50,7 +50,6 @@ class UntriedCredentials:
         """Add the kept credentials to a new attempt; say whether there were any.
 
         Args:
-            attempt: the attempt.
             artifacts: the UIDs of those that Pods still wait for.
             now: on the monotonic clock.
         """

@@ -13,7 +13,7 @@ from typing import Final
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.node.locations import add_cache_root
-from gpustack_delivery.node.verifying import Shared, TreeReport, examine, select_digests
+from gpustack_delivery.node.verifying import TreeReport, VerifiedLinks, select_digests, verify_tree
 from gpustack_delivery.terminal import Progress, add_output_argument, say, write_data
 from gpustack_delivery.vocabulary.resources import Json
 
@@ -33,46 +33,46 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Examine the trees asked for and print what is found.
+    """Verify the requested trees and print the damage.
 
     Raises:
         ConfigurationFault: the cache cannot be read, or a digest is malformed or is not published.
     """
     root = Path(args.cache_root)
     hashing = Hashing()
-    findings, shared = [], Shared()
+    reports, shared = [], VerifiedLinks()
     for digest in select_digests(root, args.digest):
         with Progress(f"hashing {digest[:15]}…") as progress:
-            finding = examine(root, digest, hashing, shared, progress.show)
-        if finding is not None:  # or it was collected while it was read
-            findings.append(finding)
+            report = verify_tree(root, digest, hashing, shared, progress.show)
+        if report is not None:  # or it was collected while it was read
+            reports.append(report)
             if not args.output:
-                _print(finding)
-    damaged = sum(bool(finding.damages) for finding in findings)
+                _print(report)
+    damaged = sum(bool(report.damages) for report in reports)
     if args.output:
-        write_data([_to_wire(finding) for finding in findings], args.output)
+        write_data([_to_wire(report) for report in reports], args.output)
         return 1 if damaged else 0
-    files, size = sum(f.file_count for f in findings), sum(f.size_bytes for f in findings)
-    sums = f"{_counted(len(findings), 'tree')}, {_counted(files, 'file')}, {amount(size)}"
-    say(f"{sums}: {damaged} damaged")
+    files, size = sum(r.file_count for r in reports), sum(r.size_bytes for r in reports)
+    totals = f"{_counted(len(reports), 'tree')}, {_counted(files, 'file')}, {amount(size)}"
+    say(f"{totals}: {damaged} damaged")
     return 1 if damaged else 0
 
 
-def _to_wire(finding: TreeReport) -> Json:
+def _to_wire(report: TreeReport) -> Json:
     return {
-        "digest": finding.digest,
-        "fileCount": finding.file_count,
-        "sizeBytes": finding.size_bytes,
-        "damages": [{"path": damage.path, "what": damage.what} for damage in finding.damages],
+        "digest": report.digest,
+        "fileCount": report.file_count,
+        "sizeBytes": report.size_bytes,
+        "damages": [{"path": damage.path, "what": damage.what} for damage in report.damages],
     }
 
 
-def _print(finding: TreeReport) -> None:
-    for damage in finding.damages:
+def _print(report: TreeReport) -> None:
+    for damage in report.damages:
         # repr(), because a name may contain terminal escape sequences.
-        place = f"{damage.path!r}: " if damage.path else ""
-        say(f"{finding.digest}: {place}{damage.what}")
+        prefix = f"{damage.path!r}: " if damage.path else ""
+        say(f"{report.digest}: {prefix}{damage.what}")
 
 
-def _counted(number: int, thing: str) -> str:
-    return f"{number} {thing}{'' if number == 1 else 's'}"
+def _counted(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"

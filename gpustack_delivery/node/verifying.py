@@ -26,13 +26,13 @@ from gpustack_delivery.node.records import open_nofollow
 from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry, is_digest
 
 READ_BYTES: Final = 1 << 20
-Shared = dict[tuple[int, str], str]
-"""What is wrong with a hard-linked file, by its inode and the digest that it should have."""
+VerifiedLinks = dict[tuple[int, str], str]
+"""The damage of each hard-linked file ("" for none), by inode and expected digest."""
 
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """What is wrong with a published tree; `path` is relative to it, "" for the tree itself."""
+    """One defect of a published tree; `path` is relative to it, "" for the tree itself."""
 
     path: str
     what: str
@@ -40,7 +40,7 @@ class Damage:
 
 @dataclass(frozen=True, slots=True)
 class TreeReport:
-    """One published tree, and what is wrong with it."""
+    """The result of verifying one published tree."""
 
     digest: str
     file_count: int
@@ -93,17 +93,17 @@ def select_digests(cache_root: Path, requested: Sequence[str]) -> tuple[str, ...
     return tuple(dict.fromkeys(requested or published))
 
 
-def examine(
+def verify_tree(
     cache_root: Path,
     digest: str,
     hashing: Hashing,
-    shared: Shared | None = None,
+    shared: VerifiedLinks | None = None,
     progress: Callable[[int, int], None] = lambda done_bytes, total_bytes: None,
 ) -> TreeReport | None:
     """Hash a published tree; None when it is not published, or was removed meanwhile.
 
     Args:
-        shared: what was found of files that other trees link; kept by the caller between calls.
+        shared: kept by the caller between trees, so that a hard-linked file is hashed once.
         progress: called after each file with the bytes done and the total.
 
     Raises:
@@ -114,15 +114,15 @@ def examine(
     if before is None:
         return None
     _check_access(directory)
-    finding = _examine(directory, digest, hashing, {} if shared is None else shared, progress)
-    return finding if _inode(directory) == before else None
+    report = _verify_tree(directory, digest, hashing, {} if shared is None else shared, progress)
+    return report if _inode(directory) == before else None
 
 
-def _examine(
+def _verify_tree(
     directory: Path,
     digest: str,
     hashing: Hashing,
-    shared: Shared,
+    shared: VerifiedLinks,
     progress: Callable[[int, int], None],
 ) -> TreeReport:
     damages = []
@@ -155,10 +155,10 @@ def _examine(
 def _shared_file(path: Path) -> int:
     """Return the inode of a hard-linked file, 0 for any other."""
     try:
-        facts = path.lstat()
+        info = path.lstat()
     except OSError:
         return 0
-    return facts.st_ino if facts.st_nlink > 1 else 0
+    return info.st_ino if info.st_nlink > 1 else 0
 
 
 def _check_access(directory: Path) -> None:
@@ -178,7 +178,7 @@ def _inode(directory: Path) -> int | None:
 
 
 def _unlisted(tree: Path, manifest: Manifest) -> Iterator[Damage]:
-    """Yield what is in a tree and not in its listing, and directories with another mode."""
+    """Yield unlisted files and directories, and directories whose mode has changed."""
     listed = {entry.path for entry in manifest.entries}
     folders = Folders(manifest.entries)
     for folder, names, files in os.walk(tree, onerror=_raise):
@@ -223,15 +223,15 @@ def compare(
         OSError: it cannot be read.
     """
     with os.fdopen(open_nofollow(path), "rb", buffering=0) as file:
-        facts = os.fstat(file.fileno())
-        if not stat.S_ISREG(facts.st_mode):
+        info = os.fstat(file.fileno())
+        if not stat.S_ISREG(info.st_mode):
             return "it is no regular file"
-        if facts.st_size != entry.size_bytes:
-            return f"it has {facts.st_size} bytes in place of {entry.size_bytes}"
+        if info.st_size != entry.size_bytes:
+            return f"it has {info.st_size} bytes in place of {entry.size_bytes}"
         hasher = hashing.start(entry.algorithm, entry.size_bytes)
         buffer = memoryview(bytearray(READ_BYTES))
         while not cancelled() and (count := file.readinto(buffer)):
             hasher.update(buffer[:count])
     if hasher.hexdigest() != entry.hex:
         return f"its content does not have its {entry.algorithm} digest"
-    return "" if stat.S_IMODE(facts.st_mode) == FILE_MODE else "its mode has changed"
+    return "" if stat.S_IMODE(info.st_mode) == FILE_MODE else "its mode has changed"

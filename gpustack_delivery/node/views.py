@@ -59,26 +59,26 @@ class HubCacheViews:
             references[source.revision] = commit
         name = "models--" + source.repository.replace("/", "--")
         key = hashlib.sha256(repr((name, sorted(references.items()))).encode()).hexdigest()[:16]
-        place = published / "views" / key
-        view = place / "published" / published.name / "tree"
+        path = published / "views" / key
+        view = path / "published" / published.name / "tree"
         with self._lock, as_host_fault("the files cannot be linked into a hub cache's layout"):
             if not _is_intact(view / name, tree, references):
-                _set_aside(place)
+                _set_aside(path)
                 _build(view / name, tree, references)
         return view
 
 
 def _build(repository: Path, tree: Path, references: Mapping[str, str]) -> None:
-    folders = [repository / "snapshots" / next(iter(references.values()))]
-    snapshot = folders[0]
+    snapshot = repository / "snapshots" / references["main"]
+    folders = [snapshot]
     snapshot.mkdir(parents=True)
     for found in walk(tree):
-        place = snapshot / os.path.relpath(found.path, tree)
+        path = snapshot / os.path.relpath(found.path, tree)
         if found.is_dir(follow_symlinks=False):
-            place.mkdir()
-            folders.append(place)
+            path.mkdir()
+            folders.append(path)
         else:
-            os.link(found.path, place)
+            os.link(found.path, path)
     for name, commit in references.items():
         reference = repository / "refs" / name
         reference.parent.mkdir(parents=True, exist_ok=True)
@@ -88,12 +88,12 @@ def _build(repository: Path, tree: Path, references: Mapping[str, str]) -> None:
 
 
 def _is_intact(repository: Path, tree: Path, references: Mapping[str, str]) -> bool:
-    """Say whether a view has the tree's very files and nothing else."""
+    """Say whether a view has its refs and exactly the tree's inodes."""
     try:
         for name, commit in references.items():
             if (repository / "refs" / name).read_bytes() != commit.encode():
                 return False
-        snapshot = repository / "snapshots" / next(iter(references.values()))
+        snapshot = repository / "snapshots" / references["main"]
         return _files(snapshot) == _files(tree)
     except OSError:
         return False
@@ -106,8 +106,8 @@ def _files(top: Path) -> dict[str, int]:
     return {found.path[start:]: found.inode() for found in files}
 
 
-def _set_aside(place: Path) -> None:
+def _set_aside(path: Path) -> None:
     """Rename a damaged view instead of deleting it: a Pod may have it mounted."""
-    if place.exists():
-        free = (place.with_name(f"{place.name}-{n}") for n in itertools.count(1))
-        place.rename(next(path for path in free if not path.exists()))
+    if path.exists():
+        free = (path.with_name(f"{path.name}-{n}") for n in itertools.count(1))
+        path.rename(next(name for name in free if not name.exists()))

@@ -61,7 +61,7 @@ class WaitingVolumes:
         self._waits: dict[str, _Wait] = {}
 
     def load(self) -> None:
-        """Read what an earlier plugin left, without the Pods that are gone."""
+        """Read the records, and drop those of deleted Pods."""
         for path in sorted(self._folder.glob("*.json")):
             wait = _read(path)
             if wait is None or not Path(wait.request.target).parent.is_dir():
@@ -103,7 +103,7 @@ class WaitingVolumes:
         return known.since
 
     def forget_digest(self, digest: str) -> None:
-        """Note that nobody asks for a digest any more, though its volumes were never unmounted."""
+        """Forget the volumes of an abandoned download, which were never unpublished."""
         for request in self.requests():
             if request.manifest_digest == digest:
                 self.forget(request.resolved_target)

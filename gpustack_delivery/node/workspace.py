@@ -28,10 +28,6 @@ _log = logging.getLogger(__name__)
 class Workspace:
     """The directory of one attempt. Thread-safe.
 
-    Args:
-        path: where it is, or will be.
-        number: the attempt's.
-
     Attributes:
         hashed: called from any thread with a path and the offset up to which it can be read.
     """
@@ -46,7 +42,7 @@ class Workspace:
         self._size_bytes: int | None = None
 
     def size_bytes(self) -> int:
-        """Return the bytes that the files take; of a file with holes, what it occupies."""
+        """Return the disk space of the files, without the holes of sparse ones."""
         with self._lock:
             if self._size_bytes is None:
                 try:
@@ -69,7 +65,7 @@ class Workspace:
                 self._size_bytes += size_bytes
 
     def keep(self, entries: Sequence[ManifestEntry]) -> None:
-        """Keep what a former attempt left of these files, writable, and delete everything else.
+        """Make the listed files of an earlier attempt writable, and delete everything else.
 
         Raises:
             AttemptFault: `InsufficientCapacity`, the filesystem has too few free inodes.
@@ -88,10 +84,10 @@ class Workspace:
                     missing -= 1
                 else:
                     foreign.append(path)
-            elif name in listed and _is_unshared_file(facts := found.stat(follow_symlinks=False)):
+            elif name in listed and _is_unshared_file(info := found.stat(follow_symlinks=False)):
                 path.chmod(0o644)
                 missing -= 1
-                size_bytes += occupied_bytes(facts)
+                size_bytes += occupied_bytes(info)
             else:
                 path.unlink()
                 removed += 1
@@ -117,19 +113,19 @@ class Workspace:
 
     def _check_inodes(self, needed: int) -> None:
         """Raise if too few inodes are free; a total of 0 means that there is no fixed limit."""
-        facts = os.statvfs(self.tree)
-        if facts.f_files and needed > facts.f_favail:
+        info = os.statvfs(self.tree)
+        if info.f_files and needed > info.f_favail:
             message = (
-                f"{needed} files and folders more need as many inodes, {facts.f_favail} are free"
+                f"{needed} files and folders more need as many inodes, {info.f_favail} are free"
             )
             raise AttemptFault(FailureReason.INSUFFICIENT_CAPACITY, message)
 
 
-def _is_unshared_file(facts: os.stat_result) -> bool:
+def _is_unshared_file(info: os.stat_result) -> bool:
     """Say whether this is a regular file with one link; another link may be in a published tree."""
-    return stat.S_ISREG(facts.st_mode) and facts.st_nlink == 1
+    return stat.S_ISREG(info.st_mode) and info.st_nlink == 1
 
 
-def occupied_bytes(facts: os.stat_result) -> int:
-    """Return what a file takes of its filesystem, and never more than its size."""
-    return min(facts.st_size, facts.st_blocks * 512)
+def occupied_bytes(info: os.stat_result) -> int:
+    """Return a file's allocated bytes, at most its size."""
+    return min(info.st_size, info.st_blocks * 512)

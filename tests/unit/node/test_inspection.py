@@ -14,7 +14,7 @@ from gpustack_delivery.node.inspection import (
     DIRECTORY_MODE,
     FILE_MODE,
     FRESH_SECONDS,
-    Inspection,
+    TreeInspector,
 )
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 
@@ -29,7 +29,7 @@ class Later(SystemClock):
         return super().now() + FRESH_SECONDS + 60
 
 
-def tree_of(top: Path, paths: list[str], clock: SystemClock) -> Inspection:
+def tree_of(top: Path, paths: list[str], clock: SystemClock) -> TreeInspector:
     """Lay files out as a publication does."""
     for path in paths:
         (top / path).parent.mkdir(parents=True, exist_ok=True)
@@ -39,7 +39,7 @@ def tree_of(top: Path, paths: list[str], clock: SystemClock) -> Inspection:
         folder.chmod(DIRECTORY_MODE)
     digest = "sha256:" + hashlib.sha256(CONTENT).hexdigest()
     manifest = Manifest.of(ManifestEntry(path, len(CONTENT), digest) for path in paths)
-    return Inspection(top, manifest, clock)
+    return TreeInspector(top, manifest, clock)
 
 
 @pytest.fixture
@@ -108,26 +108,26 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
 @pytest.mark.parametrize("what", DAMAGE)
 def test_a_change_after_one_check_is_found_by_the_next(tree: Path, what: str) -> None:
     """Every kind of damage is found, even when the fast path was available."""
-    inspection = tree_of(tree, ["a", "d/b"], SystemClock())
-    assert inspection.difference() == ""
+    inspector = tree_of(tree, ["a", "d/b"], SystemClock())
+    assert inspector.difference() == ""
     DAMAGE[what](tree)
-    assert inspection.difference() != ""
-    assert inspection.difference() != ""
+    assert inspector.difference() != ""
+    assert inspector.difference() != ""
 
 
 def test_an_unchanged_tree_is_not_listed_again(tree: Path, listed: list[str]) -> None:
     """Only a changed or damaged tree is scanned in full."""
-    inspection = tree_of(tree, ["a", "d/b"], Later())
+    inspector = tree_of(tree, ["a", "d/b"], Later())
     listed.clear()
-    assert inspection.difference() == ""
+    assert inspector.difference() == ""
     assert listed == [str(tree), str(tree / "d")]
     listed.clear()
-    assert inspection.difference() == ""
+    assert inspector.difference() == ""
     assert listed == []
     # As a second publication would; this test does not wait for the kernel's next tick.
-    changed = inspection._changed_at[str(tree / "d")]
-    inspection._changed_at[str(tree / "d")] = changed - 1
-    assert inspection.difference() == ""
+    changed = inspector._ctimes[str(tree / "d")]
+    inspector._ctimes[str(tree / "d")] = changed - 1
+    assert inspector.difference() == ""
     assert listed == [str(tree), str(tree / "d")]
 
 
@@ -135,22 +135,22 @@ def test_a_fresh_change_time_hides_nothing(
     tree: Path, monkeypatch: pytest.MonkeyPatch, listed: list[str]
 ) -> None:
     """Two changes within one tick of the kernel have the same time: the second is found too."""
-    inspection = tree_of(tree, ["a", "d/b"], SystemClock())
-    assert inspection.difference() == ""
+    inspector = tree_of(tree, ["a", "d/b"], SystemClock())
+    assert inspector.difference() == ""
     listed.clear()
-    assert inspection.difference() == ""
+    assert inspector.difference() == ""
     assert listed == [str(tree), str(tree / "d")]
-    monkeypatch.setattr(inspection, "_clock", Later())
-    assert inspection.difference() == ""
+    monkeypatch.setattr(inspector, "_clock", Later())
+    assert inspector.difference() == ""
     listed.clear()
-    assert inspection.difference() == ""
+    assert inspector.difference() == ""
     assert listed == []
 
 
 def test_a_tree_of_very_many_folders_is_not_remembered(tree: Path, listed: list[str]) -> None:
     """A repository's author controls their number, so the cache of ctimes is bounded."""
-    inspection = tree_of(tree, [f"{number:04}/f" for number in range(1000)], Later())
+    inspector = tree_of(tree, [f"{number:04}/f" for number in range(1000)], Later())
     listed.clear()
-    assert inspection.difference() == ""
-    assert inspection.difference() == ""
+    assert inspector.difference() == ""
+    assert inspector.difference() == ""
     assert len(listed) == 2 * 1001

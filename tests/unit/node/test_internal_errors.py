@@ -99,7 +99,7 @@ def test_a_reported_reference_is_withdrawn_when_the_mount_fails(stage: Stage) ->
 
     def bind(source: Path, target: Path) -> None:
         assert stage.plugin is not None
-        stage.plugin._reporter._changes.add()
+        stage.plugin._reporter._trigger.fire()
         eventually(lambda: stage.model(digest).get("referenced"), "the report")
         raise HostFault("mount failed")
 

@@ -123,7 +123,7 @@ def test_a_port_in_use_is_one_clear_error(stage: Stage) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         options = stage.options
-        stage.options = lambda **changes: options(secure_port=port)  # type: ignore[method-assign]
+        stage.options = lambda **trigger: options(secure_port=port)  # type: ignore[method-assign]
         refused(stage, "cannot listen")
         stage.options = options  # type: ignore[method-assign]
     assert not stage.socket.exists()
@@ -257,11 +257,11 @@ def test_a_missing_store_is_not_logged_at_every_change(
     monkeypatch.setattr(Reporter, "_log_missing_store", counted)
     stage.start()
     assert stage.plugin is not None
-    changes = stage.plugin._reporter._changes
+    trigger = stage.plugin._reporter._trigger
 
     def woken() -> None:
         before = len(rounds)
-        changes.add()
+        trigger.fire()
         eventually(lambda: len(rounds) > before, "another round")
 
     for _ in range(3):

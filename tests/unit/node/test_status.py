@@ -7,8 +7,8 @@ import json
 import pytest
 
 from gpustack_delivery.errors import ConfigurationFault, Conflict
-from gpustack_delivery.node.changes import BURST
 from gpustack_delivery.node.digest_records import USED_STEP_SECONDS
+from gpustack_delivery.node.report_trigger import BURST
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
 from tests.unit.node.fake_hub import manifest_of

@@ -228,15 +228,15 @@ def test_what_is_collected_meanwhile_is_no_damage(
 ) -> None:
     """A tree that leaves while it is hashed is passed over, and so is one that has left."""
     directory = stage.tree(digest).parent
-    examined = verifying._examine
+    examined = verifying._verify_tree
 
     def taken(*arguments: object) -> verifying.TreeReport:
         directory.rename(stage.cache / "trash" / "gone")
         return examined(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(verifying, "_examine", taken)
-    assert verifying.examine(stage.cache, digest, Hashing()) is None
-    assert verifying.examine(stage.cache, digest, Hashing()) is None
+    monkeypatch.setattr(verifying, "_verify_tree", taken)
+    assert verifying.verify_tree(stage.cache, digest, Hashing()) is None
+    assert verifying.verify_tree(stage.cache, digest, Hashing()) is None
 
 
 def test_a_large_file_needs_little_memory(stage: Stage) -> None:

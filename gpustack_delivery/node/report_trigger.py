@@ -14,18 +14,18 @@ INTERVAL_SECONDS: Final = 0.2
 BURST: Final = 10
 
 
-class Changes:
-    """Wakes one thread when something has changed that a report would say."""
+class ReportTrigger:
+    """Wakes the reporter when its status may be out of date."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._condition = threading.Condition()
         self._due = True
         self._stopping = False
-        self._next_round = -inf
+        self._next_report = -inf
 
-    def add(self) -> None:
-        """Note a change; quick, and thread-safe."""
+    def fire(self) -> None:
+        """Request a report; non-blocking and thread-safe."""
         with self._condition:
             if not self._due:
                 self._due = True
@@ -46,7 +46,7 @@ class Changes:
         with self._condition:
             wait_until(self._clock, self._condition, lambda: self._due or self._stopping, deadline)
             soonest = self._clock.monotonic() - BURST * INTERVAL_SECONDS
-            self._next_round = max(self._next_round, soonest) + INTERVAL_SECONDS
-            wait_until(self._clock, self._condition, lambda: self._stopping, self._next_round)
+            self._next_report = max(self._next_report, soonest) + INTERVAL_SECONDS
+            wait_until(self._clock, self._condition, lambda: self._stopping, self._next_report)
             self._due = False
             return not self._stopping
