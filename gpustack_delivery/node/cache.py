@@ -162,8 +162,8 @@ class CacheRoot:
             )
             if directory.is_symlink() or other_device:
                 raise ConfigurationFault(
-                    f"{directory} must be a plain directory on the filesystem of the cache root; it is "
-                    "left untouched: to keep models on another disk, move the whole root"
+                    f"{directory} must be a plain directory on the filesystem of the cache root; "
+                    "it is left untouched: to keep models on another disk, move the whole root"
                 )
 
     def ensure_layout(self) -> None:
