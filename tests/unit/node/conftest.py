@@ -10,9 +10,9 @@ from tests.unit.node.stage import Stage
 
 
 @pytest.fixture
-def stage() -> Iterator[Stage]:
+def node() -> Iterator[Stage]:
     """Yield a configured node whose plugin is not started yet."""
-    made = Stage()
-    made.configure()
-    yield made
-    made.close()
+    harness = Stage()
+    harness.configure()
+    yield harness
+    harness.close()

@@ -5,8 +5,9 @@ from __future__ import annotations
 import hashlib
 import threading
 from collections.abc import Callable, Sequence
+from typing import Any
 
-from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason, HubFault
+from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault
 from gpustack_delivery.node.downloading import Cancellation, TargetFile
 from gpustack_delivery.node.links import linked
 from gpustack_delivery.node.workspace import Workspace
@@ -24,7 +25,7 @@ def manifest_of(files: dict[str, bytes]) -> Manifest:
 
 
 class FakeHub:
-    """A hub in memory: satisfies `ports.Hub`, and downloads from itself."""
+    """Lists and downloads in-memory repositories, and records the calls."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -40,13 +41,10 @@ class FakeHub:
         self.sample_fault: AttemptFault | None = None
         self.tokens: list[Token | None] = []
         self.fetching = 0
-        self.held_bytes = 0
         self.closed = 0
 
     def hub(self, kind: HubKind) -> FakeHub:
-        """Return ourselves, for Hugging Face."""
-        if kind is not HubKind.HUGGING_FACE:
-            raise ConfigurationFault("no such hub here")
+        """Return this hub for every kind."""
         return self
 
     def list_tree(
@@ -62,18 +60,6 @@ class FakeHub:
     def file_url(self, repository: str, commit: str, path: str) -> str:
         """Return a URL that `fetch` understands."""
         return f"hub://{repository}/{path}"
-
-    def resolve(self, repository: str, revision: str, token: Token | None) -> str:
-        """Refuse: the node never resolves."""
-        raise NotImplementedError
-
-    def probe(self, repository: str, commit: str, token: Token | None) -> None:
-        """Refuse: the node never probes."""
-        raise NotImplementedError
-
-    def accepts(self, token: Token) -> bool:
-        """Refuse: the node never asks."""
-        raise NotImplementedError
 
     def sample(
         self,
@@ -104,7 +90,6 @@ class FakeHub:
         """Write every file, once the gate is open; half of the bytes arrive before it."""
         with self.lock:
             self.fetching += 1
-        stopped = threading.Event()
         try:
             for target in targets:
                 if linked(workspace.state, [target.entry]):
@@ -116,9 +101,8 @@ class FakeHub:
                 workspace.grew(half)
                 if half:
                     received(half)
-                with cancellation.attached(stopped.set):
-                    while not (self.gate.is_set() or stopped.is_set()):
-                        stopped.wait(0.01)
+                while not (cancellation.requested or self.gate.wait(0.01)):
+                    pass
                 if cancellation.requested:
                     raise AttemptFault(FailureReason.CANCELED)
                 if self.fetch_fault is not None:
@@ -135,14 +119,14 @@ class FakeHub:
 
 
 class FakeHubClient:
-    """A `HubClient` for the fake hub, which counts how many were closed."""
+    """A `HubClient` that forwards to the fake hub, so a test may patch the hub at any time."""
 
     def __init__(self, hub: FakeHub) -> None:
         self._hub = hub
-        self.hub = hub.hub
-        self.fetch = hub.fetch
-        self.sample = hub.sample
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._hub, name)
 
     def close(self) -> None:
-        """Count the closing."""
+        """Count the closed clients."""
         self._hub.closed += 1

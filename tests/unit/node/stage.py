@@ -6,6 +6,7 @@ import http.client
 import ssl
 import tempfile
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +14,9 @@ import grpc
 
 from emulator.folders import remove_folder
 from gpustack_delivery.csi_wire import csi_pb2
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.node.collector import CollectionResult
 from gpustack_delivery.node.downloading import NodeDownloadLimits
+from gpustack_delivery.node.hub_clients import HubClientFactory
 from gpustack_delivery.node.plugin import Plugin, PluginOptions, PluginPorts
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.node_store import HubAccess
@@ -35,11 +37,17 @@ COMMIT = "c" * 40
 FILES = {"config.json": b'{"a": 1}\n', "weights/model.bin": bytes(range(256)) * 16, "empty": b""}
 
 
+def read_files(directory: Path) -> dict[str, bytes]:
+    """Return the content of every file below a directory, by relative path."""
+    files = (path for path in directory.rglob("*") if path.is_file())
+    return {str(path.relative_to(directory)): path.read_bytes() for path in files}
+
+
 class Stage:
-    """One node with a plugin on it; `start` may be called again after `stop`, as a restart."""
+    """One node and its plugin."""
 
     def __init__(self) -> None:
-        self.root = Path(tempfile.mkdtemp(prefix="n2-", dir="/tmp"))
+        self.root = Path(tempfile.mkdtemp(prefix="node-", dir="/tmp"))
         self.kubelet = self.root / "kubelet"
         self.cache = self.root / "cache"
         self.pods = self.kubelet / "pods"
@@ -50,24 +58,18 @@ class Stage:
         self.mounts = FakeMounts()
         self.disk = FakeDisk(total_bytes=1_000_000_000)
         self.hub = FakeHub()
-        self.connect_fault: ConfigurationFault | None = None
+        self.connect_fault: Exception | None = None
         self.bundles: list[str] = []
-        self.plugin: Plugin | None = None
+        self._plugin: Plugin | None = None
         self.limits: NodeDownloadLimits | None = None
-        # How long a caller waits for its answer; with kubelet's two minutes calls stay open.
+        # The RPC deadline. Calls wait for a download only with a long one, such as kubelet's 120 s.
         self.call_seconds = 20
 
-    def options(self, **changes: object) -> PluginOptions:
-        """Return the plugin's options."""
-        fields: dict[str, object] = {
-            "node_name": NODE,
-            "kubelet_dir": self.kubelet,
-            "cache_root": self.cache,
-            "csi_socket": self.socket,
-            "secure_port": 0,
-            "namespace": NAMESPACE,
-        }
-        return PluginOptions(**fields | changes)  # type: ignore[arg-type]
+    @property
+    def plugin(self) -> Plugin:
+        """Return the running plugin."""
+        assert self._plugin is not None
+        return self._plugin
 
     def _hub_client_factory(
         self, limits: NodeDownloadLimits, clock: Clock, disk: Disk
@@ -82,19 +84,42 @@ class Stage:
 
         return connect
 
-    def start(self, *, synced: bool = True) -> None:
-        """Start a plugin; wait until it answers mounts."""
+    def start(self, *, wait: bool = True, fake_hub: bool = True, **changes: Any) -> None:
+        """Start a plugin with `changes` to its options, and wait until it is ready."""
+        options = PluginOptions(NODE, self.kubelet, self.cache, self.socket, 0, NAMESPACE)
+        connect = self._hub_client_factory if fake_hub else HubClientFactory
         ports = PluginPorts(self.clock, self.kube, self.mounts, self.disk)
-        self.plugin = Plugin(self.options(), ports, self._hub_client_factory)
-        self.plugin.start()
-        if synced:
-            eventually(lambda: self.https("/readyz")[0] == 200, "readiness")
+        self._plugin = Plugin(replace(options, **changes), ports, connect)
+        self._plugin.start()
+        if wait:
+            eventually(self.is_ready, "readiness")
+
+    def start_with_mount(self, files: dict[str, bytes] = FILES) -> str:
+        """Start a plugin and mount one artifact for the Pod u1; return its digest."""
+        digest = self.add_artifact(files=files)
+        self.start()
+        self.mount(digest)
+        return digest
+
+    def start_blocked_download(self) -> str:
+        """Start, with a Pod whose download blocks on `hub.gate`; return its digest."""
+        digest = self.add_artifact()
+        self.hub.gate.clear()
+        self.start()
+        eventually(lambda: self.publish(digest)[0] == "ABORTED", "the attempt")
+        eventually(lambda: self.hub.fetching == 1, "the download")
+        return digest
 
     def stop(self) -> None:
-        """Stop the plugin."""
-        if self.plugin is not None:
-            self.plugin.stop()
-            self.plugin = None
+        """Stop the plugin if one runs."""
+        if self._plugin is not None:
+            self._plugin.stop()
+            self._plugin = None
+
+    def restart(self) -> None:
+        """Stop the plugin and start a new one on the same cache."""
+        self.stop()
+        self.start()
 
     def close(self) -> None:
         """Stop, and remove every file."""
@@ -103,7 +128,7 @@ class Stage:
         remove_folder(self.root)
 
     def configure(self, *, generation: int = 1, **spec: object) -> None:
-        """Put the node's NodeModelStore."""
+        """Create or replace the node's NodeModelStore."""
         fields: Json = {
             "watermarks": {"highPercent": 75, "lowPercent": 70},
             "download": {"concurrency": 4},
@@ -113,27 +138,26 @@ class Stage:
         body = {"metadata": {"name": NODE, "generation": generation}, "spec": fields | spec}
         self.kube.put(NODE_MODEL_STORES, body)
 
-    def config_map(self, name: str, data: dict[str, str]) -> None:
-        """Put a ConfigMap in the operator's namespace."""
+    def add_config_map(self, name: str, data: dict[str, str]) -> None:
+        """Create or replace a ConfigMap in the operator's namespace."""
         self.kube.put(
             CONFIG_MAPS, {"metadata": {"name": name, "namespace": NAMESPACE}, "data": data}
         )
 
-    def artifact(
+    def add_artifact(
         self,
         name: str = "qwen",
         namespace: str = "team-a",
         *,
         repository: str = "org/name",
         files: dict[str, bytes] = FILES,
-        resolved: bool = True,
         revision: str = COMMIT,
     ) -> str:
-        """Put a resolved ModelArtifact and its repository; return the digest."""
+        """Create a resolved ModelArtifact and its repository; return the digest."""
         self.hub.repositories[repository] = dict(files)
         digest = manifest_of(files).digest
-        facts: Json = {"manifestDigest": digest, "resolvedTime": "2026-01-01T00:00:00Z"}
-        facts |= {"revision": revision} if revision else {"digestSource": "Expected"}
+        resolved: Json = {"manifestDigest": digest, "resolvedTime": "2026-01-01T00:00:00Z"}
+        resolved |= {"revision": revision} if revision else {"digestSource": "Expected"}
         self.kube.put(
             MODEL_ARTIFACTS,
             {
@@ -144,12 +168,12 @@ class Stage:
                 },
                 "spec": {"source": {"huggingFace": {"repository": repository}}},
                 "status": {
-                    "resolved": facts,
-                    "conditions": [{"type": "Resolved", "status": "True" if resolved else "False"}],
+                    "resolved": resolved,
+                    "conditions": [{"type": "Resolved", "status": "True"}],
                 },
             },
         )
-        eventually(lambda: self.kube.heard, "that a running plugin knows of it")
+        eventually(lambda: self.kube.heard, "the plugin's watch event")
         return digest
 
     def target(self, pod: str = "u1") -> Path:
@@ -196,10 +220,10 @@ class Stage:
         fields = {"volume_id": f"csi-{pod}", "target_path": str(self.target(pod))} | changes
         return self.call("NodeUnpublishVolume", csi_pb2.NodeUnpublishVolumeRequest(**fields))
 
-    def ask(self, path: str, answer: Any) -> Any:
-        """Call any method of the driver with an empty request; return its answer."""
+    def call_empty(self, path: str, response: Any) -> Any:
+        """Call an RPC with an empty request; return its response."""
         with grpc.insecure_channel(f"unix:{self.socket}") as channel:
-            call = channel.unary_unary(path, response_deserializer=answer.FromString)
+            call = channel.unary_unary(path, response_deserializer=response.FromString)
             return call(b"", timeout=20, wait_for_ready=True)
 
     def call(self, method: str, request: Any) -> tuple[str, str]:
@@ -212,15 +236,6 @@ class Stage:
                 return error.code().name, error.details()
         return "OK", ""
 
-    def start_blocked_download(self) -> str:
-        """Start, with a Pod whose download blocks on `hub.gate`; return its digest."""
-        digest = self.artifact()
-        self.hub.gate.clear()
-        self.start()
-        eventually(lambda: self.publish(digest)[0] == "ABORTED", "the attempt")
-        eventually(lambda: self.hub.fetching == 1, "the download")
-        return digest
-
     def advance_until(self, condition: Callable[[], object], what: str = "the condition") -> None:
         """Advance the clock in small steps until a condition holds."""
 
@@ -230,19 +245,26 @@ class Stage:
 
         eventually(stepped, what)
 
-    def mounted(self, digest: str, pod: str = "u1", **fields: object) -> None:
-        """Publish until it is mounted."""
-        answers: list[tuple[str, str]] = []
+    def mount(self, digest: str, pod: str = "u1", **fields: Any) -> None:
+        """Retry NodePublishVolume until it succeeds, as kubelet does."""
+        responses: list[tuple[str, str]] = []
 
         def done() -> bool:
-            answers.append(self.publish(digest, pod, **fields))  # type: ignore[arg-type]
-            return answers[-1][0] == "OK"
+            responses.append(self.publish(digest, pod, **fields))
+            return responses[-1][0] == "OK"
 
-        eventually(done, "a mount", instead=lambda: answers[-1])
+        eventually(done, "a mount", instead=lambda: responses[-1])
+
+    def wait_for_attempts(self) -> None:
+        """Wait until no attempt runs: one records a last use after its tree can be mounted."""
+        eventually(lambda: not self.plugin._attempts.running(), "the end of all attempts")
+
+    def collect(self) -> CollectionResult:
+        """Run a collection now."""
+        return self.plugin._collector.collect()
 
     def https(self, path: str, method: str = "GET") -> tuple[int, bytes]:
-        """Ask the secure port."""
-        assert self.plugin is not None
+        """Send a request to the secure port; return the status and the body."""
         context = ssl.create_default_context()
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -251,10 +273,14 @@ class Stage:
         )
         try:
             connection.request(method, path)
-            answer = connection.getresponse()
-            return answer.status, answer.read()
+            response = connection.getresponse()
+            return response.status, response.read()
         finally:
             connection.close()
+
+    def is_ready(self) -> bool:
+        """Say whether /readyz answers 200."""
+        return self.https("/readyz")[0] == 200
 
     def metric(self, line: str) -> float:
         """Return a metric's value by its name and labels."""
@@ -279,5 +305,9 @@ class Stage:
         return next((c for c in self.status().get("conditions", []) if c["type"] == kind), {})
 
     def tree(self, digest: str) -> Path:
-        """Return where a digest's published tree stands."""
+        """Return the path of a digest's published tree."""
         return self.cache / "published" / digest.removeprefix("sha256:") / "tree"
+
+    def reference_files(self) -> list[Path]:
+        """Return the records of references on disk."""
+        return list((self.cache / "ledger" / "refs").iterdir())

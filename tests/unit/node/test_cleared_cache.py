@@ -16,28 +16,25 @@ from tests.unit.fakes import FakeDisk
 from tests.unit.node.stage import Stage
 
 
-def test_a_cache_that_was_emptied_is_laid_out_again(stage: Stage) -> None:
+def test_a_cache_that_was_emptied_is_laid_out_again(node: Stage) -> None:
     """The next mount delivers the tree again, and the next start accepts the root."""
-    digest = stage.artifact()
-    stage.start()
-    stage.mounted(digest)
-    assert stage.unpublish() == ("OK", "")
-    for entry in stage.cache.iterdir():
+    digest = node.start_with_mount()
+    assert node.unpublish() == ("OK", "")
+    for entry in node.cache.iterdir():
         delete_tree(entry)
-    stage.mounted(digest, "u2")
-    stage.stop()
-    stage.start()
-    assert stage.publish(digest, "u3") == ("OK", "")
+    node.mount(digest, "u2")
+    node.restart()
+    assert node.publish(digest, "u3") == ("OK", "")
 
 
-def test_a_removed_root_is_recreated_and_locked(stage: Stage) -> None:
+def test_a_removed_root_is_recreated_and_locked(node: Stage) -> None:
     """Another plugin must not use the new one at the same time."""
-    digest = stage.artifact()
-    stage.start()
-    delete_tree(stage.cache)
-    stage.mounted(digest)
+    digest = node.add_artifact()
+    node.start()
+    delete_tree(node.cache)
+    node.mount(digest)
     with pytest.raises(ConfigurationFault, match="in use by another model manager"):
-        CacheRoot(stage.cache, stage.disk).open()
+        CacheRoot(node.cache, node.disk).open()
 
 
 def test_a_container_that_sees_a_removed_root_says_so(tmp_path: Path) -> None:
@@ -53,14 +50,12 @@ def test_a_container_that_sees_a_removed_root_says_so(tmp_path: Path) -> None:
     os.close(held)
 
 
-def test_trees_go_although_the_trash_was_removed(stage: Stage) -> None:
+def test_trees_go_although_the_trash_was_removed(node: Stage) -> None:
     """A tree that cannot be moved there would be counted as gone and take its room for ever."""
-    digest = stage.artifact()
-    stage.start()
-    stage.mounted(digest)
-    assert stage.unpublish() == ("OK", "")
-    shutil.rmtree(stage.cache / "trash")
-    stage.clock.advance(601)
-    stage.disk.used_bytes = 900_000_000
-    stage.configure(generation=2)
-    eventually(lambda: not stage.tree(digest).exists(), "the collection")
+    digest = node.start_with_mount()
+    assert node.unpublish() == ("OK", "")
+    shutil.rmtree(node.cache / "trash")
+    node.clock.advance(601)
+    node.disk.used_bytes = 900_000_000
+    node.configure(generation=2)
+    eventually(lambda: not node.tree(digest).exists(), "the collection")

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.node.attempts import Attempts
-from gpustack_delivery.node.collector import CollectionResult
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
 from tests.unit.node.stage import NODE, Stage
@@ -16,6 +15,7 @@ from tests.unit.node.stage import NODE, Stage
 KIB = 1024
 GRACE = 601.0
 DAY = 24 * 3600.0
+WATERMARKS = {"highPercent": 60, "lowPercent": 1}
 
 
 def size_of(root: Path) -> int:
@@ -27,202 +27,172 @@ def size_of(root: Path) -> int:
     return total
 
 
-def small_disk(stage: Stage, total: int) -> None:
-    """Give the cache a small filesystem of its own that fills with what lies in it."""
-    stage.disk.total_bytes = total
-    stage.disk.devices = {stage.cache: "8:2"}
-    stage.mounts.device = "8:2"
-    stage.disk.measure = lambda: size_of(stage.cache)
+@pytest.fixture(autouse=True)
+def small_disk(node: Stage) -> None:
+    """Give the cache its own filesystem of 100 KiB, whose usage follows the cache's files."""
+    node.disk.total_bytes = 100 * KIB
+    node.disk.devices = {node.cache: "8:2"}
+    node.mounts.device = "8:2"
+    node.disk.measure = lambda: size_of(node.cache)
+    node.configure(watermarks=WATERMARKS)
 
 
-def model(stage: Stage, name: str, size: int = 10 * KIB) -> str:
+def add_model(node: Stage, name: str, size: int = 10 * KIB) -> str:
     """Put an artifact whose files have a size."""
     content = name.encode().ljust(size, b".")
-    return stage.artifact(name, repository=f"org/{name}", files={"weights": content})
+    return node.add_artifact(name, repository=f"org/{name}", files={"weights": content})
 
 
-def use(stage: Stage, digest: str, name: str) -> None:
+def mount_and_unmount(node: Stage, digest: str, name: str) -> None:
     """Mount and unmount a model, so that it lies in the cache unreferenced."""
-    stage.mounted(digest, name, name=name)
-    # An attempt notes the use after it has published: not when time has been moved meanwhile.
-    plugin = stage.plugin
-    assert plugin is not None
-    eventually(lambda: plugin._attempts.running() == (), "the attempt's end")
-    assert stage.unpublish(name) == ("OK", "")
+    node.mount(digest, name, name=name)
+    node.wait_for_attempts()
+    assert node.unpublish(name) == ("OK", "")
 
 
-def collect(stage: Stage) -> CollectionResult:
-    """Run a collection now."""
-    assert stage.plugin is not None
-    return stage.plugin._collector.collect()
-
-
-def published(stage: Stage, *digests: str) -> list[bool]:
-    """Say which digests are published."""
-    return [stage.tree(digest).exists() for digest in digests]
-
-
-@pytest.mark.parametrize("how", ["unmounted before it", "mounts that it ended"])
-def test_the_grace_outlives_a_restart(stage: Stage, how: str) -> None:
+@pytest.mark.parametrize("how", ["unpublish", "reboot"])
+def test_the_grace_outlives_a_restart(node: Stage, how: str) -> None:
     """The grace period continues after a restart, also for trees that a reboot unmounted."""
-    small_disk(stage, 100 * KIB)
-    stage.configure(watermarks={"highPercent": 60, "lowPercent": 1})
-    stage.start()
-    digest = model(stage, "a")
-    use(stage, digest, "a")
-    stage.clock.advance(3600 - stage.clock.now() % 60)
-    stage.mounted(digest, "a", name="a")
-    stage.clock.advance(50)
-    if how == "unmounted before it":
-        assert stage.unpublish("a") == ("OK", "")
+    node.start()
+    digest = add_model(node, "a")
+    mount_and_unmount(node, digest, "a")
+    node.clock.advance(3600 - node.clock.now() % 60)
+    node.mount(digest, "a", name="a")
+    node.clock.advance(50)
+    if how == "unpublish":
+        assert node.unpublish("a") == ("OK", "")
     else:
-        stage.clock.advance(GRACE)
-    stage.stop()
-    stage.mounts.mounts.clear()
-    stage.start()
-    stage.clock.advance(GRACE - 40)
-    stage.disk.used_bytes = 90 * KIB
-    eventually(lambda: collect(stage).skipped == "", "a collection")
-    assert published(stage, digest) == [True]
-    stage.clock.advance(40)
-    assert collect(stage).skipped == ""
-    assert published(stage, digest) == [False]
+        node.clock.advance(GRACE)
+    node.stop()
+    node.mounts.mounts.clear()
+    node.start()
+    node.clock.advance(GRACE - 40)
+    node.disk.used_bytes = 90 * KIB
+    eventually(lambda: node.collect().skipped == "", "a collection")
+    assert node.tree(digest).exists()
+    node.clock.advance(40)
+    assert node.collect().skipped == ""
+    assert not node.tree(digest).exists()
 
 
-def test_a_held_tree_is_not_removed(stage: Stage) -> None:
+def test_a_held_tree_is_not_removed(node: Stage) -> None:
     """It is protected between the lookup and the bind mount."""
-    small_disk(stage, 100 * KIB)
-    stage.configure(watermarks={"highPercent": 2, "lowPercent": 1})
-    stage.disk.total_bytes = 10_000 * KIB
-    digest = model(stage, "a")
-    stage.start()
-    use(stage, digest, "a")
-    stage.clock.advance(GRACE)
-    assert stage.plugin is not None
-    with stage.plugin._cache.trees.hold(digest) as tree:
+    digest = add_model(node, "a")
+    node.start()
+    mount_and_unmount(node, digest, "a")
+    node.clock.advance(GRACE)
+    with node.plugin._cache.trees.hold(digest) as tree:
         assert tree is not None
-        stage.disk.used_bytes = 9_000 * KIB  # from here on the plugin's own rounds want it, too
-        collect(stage)
+        node.disk.used_bytes = 90 * KIB  # not earlier: the reporter collects too
+        node.collect()
         assert tree.is_dir()
-    collect(stage)
-    assert published(stage, digest) == [False]
+    node.collect()
+    assert not node.tree(digest).exists()
 
 
-def test_a_tree_delivered_again_has_its_grace(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_tree_delivered_again_has_its_grace(node: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     """The plugin is killed after the publication; the use on record is the damaged tree's."""
-    small_disk(stage, 100 * KIB)
-    stage.configure(watermarks={"highPercent": 60, "lowPercent": 1})
-    digest = model(stage, "a")
-    stage.start()
-    use(stage, digest, "a")
-    stage.clock.advance(3 * DAY)
+    digest = add_model(node, "a")
+    node.start()
+    mount_and_unmount(node, digest, "a")
+    node.clock.advance(3 * DAY)
     monkeypatch.setattr(Attempts, "_record_outcome", lambda *_: None)
-    (stage.tree(digest) / "weights").unlink()
-    assert stage.publish(digest, "b", name="a")[0] == "ABORTED"
-    eventually(lambda: published(stage, digest) == [True], "the publication")
-    stage.stop()
-    stage.start()
-    stage.disk.used_bytes = 90 * KIB
-    eventually(lambda: collect(stage).skipped == "", "a collection")
-    assert published(stage, digest) == [True]
+    (node.tree(digest) / "weights").unlink()
+    assert node.publish(digest, "b", name="a")[0] == "ABORTED"
+    eventually(node.tree(digest).exists, "the publication")
+    node.restart()
+    node.disk.used_bytes = 90 * KIB
+    eventually(lambda: node.collect().skipped == "", "a collection")
+    assert node.tree(digest).exists()
 
 
-def test_pins_outlive_their_node_store(stage: Stage) -> None:
+def test_pins_outlive_their_node_store(node: Stage) -> None:
     """A node that registers anew has a store without pins, until the worker has written them."""
-    small_disk(stage, 100 * KIB)
-    marks = {"highPercent": 60, "lowPercent": 1}
-    digest = model(stage, "a")
-    stage.configure(watermarks=marks, pinned=[digest])
-    stage.start()
-    use(stage, digest, "a")
-    stage.clock.advance(GRACE)
-    stage.disk.used_bytes = 90 * KIB
-    assert collect(stage).nothing_to_remove
-    stage.stop()
-    stage.kube.remove(NODE_MODEL_STORES, NODE)
-    stage.configure(watermarks=marks)
-    stage.start()
-    eventually(lambda: collect(stage).nothing_to_remove, "a collection")
-    assert published(stage, digest) == [True]
-    stage.clock.advance(GRACE)
-    assert not collect(stage).skipped
-    assert published(stage, digest) == [False]
+    digest = add_model(node, "a")
+    node.configure(watermarks=WATERMARKS, pinned=[digest])
+    node.start()
+    mount_and_unmount(node, digest, "a")
+    node.clock.advance(GRACE)
+    node.disk.used_bytes = 90 * KIB
+    assert node.collect().nothing_to_remove
+    node.stop()
+    node.kube.remove(NODE_MODEL_STORES, NODE)
+    node.configure(watermarks=WATERMARKS)
+    node.start()
+    eventually(lambda: node.collect().nothing_to_remove, "a collection")
+    assert node.tree(digest).exists()
+    node.clock.advance(GRACE)
+    assert not node.collect().skipped
+    assert not node.tree(digest).exists()
 
 
-@pytest.mark.parametrize("ended", [False, True])
-def test_a_tree_that_is_mounted_after_it_was_chosen_stays(stage: Stage, *, ended: bool) -> None:
+@pytest.mark.parametrize("unmounted", [False, True])
+def test_a_tree_that_is_mounted_after_it_was_chosen_stays(node: Stage, *, unmounted: bool) -> None:
     """References and uses are checked again at removal: earlier removals may take minutes."""
-    small_disk(stage, 100 * KIB)
-    stage.configure(watermarks={"highPercent": 60, "lowPercent": 1})
-    digest = model(stage, "a")
-    stage.start()
-    use(stage, digest, "a")
-    stage.clock.advance(GRACE)
+    digest = add_model(node, "a")
+    node.start()
+    mount_and_unmount(node, digest, "a")
+    node.clock.advance(GRACE)
     measured: list[int] = []
 
     def measure() -> int:
         # The second measurement of the usage comes between the choice and the removal.
         measured.append(1)
         if len(measured) == 2:
-            assert stage.publish(digest, "late", name="a") == ("OK", "")
-            assert not ended or stage.unpublish("late") == ("OK", "")
+            assert node.publish(digest, "late", name="a") == ("OK", "")
+            assert not unmounted or node.unpublish("late") == ("OK", "")
         return 90 * KIB
 
-    assert stage.plugin is not None
-    stage.plugin._reporter.stop()
-    stage.disk.measure = measure
-    assert collect(stage).nothing_to_remove
-    assert published(stage, digest) == [True]
+    node.plugin._reporter.stop()
+    node.disk.measure = measure
+    assert node.collect().nothing_to_remove
+    assert node.tree(digest).exists()
 
 
 @pytest.mark.parametrize("cause", ["references", "configuration", "none"])
 def test_a_collection_that_must_not_run_removes_nothing_and_says_why(
-    stage: Stage, cause: str
+    node: Stage, cause: str
 ) -> None:
     """Not even a stale partial; under an earlier spec's watermarks least of all."""
-    small_disk(stage, 100 * KIB)
-    stage.configure(watermarks={"highPercent": 20, "lowPercent": 1})
-    stage.hub.gate.clear()
-    partial = model(stage, "p")
-    digest = model(stage, "a")
+    node.configure(watermarks={"highPercent": 20, "lowPercent": 1})
+    node.hub.gate.clear()
+    partial = add_model(node, "p")
+    digest = add_model(node, "a")
     if cause == "none":
-        stage.kube.remove(NODE_MODEL_STORES, NODE)
-        stage.start()
-        assert collect(stage).skipped == "no configuration has been applied yet"
+        node.kube.remove(NODE_MODEL_STORES, NODE)
+        node.start()
+        assert node.collect().skipped == "no configuration has been applied yet"
         return
-    stage.start()
-    eventually(lambda: stage.publish(partial, "p", name="p")[0] == "ABORTED")
-    eventually(lambda: stage.hub.fetching == 1)
-    stage.clock.advance(400)
-    eventually(lambda: stage.hub.fetching == 0)
-    stage.hub.gate.set()
-    use(stage, digest, "a")
+    node.start()
+    eventually(lambda: node.publish(partial, "p", name="p")[0] == "ABORTED")
+    eventually(lambda: node.hub.fetching == 1)
+    node.clock.advance(400)
+    eventually(lambda: node.hub.fetching == 0)
+    node.hub.gate.set()
+    mount_and_unmount(node, digest, "a")
     if cause == "references":
-        stage.mounts.fail = "table"
-        stage.advance_until(lambda: "collection skipped" in stage.condition("Ready")["message"])
+        node.mounts.fail = "table"
+        node.advance_until(lambda: "collection skipped" in node.condition("Ready")["message"])
     else:
-        stage.configure(generation=2, watermarks={"highPercent": 20, "lowPercent": 20})
-        eventually(lambda: stage.condition("Ready").get("reason") == "InvalidConfiguration")
-    stage.disk.used_bytes = 90 * KIB
-    stage.clock.advance(2 * DAY)
-    skipped = collect(stage).skipped
+        node.configure(generation=2, watermarks={"highPercent": 20, "lowPercent": 20})
+        eventually(lambda: node.condition("Ready").get("reason") == "InvalidConfiguration")
+    node.disk.used_bytes = 90 * KIB
+    node.clock.advance(2 * DAY)
+    skipped = node.collect().skipped
     assert skipped
-    assert published(stage, digest) == [True]
-    assert (stage.cache / "partial" / partial.removeprefix("sha256:")).exists()
-    stage.advance_until(
-        lambda: f"collection skipped: {skipped}" in stage.condition("Ready")["message"]
+    assert node.tree(digest).exists()
+    assert (node.cache / "partial" / partial.removeprefix("sha256:")).exists()
+    node.advance_until(
+        lambda: f"collection skipped: {skipped}" in node.condition("Ready")["message"]
     )
-    stage.mounts.fail = ""
+    node.mounts.fail = ""
 
 
-def test_a_model_larger_than_the_disk_removes_nothing(stage: Stage) -> None:
+def test_a_model_larger_than_the_disk_removes_nothing(node: Stage) -> None:
     """Emptying the cache would not make it fit."""
-    small_disk(stage, 100 * KIB)
-    old, huge = model(stage, "old", 30 * KIB), model(stage, "huge", 90 * KIB)
-    stage.start()
-    use(stage, old, "old")
-    stage.clock.advance(GRACE)
-    eventually(lambda: "InsufficientCapacity" in stage.publish(huge, "h", name="huge")[1])
-    assert published(stage, old) == [True]
+    old, huge = add_model(node, "old", 30 * KIB), add_model(node, "huge", 90 * KIB)
+    node.start()
+    mount_and_unmount(node, old, "old")
+    node.clock.advance(GRACE)
+    eventually(lambda: "InsufficientCapacity" in node.publish(huge, "h", name="huge")[1])
+    assert node.tree(old).exists()

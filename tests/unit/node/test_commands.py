@@ -57,17 +57,17 @@ def test_writing_past_the_page_cache_is_asked_for(flags: tuple[str, ...], *, dir
 
 
 @pytest.fixture
-def registry(stage: Stage) -> Path:
+def registry(node: Stage) -> Path:
     """Return kubelet's plugins_registry beside a running plugin."""
-    stage.start()
-    directory = stage.kubelet / "plugins_registry"
+    node.start()
+    directory = node.kubelet / "plugins_registry"
     directory.mkdir()
     return directory
 
 
-def test_the_registrar_announces_a_refused_driver_anew(stage: Stage, registry: Path) -> None:
+def test_the_registrar_announces_a_refused_driver_anew(node: Stage, registry: Path) -> None:
     """A kubelet that started before the plugin finds a socket that it has not tried yet."""
-    registrar, end = Registrar(stage.socket, registry), threading.Event()
+    registrar, end = Registrar(node.socket, registry), threading.Event()
     thread = threading.Thread(target=registrar.run, args=(end,))
     thread.start()
     path = registry / "model.csi.gpustack.ai-reg.sock"

@@ -13,15 +13,14 @@ from spec_tests.waiting import eventually
 from tests.unit.node.stage import Stage
 
 MANY = 150  # more than the connection limit
-_ASKING = b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n"
+_REQUEST = b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
-@pytest.mark.parametrize("said", [_ASKING, _ASKING[:9]], ids=["idle", "slow"])
-def test_probes_are_answered_while_every_connection_is_taken(stage: Stage, said: bytes) -> None:
+@pytest.mark.parametrize("sent", [_REQUEST, _REQUEST[:9]], ids=["idle", "slow"])
+def test_probes_are_answered_while_every_connection_is_taken(node: Stage, sent: bytes) -> None:
     """Idle and slow clients cost a bounded number of threads, and keep no probe out."""
-    stage.start()
-    assert stage.plugin is not None
-    address = ("127.0.0.1", stage.plugin.secure_port)
+    node.start()
+    address = ("127.0.0.1", node.plugin.secure_port)
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
 
@@ -31,7 +30,7 @@ def test_probes_are_answered_while_every_connection_is_taken(stage: Stage, said:
     with ExitStack() as stack:
         for _ in range(MANY):
             client = stack.enter_context(socket.create_connection(address, timeout=20))
-            stack.enter_context(context.wrap_socket(client)).sendall(said)
+            stack.enter_context(context.wrap_socket(client)).sendall(sent)
         for path in ("/livez", "/readyz", "/metrics"):
-            assert stage.https(path)[0] == 200
-        eventually(lambda: threads() < MANY, "the end of those that gave way")
+            assert node.https(path)[0] == 200
+        eventually(lambda: threads() < MANY, "the oldest connections to close")

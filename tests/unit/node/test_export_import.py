@@ -7,6 +7,7 @@ import sys
 import tarfile
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -15,68 +16,63 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.trees import Trees
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import FILES, Stage
+from tests.unit.node.stage import FILES, Stage, read_files
 
 OTHER = {"a/b": b"1" * 3000, "ünï ćode": b"2" * 70_000}
 
 
 @pytest.fixture
-def offline(stage: Stage) -> Iterator[Stage]:
+def offline() -> Iterator[Stage]:
     """Yield a node of another cluster, whose plugin runs and whose hub is unreachable."""
-    made = Stage()
-    made.configure()
-    made.start()
-    yield made
-    made.close()
+    harness = Stage()
+    harness.configure()
+    harness.start()
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
-def digests(stage: Stage) -> list[str]:
+def digests(node: Stage) -> list[str]:
     """Publish two trees on the exporting node."""
-    found = []
-    for name, files in (("one", FILES), ("two", OTHER)):
-        found.append(stage.artifact(name, repository=f"org/{name}", files=files))
-        if stage.plugin is None:
-            stage.start()
-        stage.mounted(found[-1], name, name=name)
-    return found
+    first = node.start_with_mount()
+    second = node.add_artifact("two", repository="org/two", files=OTHER)
+    node.mount(second, "two", name="two")
+    return [first, second]
 
 
-def run(command: str, stage: Stage, *arguments: object) -> int:
+def run(command: str, node: Stage, *arguments: object) -> int:
     """Run a command on a node's cache."""
-    return main([command, "--cache-root", str(stage.cache), *map(str, arguments)])
+    return main([command, "--cache-root", str(node.cache), *map(str, arguments)])
 
 
 @pytest.mark.parametrize("medium", ["folder", "models.tar"])
 def test_trees_are_mounted_without_any_hub(
-    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path, medium: str
+    node: Stage, digests: list[str], offline: Stage, tmp_path: Path, medium: str
 ) -> None:
     """By artifacts with an expected digest, at once, while the plugin runs."""
-    assert run("export", stage, tmp_path / medium) == 0
+    assert run("export", node, tmp_path / medium) == 0
     assert run("import", offline, tmp_path / medium) == 0
     for name, digest, files in zip(("one", "two"), digests, (FILES, OTHER), strict=True):
-        assert offline.artifact(name, files=files, revision="") == digest
+        assert offline.add_artifact(name, files=files, revision="") == digest
         assert offline.publish(digest, name, name=name) == ("OK", "")
         tree = offline.tree(digest)
-        found = {str(p.relative_to(tree)): p for p in tree.rglob("*") if p.is_file()}
-        assert {path: file.read_bytes() for path, file in found.items()} == files
-        assert {file.stat().st_mode & 0o777 for file in found.values()} == {0o444}
+        assert read_files(tree) == files
+        assert {(tree / path).stat().st_mode & 0o777 for path in files} == {0o444}
     assert offline.hub.listed == []
     assert run("verify", offline) == 0
     assert run("import", offline, tmp_path / medium) == 0
 
 
 def test_an_imported_tree_is_published_once(
-    stage: Stage,
+    node: Stage,
     digests: list[str],
     offline: Stage,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Two mounts that find it at the same moment do not take it from each other."""
-    assert offline.plugin is not None
     offline.plugin._reporter.stop()
-    assert run("export", stage, tmp_path, digests[0]) == 0
+    assert run("export", node, tmp_path, digests[0]) == 0
     assert run("import", offline, tmp_path) == 0
     both, move_in = threading.Barrier(2, timeout=20), Trees._move_in
 
@@ -85,41 +81,36 @@ def test_an_imported_tree_is_published_once(
         move_in(self, workspace, marker)
 
     monkeypatch.setattr(Trees, "_move_in", move_in_together)
-    takers = [
-        threading.Thread(target=offline.plugin._cache.trees.publish_imported) for _ in range(2)
-    ]
-    for taker in takers:
-        taker.start()
-    for taker in takers:
-        taker.join()
+    with ThreadPoolExecutor(2) as pool:
+        for call in [pool.submit(offline.plugin._cache.trees.publish_imported) for _ in range(2)]:
+            call.result()
     assert offline.tree(digests[0]).is_dir()
 
 
 def test_an_import_repairs_a_tree_whose_marker_was_removed(
-    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path
+    node: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
     """So a damaged tree is replaced where no hub is, also if the plugin looks before a mount."""
-    digest = offline.artifact("one", files=FILES, revision="")
-    assert run("export", stage, tmp_path, digest) == 0
+    digest = offline.add_artifact("one", files=FILES, revision="")
+    assert run("export", node, tmp_path, digest) == 0
     assert run("import", offline, tmp_path) == 0
-    offline.mounted(digest, name="one")
+    offline.mount(digest, name="one")
     (offline.tree(digest).parent / "marker").unlink()
     assert run("import", offline, tmp_path) == 0
-    assert offline.plugin is not None
     offline.plugin._cache.trees.publish_imported()
     assert offline.publish(digest, "next", name="one") == ("OK", "")
 
 
 def test_an_import_stays_when_the_download_ends(
-    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path
+    node: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
     """Pods mount it by then; what was downloaded beside it is deleted."""
-    digest = offline.artifact("one", files=FILES)
+    digest = offline.add_artifact("one", files=FILES)
     offline.hub.gate.clear()
     assert offline.publish(digest, name="one")[0] == "ABORTED"
-    assert run("export", stage, tmp_path, digest) == 0
+    assert run("export", node, tmp_path, digest) == 0
     assert run("import", offline, tmp_path) == 0
-    offline.mounted(digest, name="one")
+    offline.mount(digest, name="one")
     mounted = offline.tree(digest).stat()
     offline.hub.gate.set()
     eventually(lambda: not list((offline.cache / "partial").iterdir()), "the download's end")
@@ -127,22 +118,22 @@ def test_an_import_stays_when_the_download_ends(
 
 
 def test_an_imported_tree_appears_in_the_status(
-    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path
+    node: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
     """No Pod has to ask for it first: that is where other nodes look for it."""
-    assert run("export", stage, tmp_path / "m", digests[0]) == 0
+    assert run("export", node, tmp_path / "m", digests[0]) == 0
     assert run("import", offline, tmp_path / "m") == 0
     offline.advance_until(lambda: offline.model(digests[0]).get("state") == "Ready", "the entry")
 
 
 def test_an_archive_may_be_a_pipe(
-    stage: Stage, digests: list[str], offline: Stage, monkeypatch: pytest.MonkeyPatch
+    node: Stage, digests: list[str], offline: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """From one Pod to another by `kubectl exec`, with nothing in between."""
     pipe = io.TextIOWrapper(io.BytesIO())
     with monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", pipe)
-        assert run("export", stage, "-", digests[1]) == 0
+        assert run("export", node, "-", digests[1]) == 0
     content = io.TextIOWrapper(io.BytesIO(pipe.buffer.getvalue()))
     monkeypatch.setattr(sys, "stdin", content)
     assert run("import", offline, "-") == 0
@@ -150,7 +141,7 @@ def test_an_archive_may_be_a_pipe(
 
 
 def test_an_archive_that_ends_early_gives_what_is_whole(
-    stage: Stage,
+    node: Stage,
     digests: list[str],
     offline: Stage,
     tmp_path: Path,
@@ -158,7 +149,7 @@ def test_an_archive_that_ends_early_gives_what_is_whole(
 ) -> None:
     """The second tree is not mounted, and the whole archive then brings the rest of it."""
     archive = tmp_path / "models.tar"
-    assert run("export", stage, archive, *digests) == 0
+    assert run("export", node, archive, *digests) == 0
     content = archive.read_bytes()
     archive.write_bytes(content[: content.rindex(b"2" * 600)])
     capsys.readouterr()
@@ -167,46 +158,45 @@ def test_an_archive_that_ends_early_gives_what_is_whole(
         f"{digests[0]}: imported",
         f"{digests[1]}: not imported, 1 of its files are missing on the medium",
     ]
-    offline.artifact("two", files=OTHER, revision="")
+    offline.add_artifact("two", files=OTHER, revision="")
     assert offline.publish(digests[1], name="two")[0] == "ABORTED"
     archive.write_bytes(content)
     assert run("import", offline, archive) == 0
 
 
-@pytest.mark.parametrize("harm", ["changed", "longer", "missing", "listing", "link"])
+@pytest.mark.parametrize("damage", ["changed", "longer", "missing", "listing", "link"])
 def test_a_damaged_medium_is_refused(
-    stage: Stage, digests: list[str], offline: Stage, tmp_path: Path, harm: str
+    node: Stage, digests: list[str], offline: Stage, tmp_path: Path, damage: str
 ) -> None:
     """Only the damaged tree: the other one is imported."""
-    assert run("export", stage, tmp_path / "m") == 0
+    assert run("export", node, tmp_path / "m") == 0
     damaged = tmp_path / "m" / digests[1].removeprefix("sha256:")
     file = damaged / "tree/a/b"
-    if harm == "changed":
+    if damage == "changed":
         file.write_bytes(b"0" + OTHER["a/b"][1:])
-    elif harm == "longer":
+    elif damage == "longer":
         file.write_bytes(OTHER["a/b"] + b"1")
-    elif harm == "missing":
+    elif damage == "missing":
         file.unlink()
-    elif harm == "link":
-        file.unlink()
-        file.symlink_to("/etc/hostname")
+    elif damage == "link":
+        file.symlink_to(file.rename(tmp_path / "outside"))
     else:
         (damaged / "manifest.json").write_text('{"entries": []}')
     assert run("import", offline, tmp_path / "m") == 1
     for name, digest, files in zip(("one", "two"), digests, (FILES, OTHER), strict=True):
-        offline.artifact(name, files=files, revision="")
+        offline.add_artifact(name, files=files, revision="")
         expected = "OK" if name == "one" else "ABORTED"
         assert offline.publish(digest, name, name=name)[0] == expected
 
 
 def test_a_damaged_tree_is_not_exported(
-    stage: Stage, digests: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    node: Stage, digests: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The file is named, and an archive does not get its name."""
-    file = stage.tree(digests[1]) / "a/b"
+    file = node.tree(digests[1]) / "a/b"
     file.chmod(0o644)
     file.write_bytes(b"0" + OTHER["a/b"][1:])
-    assert run("export", stage, tmp_path / "m.tar") == 1
+    assert run("export", node, tmp_path / "m.tar") == 1
     assert "'a/b' is damaged" in capsys.readouterr().err
     assert not (tmp_path / "m.tar").exists()
 
@@ -214,7 +204,12 @@ def test_a_damaged_tree_is_not_exported(
 def test_unlisted_archive_members_are_ignored(offline: Stage, tmp_path: Path) -> None:
     """Nothing of an archive is written but what a listing names."""
     with tarfile.open(tmp_path / "x.tar", "w") as archive:
-        for name in ("../../out", "/out", f"{'0' * 64}/tree/out", "f" * 64 + "/manifest.json"):
+        for name in (
+            "../../out",
+            f"{offline.root}/out",
+            f"{'0' * 64}/tree/out",
+            "f" * 64 + "/manifest.json",
+        ):
             member = tarfile.TarInfo(name)
             member.size = 3
             archive.addfile(member, io.BytesIO(b"bad"))
@@ -224,7 +219,7 @@ def test_unlisted_archive_members_are_ignored(offline: Stage, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize(
-    ("target", "said"),
+    ("target", "expected"),
     [
         ("models.tar.gz", "archives are not compressed"),
         ("file", "file is no folder"),
@@ -233,19 +228,19 @@ def test_unlisted_archive_members_are_ignored(offline: Stage, tmp_path: Path) ->
 )
 @pytest.mark.usefixtures("digests")
 def test_a_target_that_cannot_hold_trees_is_refused(
-    stage: Stage,
+    node: Stage,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     target: str,
-    said: str,
+    expected: str,
 ) -> None:
     """In one line and before a byte is written; a terminal would change an archive's bytes."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "file").touch()
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True, raising=False)
-    assert run("export", stage, target) == 2
+    assert run("export", node, target) == 2
     output = capsys.readouterr()
     assert (output.out, output.err.count("\n")) == ("", 1)
-    assert said in output.err
+    assert expected in output.err
     assert [path.name for path in tmp_path.iterdir()] == ["file"]

@@ -34,7 +34,7 @@ TEXTS: Final = (
 )
 TARGETS: Final = (
     *("", " ", ".", "/", "//", "relative", "../up", "{kubelet}", "{kubelet}/", "{kubelet}/pods/.."),
-    *("{kubelet}/../etc", "{kubelet}-not/x", "/etc/passwd", "{kubelet}/../kubelet/../x", "\0"),
+    *("{kubelet}/../cache", "{kubelet}-not/x", "{root}/outside", "{kubelet}/../kubelet/../x", "\0"),
     *("{kubelet}/a\0b", "{kubelet}/pods/out/x"),
     *("{kubelet}/" + "x" * 10_000, "{kubelet}/" + "x/" * 5_000 + "x", "/" + HUGE),
 )
@@ -57,21 +57,15 @@ SERVED: Final = {"OK"}
 PUBLISH: Final[Mapping[str, tuple[tuple[object, ...], set[str]]]] = {
     "volume_id": (("",), REFUSED),
     "target_path": (TARGETS, REFUSED),
-    "volume_capability": (
-        (None, csi_pb2.VolumeCapability(), BLOCK),
-        REFUSED,
-    ),
-    # What the contract gives no meaning to changes nothing: the mount is read-only anyhow.
+    "volume_capability": ((None, csi_pb2.VolumeCapability(), BLOCK), REFUSED),
+    # The contract ignores these fields; the mount is always read-only.
     "readonly": ((False,), SERVED),
     "publish_context": (({"k": "v"}, {ODD.strip("\0"): HUGE}), SERVED),
     "staging_target_path": (("relative", "/x", ODD), SERVED),
     "secrets": (({"token": ODD}, {"token": HUGE}, {"other": CANARY}, {"": ""}), SERVED),
     "volume_context": ((), REFUSED),  # each key has rows of its own below
 }
-UNPUBLISH: Final = {
-    "volume_id": (("",), {"INVALID_ARGUMENT"}),
-    "target_path": (("",), {"INVALID_ARGUMENT"}),
-}
+UNPUBLISH: Final = ("volume_id", "target_path")
 HARMLESS: Final[tuple[tuple[str, object], ...]] = (
     *(("volume_id", text) for text in TEXTS if text),
     *(("volume_capability", capability(mode)) for mode in range(8)),
@@ -92,63 +86,64 @@ def test_every_field_has_its_row() -> None:
 
 
 @pytest.fixture
-def digest(stage: Stage) -> str:
+def digest(node: Stage) -> str:
     """Start a plugin that has one tree and one mount of it."""
-    digest = stage.artifact()
-    stage.start()
-    stage.mounted(digest, "kept")
-    (stage.pods / "loop").symlink_to("loop")
-    (stage.pods / "out").symlink_to("/tmp")
-    (stage.pods / "file").touch()
+    digest = node.add_artifact()
+    node.start()
+    node.mount(digest, "kept")
+    (node.pods / "loop").symlink_to("loop")
+    (node.pods / "out").symlink_to(node.root)
+    (node.pods / "file").touch()
+    (node.root / "outside").touch()
     return digest
 
 
-def written(stage: Stage, value: object) -> object:
-    """Return a value with the stage's own kubelet directory in it."""
-    return value.replace("{kubelet}", str(stage.kubelet)) if isinstance(value, str) else value
+def expand(node: Stage, value: object) -> object:
+    """Replace the placeholders for the node's directories in a string."""
+    return value.format(kubelet=node.kubelet, root=node.root) if isinstance(value, str) else value
 
 
-def check_response(stage: Stage, answer: tuple[str, str], codes: set[str], value: object) -> None:
+def check_response(node: Stage, response: tuple[str, str], codes: set[str], value: object) -> None:
     """Check an answer: its code, one line that says why, no secret, and nothing mounted."""
     shown = str(value)[:80]
-    code, message = answer
-    assert code in codes, (shown, answer)
+    code, message = response
+    assert code in codes, (shown, response)
     assert CANARY not in message
     if code != "OK":
         assert message, shown
         assert message.isprintable(), (shown, message)
         assert len(message) < 500, shown
-        assert [mount.target for mount in stage.mounts.mounts] == [stage.target("kept")], shown
+        assert [mount.target for mount in node.mounts.mounts] == [node.target("kept")], shown
 
 
 @pytest.mark.parametrize("field", [name for name in PUBLISH if PUBLISH[name][0]])
-def test_publish_with_a_wrong_field(stage: Stage, digest: str, field: str) -> None:
+def test_publish_with_a_wrong_field(node: Stage, digest: str, field: str) -> None:
     """It is answered by its code, and the next good call is served."""
-    before = sorted(stage.root.rglob("*"))
+    before = sorted(node.root.rglob("*"))
     values, codes = PUBLISH[field]
     for value in values:
         changes: dict[str, Any] = {"token": CANARY} if field != "secrets" else {}
-        changes |= {field: written(stage, value)}
-        check_response(stage, stage.publish(digest, "kept2", **changes), codes, value)
-        stage.unpublish("kept2")
+        changes |= {field: expand(node, value)}
+        check_response(node, node.publish(digest, "kept2", **changes), codes, value)
+        node.unpublish("kept2")
     if codes is REFUSED:
-        made = {stage.target("kept2").parent, *stage.target("kept2").parents}
-        assert set(stage.root.rglob("*")) - set(before) <= made
-    assert stage.publish(digest, "next") == ("OK", "")
+        made = {node.target("kept2").parent, *node.target("kept2").parents}
+        assert set(node.root.rglob("*")) - set(before) <= made
+    assert node.publish(digest, "next") == ("OK", "")
 
 
 @pytest.mark.parametrize("name", ["loop", "file"])
-def test_publish_where_the_filesystem_refuses(stage: Stage, digest: str, name: str) -> None:
+def test_publish_where_the_filesystem_refuses(node: Stage, digest: str, name: str) -> None:
     """A loop of links or a file among the directories is reported with its strerror."""
-    answer = stage.publish(digest, "new", target_path=str(stage.pods / name / "mount"))
-    check_response(stage, answer, {"INTERNAL"}, name)
-    assert answer[1].startswith("the target directory cannot be made: ")
-    assert stage.unpublish("new", target_path=str(stage.pods / name / "mount")) == ("OK", "")
-    assert stage.publish(digest, "new") == ("OK", "")
+    response = node.publish(digest, "new", target_path=str(node.pods / name / "mount"))
+    check_response(node, response, {"INTERNAL"}, name)
+    assert response[1].startswith("the target directory cannot be made: ")
+    assert node.unpublish("new", target_path=str(node.pods / name / "mount")) == ("OK", "")
+    assert node.publish(digest, "new") == ("OK", "")
 
 
 @pytest.mark.parametrize("key", KEYS)
-def test_publish_with_a_wrong_attribute(stage: Stage, digest: str, key: str) -> None:
+def test_publish_with_a_wrong_attribute(node: Stage, digest: str, key: str) -> None:
     """Missing, empty, huge or hostile: refused by the rule that it breaks."""
     good = {
         "artifact": "qwen",
@@ -159,59 +154,55 @@ def test_publish_with_a_wrong_attribute(stage: Stage, digest: str, key: str) -> 
     }
     missing = {name: value for name, value in good.items() if name != key}
     for context in (missing, *(good | {key: text} for text in TEXTS), good | {key: "TRUE"}):
-        answer = stage.publish(digest, "new", volume_context=context)
-        check_response(stage, answer, REFUSED, context.get(key))
-    assert stage.publish(digest, "new", volume_context={})[0] == "PERMISSION_DENIED"
+        response = node.publish(digest, "new", volume_context=context)
+        check_response(node, response, REFUSED, context.get(key))
+    assert node.publish(digest, "new", volume_context={})[0] == "PERMISSION_DENIED"
     extra = good | {ODD: HUGE, "artifact ": "other", "csi.storage.k8s.io/pod.name": HUGE}
-    assert stage.publish(digest, "new", volume_context=extra) == ("OK", "")
+    assert node.publish(digest, "new", volume_context=extra) == ("OK", "")
 
 
-def test_ignored_fields_are_served_and_survive_a_restart(stage: Stage, digest: str) -> None:
+def test_ignored_fields_are_served_and_survive_a_restart(node: Stage, digest: str) -> None:
     """Unusual volume ids and capabilities are accepted, and the references keep them intact."""
     for number, (field, value) in enumerate(HARMLESS):
-        answer = stage.publish(digest, f"p{number}", **{field: value})  # type: ignore[arg-type]
-        check_response(stage, answer, SERVED, value)
-    stage.stop()
-    stage.start()
-    assert len(stage.mounts.mounts) == len(HARMLESS) + 1
+        response = node.publish(digest, f"p{number}", **{field: value})  # type: ignore[arg-type]
+        check_response(node, response, SERVED, value)
+    node.restart()
+    assert len(node.mounts.mounts) == len(HARMLESS) + 1
     for number in range(len(HARMLESS)):
-        assert stage.unpublish(f"p{number}", volume_id="another") == ("OK", "")
-    assert [mount.target for mount in stage.mounts.mounts] == [stage.target("kept")]
+        assert node.unpublish(f"p{number}", volume_id="another") == ("OK", "")
+    assert [mount.target for mount in node.mounts.mounts] == [node.target("kept")]
 
 
-@pytest.mark.parametrize("field", UNPUBLISH)
-def test_unpublish_with_a_wrong_field(stage: Stage, digest: str, field: str) -> None:
+def test_unpublish_with_a_wrong_field(node: Stage, digest: str) -> None:
     """Only an empty one is an error; whatever else was never mounted is a success."""
-    values, codes = UNPUBLISH[field]
-    for value in values:
-        check_response(stage, stage.unpublish("kept", **{field: value}), codes, value)
+    for field in UNPUBLISH:
+        check_response(node, node.unpublish("kept", **{field: ""}), {"INVALID_ARGUMENT"}, field)
     for target in TARGETS:
         if target:
-            answer = stage.unpublish("x", target_path=str(written(stage, target)))
-            check_response(stage, answer, SERVED, target)
-    assert [mount.target for mount in stage.mounts.mounts] == [stage.target("kept")]
-    assert (stage.pods / "file").exists()
+            response = node.unpublish("x", target_path=str(expand(node, target)))
+            check_response(node, response, SERVED, target)
+    assert [mount.target for mount in node.mounts.mounts] == [node.target("kept")]
+    assert (node.pods / "file").exists()
 
 
-@pytest.mark.parametrize(
-    "name", [each.name for each in csi_pb2.DESCRIPTOR.services_by_name["Node"].methods]
-)
-def test_an_empty_request_is_answered(stage: Stage, digest: str, name: str) -> None:
-    """Each method of the service, those that the plugin has no capability for included."""
-    code, _ = stage.call(name, plugins_pb2.Empty())
-    own = {"NodeGetInfo": "OK", "NodeGetCapabilities": "OK"}
-    of_volumes = {
+def test_an_empty_request_is_answered(node: Stage) -> None:
+    """Every RPC of the Node service returns a status, including the unimplemented ones."""
+    node.start()
+    codes = {
+        "NodeGetInfo": "OK",
+        "NodeGetCapabilities": "OK",
         "NodePublishVolume": "INVALID_ARGUMENT",
         "NodeUnpublishVolume": "INVALID_ARGUMENT",
     }
-    assert code == (own | of_volumes).get(name, "UNIMPLEMENTED")
+    for name in csi_pb2.DESCRIPTOR.services_by_name["Node"].methods_by_name:
+        assert node.call(name, plugins_pb2.Empty())[0] == codes.get(name, "UNIMPLEMENTED"), name
 
 
-def test_the_registrar_accepts_any_error_text(stage: Stage, digest: str) -> None:
+def test_the_registrar_accepts_any_error_text(node: Stage, digest: str) -> None:
     """Kubelet's error is kept and logged in one line; the next acceptance clears them."""
-    registry = stage.kubelet / "plugins_registry"
+    registry = node.kubelet / "plugins_registry"
     registry.mkdir()
-    registrar = Registrar(stage.socket, registry)
+    registrar = Registrar(node.socket, registry)
     registrar.start()
     with grpc.insecure_channel(f"unix:{registry}/model.csi.gpustack.ai-reg.sock") as channel:
         notify = method(channel, f"{REGISTRATION}NotifyRegistrationStatus")
@@ -222,6 +213,6 @@ def test_the_registrar_accepts_any_error_text(stage: Stage, digest: str) -> None
         assert registrar.refused == ""
         info = method(channel, f"{REGISTRATION}GetInfo")(plugins_pb2.Empty(), timeout=20)
         assert (info.type, info.name) == ("CSIPlugin", "model.csi.gpustack.ai")
-        assert (info.endpoint, list(info.supported_versions)) == (str(stage.socket), ["1.0.0"])
+        assert (info.endpoint, list(info.supported_versions)) == (str(node.socket), ["1.0.0"])
     registrar.stop()
     assert list(registry.iterdir()) == []

@@ -95,10 +95,10 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
     "the top can be written": lambda tree: tree.chmod(0o755),
     "a file has grown": _grow,
     "a file was cut": lambda tree: os.truncate(tree / "d" / "b", 1),
-    "a link stands for a file": lambda tree: _replace(
+    "a symlink stands for a file": lambda tree: _replace(
         tree, lambda path: path.symlink_to(tree / "a")
     ),
-    "a pipe stands for a file": lambda tree: _replace(tree, lambda path: os.mkfifo(path, 0o444)),
+    "a FIFO stands for a file": lambda tree: _replace(tree, lambda path: os.mkfifo(path, 0o444)),
     "a folder stands for a file": lambda tree: _replace(tree, lambda path: path.mkdir(mode=0o555)),
     "a folder is gone": _empty_out,
     "a folder went and came back": _move_away_and_back,

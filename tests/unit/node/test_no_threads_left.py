@@ -1,19 +1,19 @@
 """The Pod's PID limit is reached, at each point where the plugin starts a thread.
 
-`Shortage` makes `Thread.start` fail. The plugin reports what it cannot do, never waits for a thread
-that did not start, and recovers when threads are available again.
+`ThreadLimit` makes `Thread.start` fail. The plugin reports what it cannot do, never waits for
+a thread that did not start, and recovers when threads are available again.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Thread
 
 import pytest
 
-from emulator.clock import ManualClock as WalkedClock
+from emulator.clock import ManualClock
 from gpustack_delivery.adapters.hub_timeouts import HubTimeouts
 from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason, HostFault
 from gpustack_delivery.node.socket_server import WORKERS, SocketServer
@@ -26,7 +26,7 @@ LARGE, SMALL = pattern(SEGMENT * 9), pattern(100, 1)
 MESSAGE = "the plugin can start no more threads"
 
 
-class Shortage:
+class ThreadLimit:
     """Lets a number of threads with a given name start, and fails the rest."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -34,7 +34,7 @@ class Shortage:
         self._part = ""
         self._left: float = float("inf")
         self.refused = 0
-        begin = Thread.start
+        real_start = Thread.start
 
         def start(thread: Thread) -> None:
             with self._lock:
@@ -43,32 +43,30 @@ class Shortage:
                     if self._left < 0:
                         self.refused += 1
                         raise RuntimeError("can't start new thread")
-            begin(thread)
+            real_start(thread)
 
         monkeypatch.setattr(Thread, "start", start)
 
-    def begin(self, left: float, part: str = "") -> None:
-        """Refuse threads with this part in their name after the next few."""
+    def allow(self, left: float, part: str = "") -> None:
+        """Let only `left` more threads with `part` in their name start."""
         with self._lock:
             self._left, self._part = left, part
 
-    def end(self) -> None:
-        """Refuse nothing any more."""
-        self.begin(float("inf"))
+    def lift(self) -> None:
+        """Remove the limit."""
+        self.allow(float("inf"))
 
 
 @pytest.fixture
-def shortage(monkeypatch: pytest.MonkeyPatch) -> Iterator[Shortage]:
-    """Give a machine that has threads, for now."""
-    made = Shortage(monkeypatch)
-    yield made
-    made.end()
+def limit(monkeypatch: pytest.MonkeyPatch) -> ThreadLimit:
+    """Return a thread limit that is not set yet."""
+    return ThreadLimit(monkeypatch)
 
 
 @pytest.mark.parametrize("left", range(9))
 @pytest.mark.parametrize("files", [{"large": LARGE, "other": LARGE, "small": SMALL}, {"s": SMALL}])
 def test_a_download_goes_on_with_fewer_or_says_why_not(
-    tmp_path: Path, shortage: Shortage, files: dict[str, bytes], left: int
+    tmp_path: Path, limit: ThreadLimit, files: dict[str, bytes], left: int
 ) -> None:
     """It ends in either case, and a later one finishes what it began."""
 
@@ -78,78 +76,72 @@ def test_a_download_goes_on_with_fewer_or_says_why_not(
     with Origin(serve) as origin:
         site = Site(tmp_path, origin.url)
         targets = [site.target(name, content) for name, content in files.items()]
-        shortage.begin(left, "/")  # the threads of a download are named after it
+        limit.allow(left, "/")  # the threads of a download are named after it
         running = site.start(*targets)
         eventually(lambda: running.done, "an end")
         fault = running.outcome()
         if isinstance(fault, AttemptFault):
             assert (fault.reason, str(fault)) == (FailureReason.SOURCE_UNAVAILABLE, MESSAGE)
-            assert shortage.refused
+            assert limit.refused
         else:
             assert fault is None
             assert left
-        shortage.end()
+        limit.lift()
         site.fetch(*targets)
         assert {name: site.content(name) for name in files} == files
         site.close()
 
 
-def test_a_mount_reports_that_no_download_can_start(stage: Stage, shortage: Shortage) -> None:
+def test_a_mount_reports_that_no_download_can_start(node: Stage, limit: ThreadLimit) -> None:
     """No attempt without a thread remains: the next call starts one, and `stop` returns."""
-    digest = stage.artifact()
-    stage.start()
-    shortage.begin(0, "download:")
-    code, message = stage.publish(digest)
+    digest = node.add_artifact()
+    node.start()
+    limit.allow(0, "download:")
+    code, message = node.publish(digest)
     assert (code, MESSAGE in message) == ("UNAVAILABLE", True)
-    shortage.end()
-    stage.mounted(digest)
-    stage.stop()
+    limit.lift()
+    node.mount(digest)
+    node.stop()
 
 
-def test_a_listing_does_not_start_without_its_timeout_thread(shortage: Shortage) -> None:
+def test_a_listing_does_not_start_without_its_timeout_thread(limit: ThreadLimit) -> None:
     """Neither is it counted among those that are under way."""
-    timeouts = HubTimeouts(WalkedClock())
-    shortage.begin(0)
+    timeouts = HubTimeouts(ManualClock())
+    limit.allow(0)
     with pytest.raises(HostFault, match=MESSAGE), timeouts.hub_call():
         pytest.fail("it began")
-    shortage.end()
+    limit.lift()
     with timeouts.hub_call() as open_request:
         timeouts.end()
         eventually(lambda: open_request.aborted, "the end of all calls")
 
 
-def test_calls_need_no_new_threads(stage: Stage, shortage: Shortage) -> None:
+def test_calls_need_no_new_threads(node: Stage, limit: ThreadLimit) -> None:
     """Failing to start a thread for a call would kill the gRPC server."""
-    digest = stage.artifact()
-    stage.start()
-    stage.mounted(digest)
-    shortage.begin(0, stage.socket.name)
-    together = [_call(stage, digest, f"u{number}") for number in range(2, WORKERS + 8)]
-    answers = {answered() for answered in together}
+    digest = node.start_with_mount()
+    limit.allow(0, node.socket.name)
+    pods = [f"u{number}" for number in range(2, WORKERS + 8)]
+    with ThreadPoolExecutor(len(pods)) as pool:
+        answers = set(pool.map(lambda pod: node.publish(digest, pod), pods))
     assert answers == {("OK", "")}
-    assert not shortage.refused
+    assert not limit.refused
 
 
 @pytest.mark.parametrize("left", [0, 1, WORKERS - 1])
 def test_a_start_without_enough_threads_says_so(
-    tmp_path: Path, shortage: Shortage, left: int
+    tmp_path: Path, limit: ThreadLimit, left: int
 ) -> None:
     """In one line, with nothing left running."""
     server = SocketServer(tmp_path / "s.sock", {})
-    shortage.begin(left, "s.sock")
+    limit.allow(left, "s.sock")
     with pytest.raises(ConfigurationFault, match="podPidsLimit"):
         server.start()
     eventually(lambda: not any("s.sock" in thread.name for thread in threading.enumerate()))
 
 
-def _call(stage: Stage, digest: str, pod: str) -> Callable[[], tuple[str, str]]:
-    """Publish from a thread of its own; return what waits for the answer."""
-    answers: list[tuple[str, str]] = []
-    thread = Thread(target=lambda: answers.append(stage.publish(digest, pod)), name=pod)
-    thread.start()
-
-    def answered() -> tuple[str, str]:
-        thread.join()
-        return answers[0]
-
-    return answered
+def test_a_call_does_not_wait_without_an_extra_thread(node: Stage, limit: ThreadLimit) -> None:
+    """It returns the progress at once, like a volume's first call."""
+    digest = node.start_blocked_download()
+    limit.allow(0, node.socket.name)
+    node.call_seconds = 120
+    assert node.publish(digest)[0] == "ABORTED"

@@ -18,42 +18,42 @@ from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
-from tests.unit.node.stage import Stage
+from tests.unit.node.stage import FILES, Stage, read_files
 
 PRECIOUS = b"precious"
 
 
-def replaced(path: Path, make: Callable[[Path], None]) -> None:
+def replace(path: Path, make: Callable[[Path], None]) -> None:
     """Put something else in the place of what a download has made."""
     path.rename(path.with_name("aside"))
     make(path)
 
 
 PLANTED: dict[str, Callable[[Path, Path], None]] = {
-    "a link for a file": lambda attempt, outside: replaced(
+    "a symlink for a file": lambda attempt, outside: replace(
         attempt / "tree/config.json", lambda path: path.symlink_to(outside / "config.json")
     ),
-    "a link for a folder": lambda attempt, outside: replaced(
+    "a symlink for a folder": lambda attempt, outside: replace(
         attempt / "tree/weights", lambda path: path.symlink_to(outside)
     ),
-    "a link for the tree": lambda attempt, outside: replaced(
+    "a symlink for the tree": lambda attempt, outside: replace(
         attempt / "tree", lambda path: path.symlink_to(outside)
     ),
-    "a link for the engine's state": lambda attempt, outside: replaced(
+    "a symlink for the engine's state": lambda attempt, outside: replace(
         attempt / "state", lambda path: path.symlink_to(outside)
     ),
-    "a link for the next attempt": lambda attempt, outside: attempt.with_name(
+    "a symlink for the next attempt": lambda attempt, outside: attempt.with_name(
         str(int(attempt.name) + 1)
     ).symlink_to(outside),
-    "a link for the digest": lambda attempt, outside: replaced(
+    "a symlink for the digest": lambda attempt, outside: replace(
         attempt.parent, lambda path: path.symlink_to(outside)
     ),
-    "a second name of a foreign file": lambda attempt, outside: replaced(
+    "a hard link of a foreign file": lambda attempt, outside: replace(
         attempt / "tree/config.json", lambda path: path.hardlink_to(outside / "config.json")
     ),
-    "a pipe": lambda attempt, _: replaced(attempt / "tree/config.json", os.mkfifo),
-    "a folder for a file": lambda attempt, _: replaced(attempt / "tree/config.json", Path.mkdir),
-    "a file for a folder": lambda attempt, _: replaced(attempt / "tree/weights", Path.touch),
+    "a FIFO": lambda attempt, _: replace(attempt / "tree/config.json", os.mkfifo),
+    "a folder for a file": lambda attempt, _: replace(attempt / "tree/config.json", Path.mkdir),
+    "a file for a folder": lambda attempt, _: replace(attempt / "tree/weights", Path.touch),
     "a foreign file": lambda attempt, _: (attempt / "tree/weights/more").touch(),
     "a foreign folder": lambda attempt, _: (attempt / "tree/a/b").mkdir(parents=True),
 }
@@ -61,30 +61,25 @@ PLANTED: dict[str, Callable[[Path, Path], None]] = {
 
 @pytest.mark.parametrize("what", PLANTED)
 def test_files_planted_between_attempts_are_deleted_and_not_followed(
-    stage: Stage, what: str
+    node: Stage, what: str
 ) -> None:
     """The next attempt publishes exactly the listing, and nothing outside was touched."""
-    digest = stage.artifact()
-    outside = stage.root / "outside"
+    digest = node.add_artifact()
+    outside = node.root / "outside"
     outside.mkdir()
     for name in ("config.json", "model.bin"):
         (outside / name).write_bytes(PRECIOUS)
-    stage.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
-    stage.start()
-    eventually(lambda: stage.publish(digest)[0] == "UNAVAILABLE", "the failure")
-    (attempt,) = stage.cache.glob("partial/*/*")
+    node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.start()
+    eventually(lambda: node.publish(digest)[0] == "UNAVAILABLE", "the failure")
+    (attempt,) = node.cache.glob("partial/*/*")
     (attempt / "tree/weights").mkdir(exist_ok=True)
     PLANTED[what](attempt, outside)
-    stage.hub.fetch_fault = None
-    stage.clock.advance(61)
-    stage.mounted(digest)
-    tree = stage.tree(digest)
-    names = {str(path.relative_to(tree)) for path in tree.rglob("*") if not path.is_dir()}
-    assert names == {"config.json", "weights/model.bin", "empty"}
-    assert {path.name: path.read_bytes() for path in outside.iterdir()} == {
-        "config.json": PRECIOUS,
-        "model.bin": PRECIOUS,
-    }
+    node.hub.fetch_fault = None
+    node.clock.advance(61)
+    node.mount(digest)
+    assert read_files(node.tree(digest)) == FILES
+    assert read_files(outside) == {"config.json": PRECIOUS, "model.bin": PRECIOUS}
 
 
 def test_special_files_in_the_state_directory_are_deleted(tmp_path: Path) -> None:
@@ -105,29 +100,29 @@ def test_special_files_in_the_state_directory_are_deleted(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("change", "words"),
+    ("change", "message"),
     [
-        (lambda tree: (tree / "link").symlink_to("/etc"), "holds something foreign"),
+        (lambda tree: (tree / "link").symlink_to(tree.parent), "holds something foreign"),
         (lambda tree: (tree / "more").touch(), "holds something foreign"),
         (lambda tree: (tree / "empty").unlink(), "1 of the download's files are not on the disk"),
     ],
-    ids=["a link", "a foreign file", "two names for one file"],
+    ids=["a symlink", "a foreign file", "a missing file"],
 )
 def test_a_download_that_is_not_its_listing_is_not_published(
-    stage: Stage, change: Callable[[Path], None], words: str
+    node: Stage, change: Callable[[Path], None], message: str
 ) -> None:
     """It fails and backs off: published, it would be found damaged and come again without end."""
-    digest = stage.artifact()
-    fetch = stage.hub.fetch
+    digest = node.add_artifact()
+    fetch = node.hub.fetch
 
-    def changing(*args: object, **named: object) -> None:
-        fetch(*args, **named)  # type: ignore[arg-type]
-        change(next(stage.cache.glob("partial/*/*/tree")))
+    def changing(*args: object, **kwargs: object) -> None:
+        fetch(*args, **kwargs)  # type: ignore[arg-type]
+        change(next(node.cache.glob("partial/*/*/tree")))
 
-    stage.hub.fetch = changing  # type: ignore[method-assign]
-    stage.start()
-    eventually(lambda: words in stage.publish(digest)[1], "the failure")
-    assert not stage.tree(digest).exists()
+    node.hub.fetch = changing  # type: ignore[method-assign]
+    node.start()
+    eventually(lambda: message in node.publish(digest)[1], "the failure")
+    assert not node.tree(digest).exists()
 
 
 @pytest.fixture
@@ -197,10 +192,10 @@ def test_a_hostile_depth_costs_no_memory(workspace: Workspace) -> None:
     tracemalloc.start()
     try:
         workspace.keep(hostile)
-        _, most_bytes = tracemalloc.get_traced_memory()
+        _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert most_bytes < 10 * sum(len(entry.path) for entry in hostile)
+    assert peak_bytes < 10 * sum(len(entry.path) for entry in hostile)
 
 
 @pytest.mark.parametrize(
@@ -218,8 +213,8 @@ def test_more_names_than_inodes_are_refused_before_a_byte_moves(
     (workspace.tree / "old").mkdir()
     (workspace.tree / "old/f").touch()
     wanted = entries("old/f", "old/g", "new/folder/f")
-    facts = SimpleNamespace(f_files=all_inodes, f_favail=free)
-    monkeypatch.setattr(os, "statvfs", lambda path: facts)
+    statvfs = SimpleNamespace(f_files=all_inodes, f_favail=free)
+    monkeypatch.setattr(os, "statvfs", lambda path: statvfs)
     if fits:
         workspace.keep(wanted)
         return

@@ -24,26 +24,26 @@ from tests.unit.node.stage import Stage
 WEIGHTS = bytes(range(256)) * 40
 
 
-def test_a_collection_removes_what_the_dry_run_listed(stage: Stage) -> None:
+def test_a_collection_removes_what_the_dry_run_listed(node: Stage) -> None:
     """Shared files are freed with their last tree, and what is in use, pinned or recent stays."""
     digests = {}
-    pinned = stage.artifact("pinned", repository="org/pinned", files={"f": b"pinned"})
-    stage.configure(pinned=[pinned])
-    stage.start()
+    pinned = node.add_artifact("pinned", repository="org/pinned", files={"f": b"pinned"})
+    node.configure(pinned=[pinned])
+    node.start()
     for name in ("old", "next", "mounted", "pinned", "recent"):
         if name == "recent":
-            stage.clock.advance(700)
+            node.clock.advance(700)
         files = {"weights": WEIGHTS, "name": name.encode()} if name in {"old", "next"} else None
         files = files or {"f": name.encode()}
-        digests[name] = stage.artifact(name, repository=f"org/{name}", files=files)
-        stage.mounted(digests[name], name, name=name)
-        stage.clock.advance(1)
+        digests[name] = node.add_artifact(name, repository=f"org/{name}", files=files)
+        node.mount(digests[name], name, name=name)
+        node.clock.advance(1)
         if name != "mounted":
-            stage.unpublish(name)
+            node.unpublish(name)
     usage = FilesystemUsage(1_000_000, 800_000)
-    terms = CollectionInputs(usage, Watermarks(75, 70), {pinned}, stage.clock.now())
-    root = CacheRoot(stage.cache, stage.disk)
-    verdicts = {v.digest: v for v in plan(root, stage.disk, stage.mounts.table(), terms)}
+    inputs = CollectionInputs(usage, Watermarks(75, 70), {pinned}, node.clock.now())
+    root = CacheRoot(node.cache, node.disk)
+    verdicts = {v.digest: v for v in plan(root, node.disk, node.mounts.table(), inputs)}
     removed = [digest for digest, verdict in verdicts.items() if verdict.removed]
     assert removed == [digests["old"], digests["next"]]
     assert verdicts[digests["old"]].freed_bytes == len("old")
@@ -54,21 +54,19 @@ def test_a_collection_removes_what_the_dry_run_listed(stage: Stage) -> None:
         "it is pinned",
         "a Pod used it in the last 10 minutes",
     ]
-    stage.disk.total_bytes, stage.disk.used_bytes = usage.total_bytes, usage.used_bytes
-    stage.advance_until(
-        lambda: not any(stage.tree(digest).exists() for digest in removed), "the removal"
+    node.disk.total_bytes, node.disk.used_bytes = usage.total_bytes, usage.used_bytes
+    node.advance_until(
+        lambda: not any(node.tree(digest).exists() for digest in removed), "the removal"
     )
-    assert all(stage.tree(digests[name]).exists() for name in ("mounted", "pinned"))
+    assert all(node.tree(digests[name]).exists() for name in ("mounted", "pinned"))
 
 
 def test_the_command_prints_a_line_for_each_tree(
-    stage: Stage, capsys: pytest.CaptureFixture[str]
+    node: Stage, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """As text and as JSON, with the watermarks of the flags where there is no node to ask for."""
-    digest = stage.artifact()
-    stage.start()
-    stage.mounted(digest)
-    flags = ["gc", "--dry-run", "--cache-root", str(stage.cache), "--high", "95", "--low", "94"]
+    digest = node.start_with_mount()
+    flags = ["gc", "--dry-run", "--cache-root", str(node.cache), "--high", "95", "--low", "94"]
     assert main(flags) == 0
     assert f"keep   {digest} tree, 4.0 KiB: a Pod mounts it\n" in capsys.readouterr().out
     assert main([*flags, "--output", "json"]) == 0
@@ -78,39 +76,47 @@ def test_the_command_prints_a_line_for_each_tree(
 
 
 def test_watermarks_and_pins_are_the_nodes_own(
-    stage: Stage, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    node: Stage, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They are read from its NodeModelStore."""
-    digest = stage.artifact()
-    stage.start()
-    stage.mounted(digest)
-    stage.unpublish()
-    stage.configure(pinned=[digest])
-    monkeypatch.setattr(gc_command, "connect", lambda _: stage.kube)
-    flags = ["--cache-root", str(stage.cache), "--kubelet-dir", "/proc", "--output", "json"]
+    digest = node.start_with_mount()
+    node.unpublish()
+    node.configure(pinned=[digest])
+    monkeypatch.setattr(gc_command, "connect", lambda _: node.kube)
+    flags = [
+        "--cache-root",
+        str(node.cache),
+        "--kubelet-dir",
+        str(node.kubelet),
+        "--output",
+        "json",
+    ]
     assert main(["gc", "--dry-run", "--node-name", "node-a", *flags]) == 0
     found = json.loads(capsys.readouterr().out)
     assert (found["watermarks"]["highPercent"], found["items"][0]["reason"]) == (75, "it is pinned")
 
 
 @pytest.mark.parametrize(
-    ("flags", "said"),
+    ("flags", "expected"),
     [
         (["--cache-root", "{cache}"], "--dry-run"),
         (["--dry-run", "--cache-root", "{cache}"], "--node-name"),
-        (["--dry-run", "--cache-root", "/nowhere", "--high", "9", "--low", "8"], "does not exist"),
+        (
+            ["--dry-run", "--cache-root", "{cache}/no", "--high", "9", "--low", "8"],
+            "does not exist",
+        ),
         (["--dry-run", "--cache-root", "{cache}", "--high", "8", "--low", "8"], "less than"),
     ],
 )
 def test_wrong_input_is_one_line(
-    flags: list[str], said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    flags: list[str], expected: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The message says what is accepted."""
     for folder in ("published", "partial"):
         (tmp_path / folder).mkdir()
     (tmp_path / "layout").write_bytes(b"gpustack-model-store v1\n")
     assert main(["gc", *(flag.replace("{cache}", str(tmp_path)) for flag in flags)]) == 2
-    assert said in capsys.readouterr().err
+    assert expected in capsys.readouterr().err
 
 
 def test_a_shared_filesystem_is_recognized_by_its_device(tmp_path: Path) -> None:

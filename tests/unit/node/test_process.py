@@ -29,14 +29,14 @@ def kubeconfig() -> Iterator[Path]:
 
 
 @contextmanager
-def plugin(stage: Stage, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a plugin on the stage that may write core files, until it serves and to its end."""
+def plugin(node: Stage, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a plugin on the node that may write core files, until it serves and to its end."""
     flags = {
         "node-name": "node-a",
         "namespace": "ns",
-        "kubelet-dir": stage.kubelet,
-        "cache-root": stage.cache,
-        "csi-socket": stage.socket,
+        "kubelet-dir": node.kubelet,
+        "cache-root": node.cache,
+        "csi-socket": node.socket,
         "host": "127.0.0.1",
         "secure-port": 0,
         "kubeconfig": kubeconfig,
@@ -46,26 +46,26 @@ def plugin(stage: Stage, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
     unlimited = ["sh", "-c", 'ulimit -c unlimited && exec "$@"', "sh"]
     process = subprocess.Popen([*unlimited, *line], stderr=subprocess.PIPE)  # noqa: S603 - ours
     try:
-        eventually(stage.socket.exists, "the socket")
-        assert driver_name(stage.socket, timeout_seconds=20) == "model.csi.gpustack.ai"
+        eventually(node.socket.exists, "the socket")
+        assert driver_name(node.socket, timeout_seconds=20) == "model.csi.gpustack.ai"
         yield process
     finally:
         process.kill()
         process.communicate()
 
 
-def test_a_process_serves_and_ends_on_a_signal(stage: Stage, kubeconfig: Path) -> None:
+def test_a_process_serves_and_ends_on_a_signal(node: Stage, kubeconfig: Path) -> None:
     """Its socket answers; SIGTERM ends it with 0, SIGKILL is followed by a good start."""
     for number, status in ((signal.SIGKILL, -9), (signal.SIGTERM, 0)):
-        with plugin(stage, kubeconfig) as process:
+        with plugin(node, kubeconfig) as process:
             process.send_signal(number)
             process.communicate(timeout=30)
             assert process.returncode == status
 
 
-def test_signals_and_core_files_of_a_process(stage: Stage, kubeconfig: Path) -> None:
+def test_signals_and_core_files_of_a_process(node: Stage, kubeconfig: Path) -> None:
     """Only one thread receives the stop signals, and no core file can leak credentials."""
-    with plugin(stage, kubeconfig) as process:
+    with plugin(node, kubeconfig) as process:
         tasks = list(Path(f"/proc/{process.pid}/task").iterdir())
         assert len(tasks) > 5
         assert len([task for task in tasks if ENDING - blocked_signals(task)]) == 1

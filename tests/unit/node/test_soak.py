@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import random
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Iterator
 
 import pytest
 
@@ -13,7 +11,7 @@ from tests.soak.lives import live, node
 from tests.soak.power import PowerCut
 from tests.soak.races import race
 from tests.soak.scene import NodeUnderAttack
-from tests.soak.steps import KillPlan, keep
+from tests.soak.steps import KillPlan
 from tests.soak.world import SoakCluster
 
 FILE = "partial/H/N/tree/*"
@@ -61,37 +59,3 @@ def test_a_race_of_pods_and_deaths_breaks_nothing() -> None:
     turns = iter(range(12))
     survived = race(lambda: next(turns, None) is None, random.Random(1))  # noqa: S311 - repeatable
     assert " kills" in survived
-
-
-def cut(tmp_path: Path, seed: int, change: Callable[[Path], None]) -> dict[str, bytes]:
-    """Return what stands after a cut that came when a synced directory had been changed."""
-    cache, journal = tmp_path / f"c{seed}", tmp_path / f"j{seed}"
-    cache.mkdir()
-    journal.mkdir()
-    (cache / "old").write_bytes(b"old")
-    (cache / "kept").write_bytes(b"kept")
-    for path in (cache / "old", cache / "kept"):
-        keep(journal, path.stat().st_ino, (0o644, path.read_bytes()), 1)
-    names = {path.name: path.stat().st_ino for path in cache.iterdir()}
-    keep(journal, cache.stat().st_ino, (0o755, names), 2)
-    change(cache)
-    PowerCut(random.Random(seed))(cache, journal)  # noqa: S311 - repeatable
-    assert json.loads((journal / f"d{cache.stat().st_ino}").read_text())["entries"]
-    return {path.name: path.read_bytes() for path in cache.iterdir()}
-
-
-def test_the_model_of_a_power_cut_drops_and_tears_but_never_what_was_synced(tmp_path: Path) -> None:
-    """Every outcome that a filesystem allows comes up, and none that it does not."""
-    new = b"n" * 5000
-
-    def replace(cache: Path) -> None:
-        (cache / "new").write_bytes(new)
-        (cache / "new").replace(cache / "old")
-        (cache / "kept").rename(cache / "moved")
-
-    outcomes = [cut(tmp_path, seed, replace) for seed in range(60)]
-    assert all(len({"kept", "moved"} & found.keys()) == 1 for found in outcomes)
-    assert all(found.get("kept", found.get("moved")) == b"kept" for found in outcomes)
-    olds = {found["old"] for found in outcomes}
-    assert {b"old", b"", new, new[:4096] + bytes(904), bytes(4096) + new[4096:]} <= olds
-    assert {b"n", b"\0", b"o"} >= {bytes([b]) for old in olds for b in old[:1]}

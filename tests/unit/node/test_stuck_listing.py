@@ -1,0 +1,85 @@
+"""A listing that paginates for ever or hangs: it times out, and does not delay a stop."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import threading
+from collections.abc import Iterator
+
+import pytest
+
+from spec_tests.waiting import eventually
+from tests.unit.node.stage import Stage
+from tests.unit.origin import Origin, Seen, Wire
+from tests.unit.silent import Silent
+
+
+class EndlessHub:
+    """Answers every page with one more file and a link to the next, a moment later."""
+
+    def __init__(self) -> None:
+        self._numbers = itertools.count()
+
+    def __call__(self, seen: Seen, wire: Wire) -> None:
+        """Answer a page."""
+        number = next(self._numbers)
+        page = [{"type": "file", "path": f"{number}", "size": 1, "oid": "a" * 40}]
+        path = seen.target.partition("?")[0]
+        link = f'<{path}?recursive=true&page={number}>; rel="next"'
+        wire.hung_up(0.01)
+        wire.respond(200, json.dumps(page).encode(), Link=link)
+
+
+@pytest.fixture
+def listing(node: Stage) -> Iterator[str]:
+    """Start an attempt against an endless hub over real HTTP; yield its digest."""
+    with Origin(EndlessHub()) as origin:
+        node.configure(hub={"huggingFaceEndpoint": origin.url})
+        digest = node.add_artifact()
+        node.start(fake_hub=False)
+        eventually(lambda: node.publish(digest)[0] == "ABORTED", "an attempt")
+        eventually(lambda: len(origin.seen) > 3, "a few pages")
+        yield digest
+        node.stop()
+
+
+def test_an_endless_listing_times_out_with_a_reason(node: Stage, listing: str) -> None:
+    """Five minutes of listing are enough: then the attempt has failed, and says so."""
+    for _ in range(10):
+        node.clock.advance(29)
+        node.publish(listing)
+    node.clock.advance(11)
+    node.wait_for_attempts()
+    code, message = node.publish(listing)
+    assert code == "UNAVAILABLE"
+    assert "did not answer in full within 5 minutes" in message
+
+
+def test_a_plugin_that_stops_waits_for_no_listing(node: Stage, listing: str) -> None:
+    """It stops as a kill would: nothing is recorded, and the next start asks again."""
+    node.stop()
+    (record,) = (node.cache / "ledger" / "digests").iterdir()
+    assert b"reason" not in record.read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("scheme", "accepts"),
+    [("http", True), ("https", True), ("http", False)],
+    ids=["no-answer", "no-handshake", "no-connection"],
+)
+def test_a_hub_that_never_answers_holds_up_no_stop(
+    node: Stage, scheme: str, *, accepts: bool
+) -> None:
+    """The listing is ended in the middle, long before its half minute is over, and not recorded."""
+    digest = node.add_artifact()
+    with Silent(accepts=accepts) as hub:
+        node.configure(hub={"huggingFaceEndpoint": f"{scheme}://{hub.address}"})
+        node.start(fake_hub=False)
+        eventually(lambda: node.publish(digest)[0] == "ABORTED", "an attempt")
+        eventually(hub.waited_for, "a listing that waits")
+        stopping = threading.Thread(target=node.stop)
+        stopping.start()
+        eventually(lambda: not stopping.is_alive(), "the stop")  # sooner than any request gives up
+    (record,) = (node.cache / "ledger" / "digests").glob("*.json")
+    assert b"reason" not in record.read_bytes()
