@@ -34,7 +34,7 @@ def test_concurrent_mounts_join_one_attempt_and_bring_their_own_credentials(node
 
 
 def test_a_refused_artifact_falls_back_to_the_next(node: Stage) -> None:
-    """Tokens never cross: each source is listed with its own."""
+    """Each repository is listed with its own artifact's token."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
     both_joined = threading.Event()
@@ -58,7 +58,7 @@ def test_a_refused_artifact_falls_back_to_the_next(node: Stage) -> None:
 def test_the_next_artifact_needs_no_second_reservation(
     node: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A gated repository is listed for everybody and refuses its files, when room is reserved."""
+    """A gated repository can be listed and refuses its files only after space is reserved."""
     files = {"weights": b"w" * 6000}
     digest = node.add_artifact(files=files)
     node.add_artifact("copy", "team-b", repository="other/copy", files=files)
@@ -79,8 +79,8 @@ def test_the_next_artifact_needs_no_second_reservation(
     node.mount(digest, "u2", **TEAM_B, token="accepted")
 
 
-def test_a_listing_that_is_not_there_has_its_reason(node: Stage) -> None:
-    """The commit does not hold what the artifact was resolved to; no repository is named."""
+def test_a_missing_commit_is_an_integrity_mismatch(node: Stage) -> None:
+    """The status gives the reason and does not name the repository."""
     digest = node.add_artifact()
     gone = HubFault(ResolutionReason.REVISION_NOT_FOUND, "HTTP 404", detail="https://hub/org/name")
     node.hub.listing_fault = gone
@@ -102,7 +102,7 @@ def test_a_listing_that_is_not_there_has_its_reason(node: Stage) -> None:
         [("private", 1, SHA), ("private/x", 1, SHA)],
     ],
 )
-def test_no_file_name_of_a_listing_leaves_the_log(
+def test_file_names_of_an_invalid_listing_are_only_logged(
     node: Stage,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -135,7 +135,7 @@ def test_an_invalid_spec_is_recorded_once_per_digest(node: Stage) -> None:
     assert node.metric(attempts) == 1
 
 
-def test_a_credential_that_was_not_refused_is_tried_as_soon_as_it_may(node: Stage) -> None:
+def test_an_untried_credential_is_used_when_the_backoff_ends(node: Stage) -> None:
     """Backoff is per digest; the Pod that caused it must not starve the others."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")

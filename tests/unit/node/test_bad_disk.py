@@ -29,7 +29,7 @@ from tests.unit.node.stage import FILES, Stage, read_files
 def test_a_rename_that_fails_publishes_nothing_and_keeps_the_partial(
     node: Stage, monkeypatch: pytest.MonkeyPatch, place: str, number: int, reason: str
 ) -> None:
-    """Whether of the tree, its marker or its listing; the next attempt publishes."""
+    """The rename of the tree, its marker or its listing fails; the next attempt publishes."""
     digest = node.add_artifact()
     name = digest.removeprefix("sha256:")
     node.start()
@@ -55,7 +55,7 @@ def test_a_rename_that_fails_publishes_nothing_and_keeps_the_partial(
 
 
 def test_a_publication_that_cannot_be_synced_is_a_partial_again(node: Stage) -> None:
-    """It may be lost with the power, so nobody may mount it; its bytes need not come again."""
+    """A power cut could lose it, so it is not mounted; its files are kept for the next attempt."""
     digest = node.add_artifact()
     name = digest.removeprefix("sha256:")
     node.start()
@@ -76,7 +76,7 @@ def test_a_publication_that_cannot_be_synced_is_a_partial_again(node: Stage) -> 
     assert not partial.exists()
 
 
-def test_an_outcome_that_cannot_be_written_holds_for_this_process(
+def test_an_unwritable_outcome_is_kept_in_memory(
     node: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The backoff applies from memory, and the failed write is logged."""
@@ -106,8 +106,8 @@ def test_an_unwritable_record_ends_the_attempt_with_its_reason(node: Stage) -> N
     node.mount(digest)
 
 
-def test_records_that_cannot_be_removed_hold_up_no_unmount(node: Stage) -> None:
-    """On a filesystem that has become read-only Pods still end, and the status says so."""
+def test_an_unremovable_reference_blocks_no_unmount(node: Stage) -> None:
+    """The unmount succeeds, and the status drops the reference."""
     digest = node.start_with_mount()
     eventually(lambda: node.model(digest).get("referenced"), "the reference")
     node.disk.fail_sync = lambda path: "refs" in path.parts
@@ -169,7 +169,7 @@ def test_an_unreadable_folder_is_reported_with_its_error(
     assert "mistake of ours" not in caplog.text
 
 
-def test_a_last_use_that_cannot_be_written_costs_no_mount(
+def test_an_unwritable_last_use_blocks_no_mount(
     node: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The mount succeeds without the record."""
@@ -184,7 +184,7 @@ def test_a_last_use_that_cannot_be_written_costs_no_mount(
 def test_a_filesystem_that_cannot_be_measured_collects_nothing(
     node: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The report comes with the next measure that succeeds; mounts go on."""
+    """Mounts still work, and reports resume when statfs does."""
     digest = node.start_with_mount()
     eventually(lambda: node.model(digest).get("referenced"))
     node.disk.fail_usage = True

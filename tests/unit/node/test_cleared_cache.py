@@ -37,8 +37,8 @@ def test_a_removed_root_is_recreated_and_locked(node: Stage) -> None:
         CacheRoot(node.cache, node.disk).open()
 
 
-def test_a_container_that_sees_a_removed_root_says_so(tmp_path: Path) -> None:
-    """Its mount stays on the directory that is gone, and nothing can be made there."""
+def test_a_root_removed_under_a_bind_mount_needs_a_restart(tmp_path: Path) -> None:
+    """The container still sees the deleted directory, in which nothing can be created."""
     (tmp_path / "cache").mkdir()
     held = os.open(tmp_path / "cache", os.O_RDONLY)
     root = CacheRoot(Path(f"/proc/self/fd/{held}"), FakeDisk())
@@ -50,8 +50,8 @@ def test_a_container_that_sees_a_removed_root_says_so(tmp_path: Path) -> None:
     os.close(held)
 
 
-def test_trees_go_although_the_trash_was_removed(node: Stage) -> None:
-    """A tree that cannot be moved there would be counted as gone and take its room for ever."""
+def test_collection_recreates_a_removed_trash_directory(node: Stage) -> None:
+    """Otherwise a tree would count as removed and keep its space."""
     digest = node.start_with_mount()
     assert node.unpublish() == ("OK", "")
     shutil.rmtree(node.cache / "trash")

@@ -1,4 +1,4 @@
-"""Collection and reservations on a real cache: what goes, what stays, and who is admitted."""
+"""Collection and reservations on a real cache directory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ WATERMARKS = {"highPercent": 60, "lowPercent": 1}
 
 
 def size_of(root: Path) -> int:
-    """Return the bytes of every model file under a cache, whatever moves meanwhile."""
+    """Return the size of a cache's model files, ignoring those that vanish meanwhile."""
     total = 0
     for part in ("published/*/tree/**/*", "partial/*/*/tree/**/*"):
         with suppress(FileNotFoundError):
@@ -38,20 +38,20 @@ def small_disk(node: Stage) -> None:
 
 
 def add_model(node: Stage, name: str, size: int = 10 * KIB) -> str:
-    """Put an artifact whose files have a size."""
+    """Create an artifact with one file of `size` bytes; return its digest."""
     content = name.encode().ljust(size, b".")
     return node.add_artifact(name, repository=f"org/{name}", files={"weights": content})
 
 
 def mount_and_unmount(node: Stage, digest: str, name: str) -> None:
-    """Mount and unmount a model, so that it lies in the cache unreferenced."""
+    """Leave a model in the cache without a reference."""
     node.mount(digest, name, name=name)
     node.wait_for_attempts()
     assert node.unpublish(name) == ("OK", "")
 
 
 @pytest.mark.parametrize("how", ["unpublish", "reboot"])
-def test_the_grace_outlives_a_restart(node: Stage, how: str) -> None:
+def test_the_grace_period_survives_a_restart(node: Stage, how: str) -> None:
     """The grace period continues after a restart, also for trees that a reboot unmounted."""
     node.start()
     digest = add_model(node, "a")
@@ -90,7 +90,9 @@ def test_a_held_tree_is_not_removed(node: Stage) -> None:
     assert not node.tree(digest).exists()
 
 
-def test_a_tree_delivered_again_has_its_grace(node: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replaced_tree_gets_a_new_grace_period(
+    node: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The plugin is killed after the publication; the use on record is the damaged tree's."""
     digest = add_model(node, "a")
     node.start()
@@ -106,8 +108,8 @@ def test_a_tree_delivered_again_has_its_grace(node: Stage, monkeypatch: pytest.M
     assert node.tree(digest).exists()
 
 
-def test_pins_outlive_their_node_store(node: Stage) -> None:
-    """A node that registers anew has a store without pins, until the worker has written them."""
+def test_pins_survive_a_recreated_node_store(node: Stage) -> None:
+    """A recreated NodeModelStore has no pins until the worker writes them."""
     digest = add_model(node, "a")
     node.configure(watermarks=WATERMARKS, pinned=[digest])
     node.start()
@@ -150,10 +152,8 @@ def test_a_tree_that_is_mounted_after_it_was_chosen_stays(node: Stage, *, unmoun
 
 
 @pytest.mark.parametrize("cause", ["references", "configuration", "none"])
-def test_a_collection_that_must_not_run_removes_nothing_and_says_why(
-    node: Stage, cause: str
-) -> None:
-    """Not even a stale partial; under an earlier spec's watermarks least of all."""
+def test_a_skipped_collection_removes_nothing_and_reports_why(node: Stage, cause: str) -> None:
+    """Even a stale partial stays, and an earlier spec's watermarks are not used."""
     node.configure(watermarks={"highPercent": 20, "lowPercent": 1})
     node.hub.gate.clear()
     partial = add_model(node, "p")

@@ -1,4 +1,4 @@
-"""The commands: what the flags mean, and the registrar registers."""
+"""The plugin's flags and their defaults, and the registrar's retry."""
 
 from __future__ import annotations
 
@@ -43,14 +43,14 @@ def test_the_defaults_are_the_documented_ones(monkeypatch: pytest.MonkeyPatch) -
     assert options.peer_sync.token_file == Path("/var/run/secrets/gpustack-model-peer/token")
 
 
-def test_peer_sync_needs_to_know_whose_tokens_count() -> None:
-    """A port alone is half a configuration; the message names the other half."""
+def test_peer_sync_requires_a_service_account() -> None:
+    """With only a port, the error names the missing flag."""
     with pytest.raises(ConfigurationFault, match="--peer-sync-service-account is required"):
         process.options_of(parsed("--node-name", "node-a", "--peer-sync-port", "1"))
 
 
 @pytest.mark.parametrize(("flags", "direct"), [((), False), (("--direct-writes",), True)])
-def test_writing_past_the_page_cache_is_asked_for(flags: tuple[str, ...], *, direct: bool) -> None:
+def test_direct_writes_are_opt_in(flags: tuple[str, ...], *, direct: bool) -> None:
     """The flag reaches the disk that all downloads write to; without it they are buffered."""
     ports = process.ports_of(parsed(*flags), EmulatedKube(), ManualClock())
     assert ports.disk.direct_writes is direct
@@ -65,10 +65,10 @@ def registry(node: Stage) -> Path:
     return directory
 
 
-def test_the_registrar_announces_a_refused_driver_anew(node: Stage, registry: Path) -> None:
+def test_the_registrar_recreates_its_socket_after_a_refusal(node: Stage, registry: Path) -> None:
     """A kubelet that started before the plugin finds a socket that it has not tried yet."""
-    registrar, end = Registrar(node.socket, registry), threading.Event()
-    thread = threading.Thread(target=registrar.run, args=(end,))
+    registrar, stopping = Registrar(node.socket, registry), threading.Event()
+    thread = threading.Thread(target=registrar.run, args=(stopping,))
     thread.start()
     path = registry / "model.csi.gpustack.ai-reg.sock"
     eventually(path.exists, "the driver is announced")
@@ -80,21 +80,21 @@ def test_the_registrar_announces_a_refused_driver_anew(node: Stage, registry: Pa
         lambda: path.exists() and (path.stat().st_ino, path.stat().st_mtime_ns) != first,
         "there is a new socket",
     )
-    end.set()
+    stopping.set()
     thread.join()
     registrar.stop()
 
 
-def test_commands_in_the_plugins_container_find_its_folders(
+def test_the_charts_environment_sets_the_default_directories(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """What the chart's values say reaches whoever runs a command there, without any flag."""
-    chosen = {"rootPath": "/data/models", "kubeletDir": "/var/lib/k0s/kubelet"}
+    """Commands in the plugin's container need neither --cache-root nor --kubelet-dir."""
+    values = {"rootPath": "/data/models", "kubeletDir": "/var/lib/k0s/kubelet"}
     objects = render(
-        CHART, release="r", namespace="n", values={"modelManager": chosen}, kubernetes="1.30"
+        CHART, release="r", namespace="n", values={"modelManager": values}, kubernetes="1.30"
     )
     (daemon_set,) = (found for found in objects if found["kind"] == "DaemonSet")
     for variable in daemon_set["spec"]["template"]["spec"]["containers"][0]["env"]:
         monkeypatch.setenv(variable["name"], variable.get("value", ""))
     args = parsed()
-    assert {"rootPath": args.cache_root, "kubeletDir": args.kubelet_dir} == chosen
+    assert {"rootPath": args.cache_root, "kubeletDir": args.kubelet_dir} == values

@@ -1,4 +1,4 @@
-"""The plugin's HTTPS port answers probes, whoever else holds connections to it open."""
+"""The plugin's HTTPS port answers probes at its connection limit."""
 
 from __future__ import annotations
 

@@ -36,8 +36,8 @@ GARBAGE = [
 ]
 
 
-def test_garbage_in_a_digests_record_is_no_record(tmp_path: Path) -> None:
-    """Each member counts, and a good record beside it is read."""
+def test_a_malformed_digest_record_is_ignored(tmp_path: Path) -> None:
+    """One invalid field discards the record; a valid record beside it is read."""
     root, disk = CacheRoot(tmp_path, FakeDisk()), FakeDisk()
     root.digests.mkdir(parents=True)
     for number, text in enumerate([*GARBAGE, '{"lastAttempt": 7}']):
@@ -71,8 +71,8 @@ def test_a_damaged_record_blocks_no_mount(node: Stage, record: str, damage: str)
 
 
 @pytest.mark.parametrize("where", ["refs", "digests"])
-def test_a_directory_in_a_records_place_is_passed_over(node: Stage, where: str) -> None:
-    """A directory with a record's name is ignored."""
+def test_a_directory_with_a_records_name_is_ignored(node: Stage, where: str) -> None:
+    """The plugin starts and mounts."""
     digest = node.start_with_mount()
     node.stop()
     (node.cache / "ledger" / where / ("0" * 64 + ".json")).mkdir()
@@ -80,7 +80,7 @@ def test_a_directory_in_a_records_place_is_passed_over(node: Stage, where: str) 
     node.mount(digest, "u2")
 
 
-def test_records_that_a_kill_left_half_written_are_removed(node: Stage) -> None:
+def test_temporary_records_are_removed_at_the_start(node: Stage) -> None:
     """They might never be overwritten: their target or digest may not be used again."""
     node.start()
     node.stop()
@@ -111,7 +111,7 @@ def test_a_special_file_at_a_records_path_is_replaced(tmp_path: Path, what: str)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["outside", "r.json"]
 
 
-def test_a_failure_recorded_in_the_far_future_holds_nothing_back(node: Stage) -> None:
+def test_a_retry_time_in_the_far_future_is_ignored(node: Stage) -> None:
     """A clock that was set back, or a damaged record, blocks no digest."""
     digest = node.add_artifact()
     node.start()
@@ -125,7 +125,7 @@ def test_a_failure_recorded_in_the_far_future_holds_nothing_back(node: Stage) ->
 
 @pytest.mark.parametrize("content", [b"", b"gpustack-model-store v1", b"\xff" * 100, None])
 def test_a_damaged_layout_file_is_refused_untouched(node: Stage, content: bytes | None) -> None:
-    """A root that cannot be recognised is not taken for empty, whatever else it holds."""
+    """A root without a valid layout file is not treated as empty."""
     node.start_with_mount()
     node.stop()
     layout = node.cache / "layout"
@@ -138,7 +138,7 @@ def test_a_damaged_layout_file_is_refused_untouched(node: Stage, content: bytes 
     assert sorted(node.cache.rglob("*")) == before
 
 
-def test_two_first_starts_cannot_both_take_a_root(tmp_path: Path) -> None:
+def test_only_one_of_two_concurrent_first_starts_gets_the_root(tmp_path: Path) -> None:
     """The lock is acquired before the first write."""
     disk = FakeDisk()
     syncing, resume = threading.Event(), threading.Event()
@@ -168,10 +168,10 @@ def test_the_cache_layout_is_synced(node: Stage) -> None:
     assert {node.cache, node.cache / "ledger"} <= set(node.disk.synced)
 
 
-def test_damage_seen_late_does_not_take_out_the_successor(
+def test_a_slow_check_does_not_remove_the_replacement_tree(
     node: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two mounts find the same damage; while one is still looking, the tree is delivered again."""
+    """Two mounts find the same damage, and the tree is replaced before the slower one acts."""
     digest = node.start_with_mount()
     trees = node.plugin._cache.trees
     checked, resume = threading.Event(), threading.Event()

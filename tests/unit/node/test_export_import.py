@@ -49,7 +49,7 @@ def run(command: str, node: Stage, *arguments: object) -> int:
 def test_trees_are_mounted_without_any_hub(
     node: Stage, digests: list[str], offline: Stage, tmp_path: Path, medium: str
 ) -> None:
-    """By artifacts with an expected digest, at once, while the plugin runs."""
+    """A running plugin mounts them at once for artifacts with an expected digest."""
     assert run("export", node, tmp_path / medium) == 0
     assert run("import", offline, tmp_path / medium) == 0
     for name, digest, files in zip(("one", "two"), digests, (FILES, OTHER), strict=True):
@@ -70,7 +70,7 @@ def test_an_imported_tree_is_published_once(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Two mounts that find it at the same moment do not take it from each other."""
+    """Two threads publish it concurrently, and neither removes the other's result."""
     offline.plugin._reporter.stop()
     assert run("export", node, tmp_path, digests[0]) == 0
     assert run("import", offline, tmp_path) == 0
@@ -90,7 +90,7 @@ def test_an_imported_tree_is_published_once(
 def test_an_import_repairs_a_tree_whose_marker_was_removed(
     node: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
-    """So a damaged tree is replaced where no hub is, also if the plugin looks before a mount."""
+    """This replaces a damaged tree without a hub, even if the reporter sees the import first."""
     digest = offline.add_artifact("one", files=FILES, revision="")
     assert run("export", node, tmp_path, digest) == 0
     assert run("import", offline, tmp_path) == 0
@@ -104,7 +104,7 @@ def test_an_import_repairs_a_tree_whose_marker_was_removed(
 def test_an_import_stays_when_the_download_ends(
     node: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
-    """Pods mount it by then; what was downloaded beside it is deleted."""
+    """The mounted import is kept, and the concurrent download is deleted."""
     digest = offline.add_artifact("one", files=FILES)
     offline.hub.gate.clear()
     assert offline.publish(digest, name="one")[0] == "ABORTED"
@@ -120,7 +120,7 @@ def test_an_import_stays_when_the_download_ends(
 def test_an_imported_tree_appears_in_the_status(
     node: Stage, digests: list[str], offline: Stage, tmp_path: Path
 ) -> None:
-    """No Pod has to ask for it first: that is where other nodes look for it."""
+    """It is reported without a mount call, so that peers can find it."""
     assert run("export", node, tmp_path / "m", digests[0]) == 0
     assert run("import", offline, tmp_path / "m") == 0
     offline.advance_until(lambda: offline.model(digests[0]).get("state") == "Ready", "the entry")
@@ -129,7 +129,7 @@ def test_an_imported_tree_appears_in_the_status(
 def test_an_archive_may_be_a_pipe(
     node: Stage, digests: list[str], offline: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """From one Pod to another by `kubectl exec`, with nothing in between."""
+    """`-` means stdout and stdin, for `kubectl exec` from one Pod to another."""
     pipe = io.TextIOWrapper(io.BytesIO())
     with monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", pipe)
@@ -140,14 +140,14 @@ def test_an_archive_may_be_a_pipe(
     assert (offline.cache / "imported" / digests[1].removeprefix("sha256:") / "marker").exists()
 
 
-def test_an_archive_that_ends_early_gives_what_is_whole(
+def test_a_truncated_archive_imports_its_complete_trees(
     node: Stage,
     digests: list[str],
     offline: Stage,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """The second tree is not mounted, and the whole archive then brings the rest of it."""
+    """The incomplete tree is not mounted; a second import completes it."""
     archive = tmp_path / "models.tar"
     assert run("export", node, archive, *digests) == 0
     content = archive.read_bytes()
@@ -168,7 +168,7 @@ def test_an_archive_that_ends_early_gives_what_is_whole(
 def test_a_damaged_medium_is_refused(
     node: Stage, digests: list[str], offline: Stage, tmp_path: Path, damage: str
 ) -> None:
-    """Only the damaged tree: the other one is imported."""
+    """The damaged tree is refused, and the other one is imported."""
     assert run("export", node, tmp_path / "m") == 0
     damaged = tmp_path / "m" / digests[1].removeprefix("sha256:")
     file = damaged / "tree/a/b"
@@ -192,7 +192,7 @@ def test_a_damaged_medium_is_refused(
 def test_a_damaged_tree_is_not_exported(
     node: Stage, digests: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The file is named, and an archive does not get its name."""
+    """The error names the file, and no archive appears under the target's name."""
     file = node.tree(digests[1]) / "a/b"
     file.chmod(0o644)
     file.write_bytes(b"0" + OTHER["a/b"][1:])
@@ -202,7 +202,7 @@ def test_a_damaged_tree_is_not_exported(
 
 
 def test_unlisted_archive_members_are_ignored(offline: Stage, tmp_path: Path) -> None:
-    """Nothing of an archive is written but what a listing names."""
+    """Only files in a valid listing are written."""
     with tarfile.open(tmp_path / "x.tar", "w") as archive:
         for name in (
             "../../out",
@@ -227,7 +227,7 @@ def test_unlisted_archive_members_are_ignored(offline: Stage, tmp_path: Path) ->
     ],
 )
 @pytest.mark.usefixtures("digests")
-def test_a_target_that_cannot_hold_trees_is_refused(
+def test_an_unusable_export_target_is_refused(
     node: Stage,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -235,7 +235,7 @@ def test_a_target_that_cannot_hold_trees_is_refused(
     target: str,
     expected: str,
 ) -> None:
-    """In one line and before a byte is written; a terminal would change an archive's bytes."""
+    """The error is one line, and nothing is written."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "file").touch()
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True, raising=False)

@@ -118,7 +118,7 @@ def check_response(node: Stage, response: tuple[str, str], codes: set[str], valu
 
 @pytest.mark.parametrize("field", [name for name in PUBLISH if PUBLISH[name][0]])
 def test_publish_with_a_wrong_field(node: Stage, digest: str, field: str) -> None:
-    """It is answered by its code, and the next good call is served."""
+    """Each value gets the expected code, and the next valid call succeeds."""
     before = sorted(node.root.rglob("*"))
     values, codes = PUBLISH[field]
     for value in values:
@@ -174,7 +174,7 @@ def test_ignored_fields_are_served_and_survive_a_restart(node: Stage, digest: st
 
 
 def test_unpublish_with_a_wrong_field(node: Stage, digest: str) -> None:
-    """Only an empty one is an error; whatever else was never mounted is a success."""
+    """An empty field is an error; any target that was never mounted is a success."""
     for field in UNPUBLISH:
         check_response(node, node.unpublish("kept", **{field: ""}), {"INVALID_ARGUMENT"}, field)
     for target in TARGETS:
@@ -199,7 +199,7 @@ def test_an_empty_request_is_answered(node: Stage) -> None:
 
 
 def test_the_registrar_accepts_any_error_text(node: Stage, digest: str) -> None:
-    """Kubelet's error is kept and logged in one line; the next acceptance clears them."""
+    """kubelet's error is kept until it accepts the driver."""
     registry = node.kubelet / "plugins_registry"
     registry.mkdir()
     registrar = Registrar(node.socket, registry)

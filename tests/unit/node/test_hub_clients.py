@@ -49,6 +49,6 @@ def test_each_kind_of_source_has_its_hub(factory: HubClientFactory) -> None:
 def test_an_invalid_hub_configuration_is_refused_when_it_is_applied(
     factory: HubClientFactory, access: HubAccess, bundle: str
 ) -> None:
-    """Before any download asks for it."""
+    """The factory raises, before any download uses the client."""
     with pytest.raises(ConfigurationFault):
         factory(access, bundle)

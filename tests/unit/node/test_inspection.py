@@ -21,16 +21,16 @@ from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 CONTENT = b"weights"
 
 
-class Later(SystemClock):
-    """The machine's clock some time from now."""
+class FutureClock(SystemClock):
+    """A clock so far ahead that no ctime counts as recent."""
 
     def now(self) -> float:
         """Return that time."""
         return super().now() + FRESH_SECONDS + 60
 
 
-def tree_of(top: Path, paths: list[str], clock: SystemClock) -> TreeInspector:
-    """Lay files out as a publication does."""
+def make_tree(top: Path, paths: list[str], clock: SystemClock) -> TreeInspector:
+    """Create a write-protected tree; return its inspector."""
     for path in paths:
         (top / path).parent.mkdir(parents=True, exist_ok=True)
         (top / path).write_bytes(CONTENT)
@@ -44,7 +44,7 @@ def tree_of(top: Path, paths: list[str], clock: SystemClock) -> TreeInspector:
 
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:
-    """Return where a tree is to stand."""
+    """Return an empty directory for a tree."""
     top = tmp_path / "tree"
     top.mkdir()
     return top
@@ -56,17 +56,17 @@ def listed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     names: list[str] = []
     scandir = os.scandir
 
-    def noting(path: str) -> object:
+    def recording(path: str) -> object:
         names.append(path)
         return scandir(path)
 
-    monkeypatch.setattr(os, "scandir", noting)
+    monkeypatch.setattr(os, "scandir", recording)
     return names
 
 
-def _replace(tree: Path, with_what: Callable[[Path], None]) -> None:
+def _replace(tree: Path, create: Callable[[Path], None]) -> None:
     (tree / "d" / "b").unlink()
-    with_what(tree / "d" / "b")
+    create(tree / "d" / "b")
 
 
 def _grow(tree: Path) -> None:
@@ -74,7 +74,7 @@ def _grow(tree: Path) -> None:
         file.write(b"!")
 
 
-def _empty_out(tree: Path) -> None:
+def _remove_directory(tree: Path) -> None:
     (tree / "d" / "b").unlink()
     (tree / "d").rmdir()
 
@@ -90,25 +90,25 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
     "a file is foreign": lambda tree: (tree / "d" / "new").write_bytes(b""),
     "a folder is foreign": lambda tree: (tree / "d" / "new").mkdir(mode=0o755),
     "a file can be written": lambda tree: (tree / "d" / "b").chmod(0o644),
-    "a file runs as its owner": lambda tree: (tree / "d" / "b").chmod(0o4444),
+    "a file is setuid": lambda tree: (tree / "d" / "b").chmod(0o4444),
     "a folder can be written": lambda tree: (tree / "d").chmod(0o755),
     "the top can be written": lambda tree: tree.chmod(0o755),
     "a file has grown": _grow,
-    "a file was cut": lambda tree: os.truncate(tree / "d" / "b", 1),
-    "a symlink stands for a file": lambda tree: _replace(
+    "a file was truncated": lambda tree: os.truncate(tree / "d" / "b", 1),
+    "a symlink replaces a file": lambda tree: _replace(
         tree, lambda path: path.symlink_to(tree / "a")
     ),
-    "a FIFO stands for a file": lambda tree: _replace(tree, lambda path: os.mkfifo(path, 0o444)),
-    "a folder stands for a file": lambda tree: _replace(tree, lambda path: path.mkdir(mode=0o555)),
-    "a folder is gone": _empty_out,
-    "a folder went and came back": _move_away_and_back,
+    "a FIFO replaces a file": lambda tree: _replace(tree, lambda path: os.mkfifo(path, 0o444)),
+    "a folder replaces a file": lambda tree: _replace(tree, lambda path: path.mkdir(mode=0o555)),
+    "a folder is gone": _remove_directory,
+    "a folder was renamed and back": _move_away_and_back,
 }
 
 
 @pytest.mark.parametrize("what", DAMAGE)
 def test_a_change_after_one_check_is_found_by_the_next(tree: Path, what: str) -> None:
     """Every kind of damage is found, even when the fast path was available."""
-    inspector = tree_of(tree, ["a", "d/b"], SystemClock())
+    inspector = make_tree(tree, ["a", "d/b"], SystemClock())
     assert inspector.difference() == ""
     DAMAGE[what](tree)
     assert inspector.difference() != ""
@@ -117,7 +117,7 @@ def test_a_change_after_one_check_is_found_by_the_next(tree: Path, what: str) ->
 
 def test_an_unchanged_tree_is_not_listed_again(tree: Path, listed: list[str]) -> None:
     """Only a changed or damaged tree is scanned in full."""
-    inspector = tree_of(tree, ["a", "d/b"], Later())
+    inspector = make_tree(tree, ["a", "d/b"], FutureClock())
     listed.clear()
     assert inspector.difference() == ""
     assert listed == [str(tree), str(tree / "d")]
@@ -131,25 +131,25 @@ def test_an_unchanged_tree_is_not_listed_again(tree: Path, listed: list[str]) ->
     assert listed == [str(tree), str(tree / "d")]
 
 
-def test_a_fresh_change_time_hides_nothing(
+def test_a_recent_ctime_is_not_cached(
     tree: Path, monkeypatch: pytest.MonkeyPatch, listed: list[str]
 ) -> None:
-    """Two changes within one tick of the kernel have the same time: the second is found too."""
-    inspector = tree_of(tree, ["a", "d/b"], SystemClock())
+    """A second change within one kernel tick would have the same ctime."""
+    inspector = make_tree(tree, ["a", "d/b"], SystemClock())
     assert inspector.difference() == ""
     listed.clear()
     assert inspector.difference() == ""
     assert listed == [str(tree), str(tree / "d")]
-    monkeypatch.setattr(inspector, "_clock", Later())
+    monkeypatch.setattr(inspector, "_clock", FutureClock())
     assert inspector.difference() == ""
     listed.clear()
     assert inspector.difference() == ""
     assert listed == []
 
 
-def test_a_tree_of_very_many_folders_is_not_remembered(tree: Path, listed: list[str]) -> None:
+def test_ctimes_of_very_many_directories_are_not_cached(tree: Path, listed: list[str]) -> None:
     """A repository's author controls their number, so the cache of ctimes is bounded."""
-    inspector = tree_of(tree, [f"{number:04}/f" for number in range(1000)], Later())
+    inspector = make_tree(tree, [f"{number:04}/f" for number in range(1000)], FutureClock())
     listed.clear()
     assert inspector.difference() == ""
     assert inspector.difference() == ""

@@ -17,8 +17,8 @@ from tests.unit.node.stage import NODE, Stage
 CANARY = "hf_0123456789"
 
 
-def test_identity_and_node_say_what_kubelet_asks(node: Stage) -> None:
-    """Names, no capability at all, and an answer to the probe."""
+def test_the_info_rpcs_describe_the_driver(node: Stage) -> None:
+    """They return the driver's and the node's name and no capabilities."""
     node.start()
     assert driver_name(node.socket, timeout_seconds=10) == "model.csi.gpustack.ai"
     identity, service = "/csi.v1.Identity", "/csi.v1.Node"
@@ -91,7 +91,7 @@ def test_a_reported_reference_is_withdrawn_when_the_mount_fails(node: Stage) -> 
     eventually(lambda: not node.model(digest).get("referenced"), "the updated status")
 
 
-def test_mounts_that_keep_coming_back_are_given_up(node: Stage) -> None:
+def test_unmounting_stacked_mounts_is_bounded(node: Stage) -> None:
     """A table that never empties is an error, not an endless loop."""
     node.start_with_mount()
     with patch.object(node.mounts, "unmount"):

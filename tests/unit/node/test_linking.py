@@ -55,8 +55,8 @@ def test_only_what_changed_is_downloaded_and_stored(node: Stage, first: str) -> 
     assert node.model(second)["sizeBytes"] == sum(map(len, SECOND.values()))
 
 
-def test_removing_one_tree_frees_what_it_had_alone(node: Stage, first: str) -> None:
-    """The other tree stays whole, and the metric counts what became free."""
+def test_removing_a_tree_frees_only_its_unshared_files(node: Stage, first: str) -> None:
+    """The other tree stays intact, and the metric counts the freed bytes."""
     second = second_revision(node)
     node.unpublish("u1")
     node.clock.advance(700)
@@ -72,15 +72,15 @@ def test_removing_one_tree_frees_what_it_had_alone(node: Stage, first: str) -> N
 def test_a_file_that_the_hub_does_not_send_is_not_linked(
     node: Stage, first: str, reason: FailureReason
 ) -> None:
-    """Its listing alone gives nobody a file."""
+    """Access to the listing is not access to the files."""
     node.hub.sample_fault = AttemptFault(reason, "HTTP 403")
     second = second_revision(node)
     assert sorted(node.hub.fetched) == sorted(SECOND)
     assert not shared_inodes(node.tree(first), node.tree(second))
 
 
-def test_a_hub_that_sends_something_else_proves_nothing(node: Stage, first: str) -> None:
-    """A hub that lists a digest without having its content fails the download's hash check."""
+def test_a_file_whose_sample_differs_is_not_linked(node: Stage, first: str) -> None:
+    """A hub cannot get a local file by listing its digest."""
     node.hub.sample = lambda *_: b"\0" * 4096  # type: ignore[method-assign]
     digest = second_revision(node)
     assert sorted(node.hub.fetched) == sorted(SECOND)
@@ -88,7 +88,7 @@ def test_a_hub_that_sends_something_else_proves_nothing(node: Stage, first: str)
 
 
 def test_damage_does_not_spread(node: Stage, first: str) -> None:
-    """A changed byte in the old tree: the new one gets the file anew, and so does the old one."""
+    """A corrupt file is not linked; both trees download it again."""
     node.unpublish("u1")
     damaged = node.tree(first) / "w/model.bin"
     damaged.chmod(0o644)
@@ -104,7 +104,7 @@ def test_damage_does_not_spread(node: Stage, first: str) -> None:
 
 
 def test_a_duplicate_file_is_linked_twice(node: Stage, first: str) -> None:
-    """One proof is enough for one content."""
+    """Files with the same content need only one sample."""
     files = SECOND | {"copy/model.bin": WEIGHTS}
     second = second_revision(node, files)
     assert node.hub.fetched == ["config.json"]
@@ -113,7 +113,7 @@ def test_a_duplicate_file_is_linked_twice(node: Stage, first: str) -> None:
     assert (node.tree(second) / "copy/model.bin").stat().st_nlink == 3
 
 
-def test_a_filesystem_without_another_link_costs_a_download(
+def test_a_file_that_cannot_be_linked_is_downloaded(
     node: Stage, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hard links per file are limited, and some filesystems have none."""
@@ -138,8 +138,8 @@ def interrupt_download(node: Stage) -> str:
     return digest
 
 
-def test_links_outlive_a_restart_and_the_tree_they_came_from(node: Stage, first: str) -> None:
-    """They are neither proven nor hashed again, and no byte of them is downloaded."""
+def test_links_survive_a_restart_and_the_removal_of_their_source(node: Stage, first: str) -> None:
+    """Linked files are neither sampled again nor downloaded."""
     node.unpublish("u1")
     digest = interrupt_download(node)
     (node.tree(first).parent / "marker").unlink()  # as if it had been collected
@@ -150,7 +150,7 @@ def test_links_outlive_a_restart_and_the_tree_they_came_from(node: Stage, first:
     assert read_files(node.tree(digest)) == SECOND
 
 
-def test_nothing_of_an_unfinished_tree_is_a_published_file(node: Stage, first: str) -> None:
+def test_a_partial_tree_holds_no_links(node: Stage, first: str) -> None:
     """Files that a download writes have one link, so no version can change a published tree."""
     interrupt_download(node)
     partial = node.cache / "partial"
@@ -166,7 +166,7 @@ def test_verify_reads_shared_files_once(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each tree has all of its files in the sums, and damage in one is named for every tree."""
+    """A shared file counts in the totals, and is reported as damaged, for each of its trees."""
     second = second_revision(node)
     compare = Mock(side_effect=verifying.compare)
     monkeypatch.setattr(verifying, "compare", compare)

@@ -11,8 +11,8 @@ from spec_tests.waiting import eventually
 from tests.unit.node.stage import FILES, Stage
 
 
-def test_mounts_wait_until_the_artifacts_are_read(node: Stage) -> None:
-    """Unavailable, not refused, while the API is unreachable; ready only afterwards."""
+def test_the_plugin_is_live_but_not_ready_until_the_artifacts_are_read(node: Stage) -> None:
+    """While the API is unreachable, mounts are UNAVAILABLE and /readyz is 503."""
     digest = node.add_artifact()
     node.kube.trouble.extend(Unreachable("away", code=503) for _ in range(40))
     node.start(wait=False)
@@ -37,7 +37,7 @@ def test_unpublish_removes_only_an_empty_target_directory(node: Stage) -> None:
 
 
 def test_references_survive_a_restart_and_follow_the_mounts(node: Stage) -> None:
-    """Kept, dropped and adopted as the live mount table says."""
+    """Records are kept, dropped or created to match the mount table."""
     digest = node.add_artifact()
     node.start()
     for pod in ("u1", "u2"):
@@ -61,7 +61,7 @@ def test_references_survive_a_restart_and_follow_the_mounts(node: Stage) -> None
 
 @pytest.mark.parametrize("change", [{"read_only": False}, {"device": "9:9"}, {"root": "/other"}])
 def test_another_mount_at_the_target_is_replaced(node: Stage, change: dict[str, object]) -> None:
-    """A writable one, the same path on another filesystem, or another folder."""
+    """A mount is replaced if it is writable, of another device or of another directory."""
     digest = node.start_with_mount()
     node.mounts.mounts = [replace(node.mounts.mounts[0], **change)]  # type: ignore[arg-type]
     assert node.publish(digest) == ("OK", "")
@@ -71,7 +71,7 @@ def test_another_mount_at_the_target_is_replaced(node: Stage, change: dict[str, 
 
 @pytest.mark.parametrize("call", ["bind", "table"])
 def test_a_mount_that_fails_leaves_no_reference(node: Stage, call: str) -> None:
-    """Internal, nothing mounted, no target directory; the next call succeeds."""
+    """The call is INTERNAL and leaves no target directory; the next call succeeds."""
     digest = node.start_with_mount()
     node.mounts.fail = call
     assert node.publish(digest, "u2")[0] == "INTERNAL"
@@ -83,7 +83,7 @@ def test_a_mount_that_fails_leaves_no_reference(node: Stage, call: str) -> None:
 
 @pytest.mark.parametrize("gone", ["marker", "manifest.json", "tree/config.json", "."])
 def test_a_damaged_tree_is_delivered_again_before_it_is_mounted(node: Stage, gone: str) -> None:
-    """Whatever is missing of it; the Pod that mounted the old tree keeps its mount."""
+    """Any missing part causes a download; the Pod with the old tree keeps its mount."""
     digest = node.start_with_mount()
     node.tree(digest).chmod(0o755)
     (node.tree(digest).parent / gone).rename(node.root / "elsewhere")
@@ -97,7 +97,7 @@ def test_a_damaged_tree_is_delivered_again_before_it_is_mounted(node: Stage, gon
     assert len(node.mounts.at(node.target("u1"))) == 1
 
 
-def test_a_percent_sign_reaches_an_event_as_one(node: Stage) -> None:
+def test_a_percent_sign_in_a_message_is_replaced(node: Stage) -> None:
     """kubelet uses the message as a format string, which would give `100%!d(MISSING)one`."""
     digest = node.add_artifact()
     node.start()

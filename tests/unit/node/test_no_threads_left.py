@@ -65,10 +65,10 @@ def limit(monkeypatch: pytest.MonkeyPatch) -> ThreadLimit:
 
 @pytest.mark.parametrize("left", range(9))
 @pytest.mark.parametrize("files", [{"large": LARGE, "other": LARGE, "small": SMALL}, {"s": SMALL}])
-def test_a_download_goes_on_with_fewer_or_says_why_not(
+def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
     tmp_path: Path, limit: ThreadLimit, files: dict[str, bytes], left: int
 ) -> None:
-    """It ends in either case, and a later one finishes what it began."""
+    """It never hangs, and a later download completes the files."""
 
     def serve(seen: Seen, wire: Wire) -> None:
         wire.respond_range(seen, files[seen.target[1:]])
@@ -105,7 +105,7 @@ def test_a_mount_reports_that_no_download_can_start(node: Stage, limit: ThreadLi
 
 
 def test_a_listing_does_not_start_without_its_timeout_thread(limit: ThreadLimit) -> None:
-    """Neither is it counted among those that are under way."""
+    """The call raises before its request, and later calls work."""
     timeouts = HubTimeouts(ManualClock())
     limit.allow(0)
     with pytest.raises(HostFault, match=MESSAGE), timeouts.hub_call():
@@ -128,10 +128,10 @@ def test_calls_need_no_new_threads(node: Stage, limit: ThreadLimit) -> None:
 
 
 @pytest.mark.parametrize("left", [0, 1, WORKERS - 1])
-def test_a_start_without_enough_threads_says_so(
+def test_a_start_without_enough_threads_fails(
     tmp_path: Path, limit: ThreadLimit, left: int
 ) -> None:
-    """In one line, with nothing left running."""
+    """The error names podPidsLimit, and no thread is left running."""
     server = SocketServer(tmp_path / "s.sock", {})
     limit.allow(left, "s.sock")
     with pytest.raises(ConfigurationFault, match="podPidsLimit"):

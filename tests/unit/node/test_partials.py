@@ -24,7 +24,7 @@ PRECIOUS = b"precious"
 
 
 def replace(path: Path, make: Callable[[Path], None]) -> None:
-    """Put something else in the place of what a download has made."""
+    """Move a file or directory aside and create something else at its path."""
     path.rename(path.with_name("aside"))
     make(path)
 
@@ -83,7 +83,7 @@ def test_files_planted_between_attempts_are_deleted_and_not_followed(
 
 
 def test_special_files_in_the_state_directory_are_deleted(tmp_path: Path) -> None:
-    """A link or a pipe in place of a checkpoint would end one attempt after the other."""
+    """A symlink or FIFO at a checkpoint's path would fail every attempt."""
     partials, outside = Partials(CacheRoot(tmp_path, FakeDisk())), tmp_path / "outside"
     outside.mkdir()
     (outside / "note").write_bytes(PRECIOUS)
@@ -108,10 +108,10 @@ def test_special_files_in_the_state_directory_are_deleted(tmp_path: Path) -> Non
     ],
     ids=["a symlink", "a foreign file", "a missing file"],
 )
-def test_a_download_that_is_not_its_listing_is_not_published(
+def test_a_download_that_differs_from_its_listing_is_not_published(
     node: Stage, change: Callable[[Path], None], message: str
 ) -> None:
-    """It fails and backs off: published, it would be found damaged and come again without end."""
+    """It backs off; if published, it would be found damaged and downloaded again for ever."""
     digest = node.add_artifact()
     fetch = node.hub.fetch
 
@@ -127,7 +127,7 @@ def test_a_download_that_is_not_its_listing_is_not_published(
 
 @pytest.fixture
 def workspace(tmp_path: Path) -> Workspace:
-    """Give an attempt's directory with an empty tree."""
+    """Return an attempt's directory with an empty tree."""
     workspace = Workspace(tmp_path / "1", 1)
     workspace.tree.mkdir(parents=True)
     return workspace
@@ -139,7 +139,7 @@ def entries(*paths: str) -> list[ManifestEntry]:
 
 
 @pytest.mark.parametrize("path", ["a" * 256, "d/" + "é" * 128, "d" * 200 + "/e" * 1950])
-def test_a_name_that_the_filesystem_does_not_take_is_refused_before_a_byte_moves(
+def test_a_path_that_is_too_long_is_refused_before_the_download(
     workspace: Workspace, path: str
 ) -> None:
     """The message does not blame the disk."""
@@ -150,7 +150,7 @@ def test_a_name_that_the_filesystem_does_not_take_is_refused_before_a_byte_moves
 
 @pytest.fixture
 def deep(workspace: Workspace) -> Iterator[Path]:
-    """Give a folder of as many levels as a path can have, deeper than Python recurses."""
+    """Yield a directory that is deeper than Python's recursion limit."""
     here = Path.cwd()
     os.chdir(workspace.tree)
     for _ in range(1800):
@@ -176,7 +176,7 @@ def test_a_tree_of_any_depth_is_seen_measured_and_deleted(workspace: Workspace, 
 def test_a_partial_is_scanned_only_once(
     workspace: Workspace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Others wait while a reservation asks for its size, however many files it has."""
+    """Its size is read under the collector's lock, so that must not touch the disk."""
     (workspace.tree / "f").write_bytes(bytes(5000))
     workspace.keep(entries("f"))
     monkeypatch.delattr(os, "scandir")
@@ -186,8 +186,8 @@ def test_a_partial_is_scanned_only_once(
     assert workspace.size_bytes() == 5500
 
 
-def test_a_hostile_depth_costs_no_memory(workspace: Workspace) -> None:
-    """Paths that share no folder have thousands each; only the paths themselves are kept."""
+def test_memory_is_linear_in_the_length_of_paths(workspace: Workspace) -> None:
+    """The thousands of parent directories of each path are not kept as strings."""
     hostile = entries(*(f"{number}/{'d/' * 1700}f" for number in range(20)))
     tracemalloc.start()
     try:
@@ -201,7 +201,7 @@ def test_a_hostile_depth_costs_no_memory(workspace: Workspace) -> None:
 @pytest.mark.parametrize(
     ("all_inodes", "free", "fits"), [(0, 0, True), (100, 4, True), (100, 3, False)]
 )
-def test_more_names_than_inodes_are_refused_before_a_byte_moves(
+def test_too_few_inodes_are_refused_before_the_download(
     workspace: Workspace,
     monkeypatch: pytest.MonkeyPatch,
     *,
@@ -209,7 +209,7 @@ def test_more_names_than_inodes_are_refused_before_a_byte_moves(
     free: int,
     fits: bool,
 ) -> None:
-    """What is there needs none, folders need one each, and some filesystems count none at all."""
+    """Each new file and directory needs one; a total of 0 means no limit."""
     (workspace.tree / "old").mkdir()
     (workspace.tree / "old/f").touch()
     wanted = entries("old/f", "old/g", "new/folder/f")

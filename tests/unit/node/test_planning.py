@@ -1,4 +1,4 @@
-"""`gc --dry-run`: what it says is what the plugin does, and it writes nothing."""
+"""`gc --dry-run` predicts what the plugin collects, and writes nothing."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_collection_removes_what_the_dry_run_listed(node: Stage) -> None:
 def test_the_command_prints_a_line_for_each_tree(
     node: Stage, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """As text and as JSON, with the watermarks of the flags where there is no node to ask for."""
+    """It prints text or JSON, and needs no API if both watermarks are given."""
     digest = node.start_with_mount()
     flags = ["gc", "--dry-run", "--cache-root", str(node.cache), "--high", "95", "--low", "94"]
     assert main(flags) == 0
@@ -120,7 +120,7 @@ def test_wrong_input_is_one_line(
 
 
 def test_a_shared_filesystem_is_recognized_by_its_device(tmp_path: Path) -> None:
-    """As in the mount table: stat() has another number for each subvolume of one btrfs."""
+    """The mount table's device counts: st_dev differs between btrfs subvolumes."""
     hub = HubAccess("https://hub.example")
     spec = NodeStoreSpec(Watermarks(90, 80), DownloadLimits(8), hub)
     disk, cache = FakeDisk(), Path("/dev/shm")  # another number than the folder's

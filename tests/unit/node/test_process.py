@@ -17,12 +17,12 @@ from gpustack_delivery.node.socket_server import driver_name
 from spec_tests.waiting import eventually
 from tests.unit.node.stage import Stage
 
-ENDING = {signal.SIGTERM, signal.SIGINT}
+STOP_SIGNALS = {signal.SIGTERM, signal.SIGINT}
 
 
 @pytest.fixture(scope="module")
 def kubeconfig() -> Iterator[Path]:
-    """Yield a kubeconfig of an API server that knows the chart's kinds, and holds none."""
+    """Yield the kubeconfig of an empty API server with the chart's CRDs."""
     with Cluster() as cluster:
         cluster.apply(CHART / "crds")
         yield cluster.kubeconfig()
@@ -30,7 +30,7 @@ def kubeconfig() -> Iterator[Path]:
 
 @contextmanager
 def plugin(node: Stage, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a plugin on the node that may write core files, until it serves and to its end."""
+    """Run a plugin process with an unlimited core size; yield it once it serves."""
     flags = {
         "node-name": "node-a",
         "namespace": "ns",
@@ -42,9 +42,9 @@ def plugin(node: Stage, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
         "kubeconfig": kubeconfig,
     }
     pairs = [f"--{name}={value}" for name, value in flags.items()]
-    line = [sys.executable, "-m", "gpustack_delivery", "model-manager", *pairs]
+    argv = [sys.executable, "-m", "gpustack_delivery", "model-manager", *pairs]
     unlimited = ["sh", "-c", 'ulimit -c unlimited && exec "$@"', "sh"]
-    process = subprocess.Popen([*unlimited, *line], stderr=subprocess.PIPE)  # noqa: S603 - ours
+    process = subprocess.Popen([*unlimited, *argv], stderr=subprocess.PIPE)  # noqa: S603 - ours
     try:
         eventually(node.socket.exists, "the socket")
         assert driver_name(node.socket, timeout_seconds=20) == "model.csi.gpustack.ai"
@@ -68,7 +68,7 @@ def test_signals_and_core_files_of_a_process(node: Stage, kubeconfig: Path) -> N
     with plugin(node, kubeconfig) as process:
         tasks = list(Path(f"/proc/{process.pid}/task").iterdir())
         assert len(tasks) > 5
-        assert len([task for task in tasks if ENDING - blocked_signals(task)]) == 1
+        assert len([task for task in tasks if STOP_SIGNALS - blocked_signals(task)]) == 1
         limits = Path(f"/proc/{process.pid}/limits").read_text().splitlines()
         (cores,) = (one.split()[4:6] for one in limits if one.startswith("Max core file size"))
         assert cores == ["0", "unlimited"]

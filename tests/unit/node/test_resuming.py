@@ -16,13 +16,13 @@ from tests.unit.node.test_waiting_calls import start_waiting_call
 
 @pytest.fixture
 def digest(node: Stage) -> str:
-    """Return a digest that a Pod waits for, whose plugin has ended in the middle."""
+    """Return a digest that a Pod waits for; the plugin was stopped during its download."""
     found = node.start_blocked_download()
     node.stop()
     return found
 
 
-def test_a_plugin_that_starts_again_goes_on_at_once(node: Stage, digest: str) -> None:
+def test_a_restarted_plugin_resumes_without_a_mount_call(node: Stage, digest: str) -> None:
     """The first call after the restart waits for the download: the volume was pending before."""
     node.start()
     eventually(lambda: node.hub.fetching == 1, "the download")
@@ -45,7 +45,7 @@ def test_a_pod_has_waited_since_its_first_call(node: Stage, digest: str) -> None
 
 
 def test_nothing_is_downloaded_for_a_pod_that_is_gone(node: Stage, digest: str) -> None:
-    """kubelet has removed its folder."""
+    """The record of a waiting volume is dropped if kubelet has removed its directory."""
     shutil.rmtree(node.pods / "u1")
     listed = len(node.hub.listed)
     node.start()
@@ -57,7 +57,7 @@ def test_nothing_is_downloaded_for_a_pod_that_is_gone(node: Stage, digest: str) 
 
 
 def test_an_artifact_with_a_secret_waits_for_kubelet(node: Stage, digest: str) -> None:
-    """Without its credential an attempt would only fail, and the next one would have to pause."""
+    """Without the credential an attempt would fail and start a backoff."""
     artifact = node.kube.get(MODEL_ARTIFACTS, "qwen", "team-a")
     artifact["spec"]["source"]["huggingFace"]["secretRef"] = {"name": "token"}
     node.kube.put(MODEL_ARTIFACTS, artifact)
@@ -80,12 +80,12 @@ def test_a_corrected_hub_configuration_is_tried_at_once(node: Stage) -> None:
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
 
-def test_a_clock_that_is_behind_after_a_boot_costs_no_download(node: Stage, digest: str) -> None:
+def test_a_clock_that_is_behind_removes_no_partial(node: Stage, digest: str) -> None:
     """A request time in the future does not make a partial download stale."""
     (path,) = (node.cache / "ledger" / "digests").iterdir()
     record = json.loads(path.read_bytes()) | {"lastAskedTime": "2040-01-01T00:00:00.000000Z"}
     path.write_text(json.dumps(record))
-    node.kube.remove(MODEL_ARTIFACTS, "qwen", "team-a")  # so nothing goes on yet
+    node.kube.remove(MODEL_ARTIFACTS, "qwen", "team-a")  # so that the download is not resumed
     node.start()
     eventually(lambda: node.condition("Ready").get("reason") == "Serving", "a report")
     assert (node.cache / "partial" / digest.removeprefix("sha256:")).is_dir()

@@ -20,7 +20,7 @@ CONTENT = bytes(range(256)) * 20
 ENTRY = ManifestEntry("a b", len(CONTENT), "sha256:" + hashlib.sha256(CONTENT).hexdigest())
 
 
-def ask(url: str, cancellation: Cancellation | None = None) -> bytes:
+def sample(url: str, cancellation: Cancellation | None = None) -> bytes:
     """Ask for 100 bytes in the middle, with a token."""
     clock = SystemClock()
     sampler = sampling.Sampler(Http(environment={}), NodeDownloadLimits(clock), clock)
@@ -36,15 +36,15 @@ def test_the_sample_comes_from_the_redirects_target() -> None:
     """The redirect is followed, without the credential."""
     with Origin(lambda seen, wire: wire.respond_range(seen, CONTENT)) as content:
         with Origin(lambda seen, wire: wire.respond(302, Location=f"{content.url}/x")) as hub:
-            assert ask(hub.url) == CONTENT[1000:1100]
+            assert sample(hub.url) == CONTENT[1000:1100]
         assert hub.seen[0].headers["authorization"] == "Bearer hf_secret"
         assert "authorization" not in content.seen[0].headers
 
 
-def test_a_hub_that_ignores_ranges_proves_a_small_file() -> None:
-    """The piece is cut out of the whole."""
+def test_a_small_file_is_sampled_from_a_200_response() -> None:
+    """The range is cut out of the full body."""
     with Origin(lambda seen, wire: wire.respond(200, CONTENT)) as hub:
-        assert ask(hub.url) == CONTENT[1000:1100]
+        assert sample(hub.url) == CONTENT[1000:1100]
 
 
 @pytest.mark.parametrize(
@@ -55,28 +55,28 @@ def test_a_hub_that_ignores_ranges_proves_a_small_file() -> None:
         (503, b"", FailureReason.SOURCE_UNAVAILABLE),
     ],
 )
-def test_anything_else_proves_nothing(
+def test_other_responses_fail_with_their_reason(
     status: int, body: bytes, reason: FailureReason, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A refusal, a page in place of the file, and a hub that fails again and again."""
+    """A refusal, a login page and repeated server errors are no proof of access."""
     monkeypatch.setattr(sampling, "_RETRY_DELAYS", (0.0,))
 
-    def answer(seen: Seen, wire: Wire) -> None:
+    def handler(seen: Seen, wire: Wire) -> None:
         wire.respond(status, body)
 
-    with Origin(answer) as hub, pytest.raises(AttemptFault) as fault:
-        ask(hub.url)
+    with Origin(handler) as hub, pytest.raises(AttemptFault) as fault:
+        sample(hub.url)
     assert fault.value.reason is reason
 
 
-def test_a_cancelled_attempt_asks_nothing_more() -> None:
+def test_a_cancelled_attempt_is_not_retried() -> None:
     """Cancellation ends the retry delay, and no further request is sent."""
     cancellation = Cancellation()
 
-    def answer(seen: Seen, wire: Wire) -> None:
+    def handler(seen: Seen, wire: Wire) -> None:
         cancellation.cancel()
         wire.respond(503)
 
-    with Origin(answer) as hub, pytest.raises(AttemptFault):
-        ask(hub.url, cancellation)
+    with Origin(handler) as hub, pytest.raises(AttemptFault):
+        sample(hub.url, cancellation)
     assert len(hub.seen) == 1

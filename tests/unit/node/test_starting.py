@@ -1,4 +1,4 @@
-"""Starting: what is refused untouched, what a kill left behind, and what is damaged."""
+"""The plugin's start: invalid cache roots and sockets, and recovery after a kill."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def assert_start_fails(node: Stage, match: str, **options: Any) -> None:
     assert "\n" not in str(caught.value)
 
 
-def test_a_fresh_root_is_laid_out_and_taken_again(node: Stage) -> None:
-    """A cut first start, or a filesystem's own folder, is no obstacle."""
+def test_a_new_root_gets_the_layout(node: Stage) -> None:
+    """`lost+found` and the temporary file of an interrupted first start are ignored."""
     (node.cache / "lost+found").mkdir(parents=True)
     (node.cache / "layout.tmp").write_text("gpu")
     node.start()
@@ -56,7 +56,7 @@ def test_a_root_that_holds_something_else_is_refused_untouched(node: Stage, cont
     "name", ["published", "partial", "trash", "ledger", "ledger/refs", "ledger/digests"]
 )
 def test_a_root_with_a_symlink_is_refused_untouched(node: Stage, name: str) -> None:
-    """A link in a directory's place: nobody knows whose files lie where it leads."""
+    """Cleanup would follow the symlink and delete other files."""
     node.start()
     node.stop()
     precious = node.root / "elsewhere" / ("a" * 64) / "1"
@@ -69,7 +69,7 @@ def test_a_root_with_a_symlink_is_refused_untouched(node: Stage, name: str) -> N
 
 
 def test_a_root_on_two_filesystems_is_refused(node: Stage) -> None:
-    """A published tree is renamed into its place, and no rename leaves a filesystem."""
+    """Publication is a rename, which cannot cross filesystems."""
     node.start()
     node.stop()
     node.disk.devices[node.cache / "partial"] = "8:2"
@@ -77,7 +77,7 @@ def test_a_root_on_two_filesystems_is_refused(node: Stage) -> None:
 
 
 def test_a_socket_path_that_is_too_long_is_refused(node: Stage) -> None:
-    """Before anything is made."""
+    """The start fails before any file is created."""
     node.socket = node.kubelet / ("x" * 100) / "csi.sock"
     before = all_paths(node.root)
     with pytest.raises(ConfigurationFault, match="bytes long"):
@@ -85,15 +85,15 @@ def test_a_socket_path_that_is_too_long_is_refused(node: Stage) -> None:
     assert all_paths(node.root) == before
 
 
-def test_a_foreign_file_in_the_sockets_place_is_left_alone(node: Stage) -> None:
-    """A dead socket is removed, and nothing else is."""
+def test_a_regular_file_at_the_socket_path_is_not_removed(node: Stage) -> None:
+    """The start fails instead."""
     node.socket.parent.mkdir(parents=True)
     node.socket.write_text("mine")
     assert_start_fails(node, "is no socket")
     assert node.socket.read_text() == "mine"
 
 
-def test_a_dead_socket_is_replaced_and_a_living_one_is_not(node: Stage) -> None:
+def test_only_a_stale_socket_is_replaced(node: Stage) -> None:
     """The kernel leaves the file when a process dies."""
     node.socket.parent.mkdir(parents=True)
     listener = socket.socket(socket.AF_UNIX)
@@ -113,7 +113,7 @@ def test_a_port_in_use_is_one_clear_error(node: Stage) -> None:
     node.start()
 
 
-def test_what_a_kill_left_is_cleared(node: Stage) -> None:
+def test_leftovers_of_a_kill_are_deleted(node: Stage) -> None:
     """Trash, half-sealed state, older attempts, unrecorded and foreign partials."""
     digest = node.add_artifact()
     other = node.add_artifact("other", repository="org/o", files={"a": b"other"})
@@ -147,7 +147,7 @@ def test_what_a_kill_left_is_cleared(node: Stage) -> None:
 
 
 def test_a_mount_wins_over_a_record_that_disagrees(node: Stage) -> None:
-    """The record is corrected to the digest that is really shown."""
+    """The record is corrected to the mounted digest."""
     digest = node.add_artifact()
     other = node.add_artifact("other", repository="org/o", files={"a": b"other"})
     node.start()
@@ -163,7 +163,7 @@ def test_a_mount_wins_over_a_record_that_disagrees(node: Stage) -> None:
 
 
 def test_an_unreadable_mount_table_delays_mounts_until_it_can_be_read(node: Stage) -> None:
-    """References first, mounts second; the retry comes by itself."""
+    """No mount succeeds before the references are rebuilt, which the plugin retries."""
     digest = node.add_artifact()
     node.mounts.fail = "table"
     node.start(wait=False)
@@ -218,7 +218,7 @@ def test_a_missing_store_is_logged_once_per_interval(
 def test_a_missing_peer_token_is_logged_at_the_start(
     node: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The node still mounts from the hub, but nobody waits days to learn why peers refuse it."""
+    """The plugin starts anyway, and the log says why peers will refuse it."""
     with socket.socket() as unused:
         unused.bind(("127.0.0.93", 0))  # an address that no other test takes ports from
         port = unused.getsockname()[1]

@@ -1,4 +1,4 @@
-"""The status: what it says, when it is written, and that an idle node writes nothing."""
+"""The reporter: applying the spec, and when the status is written."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ def start_serving(node: Stage) -> None:
     eventually(lambda: node.condition("Ready").get("reason") == "Serving")
 
 
-@pytest.mark.parametrize("nonsense", ["text", {"models": [{"state": "?"}]}, {"capacity": 3}])
-def test_a_status_that_cannot_be_read_is_replaced(node: Stage, nonsense: object) -> None:
-    """Whatever a broken writer left."""
+@pytest.mark.parametrize("status", ["text", {"models": [{"state": "?"}]}, {"capacity": 3}])
+def test_a_status_that_cannot_be_read_is_replaced(node: Stage, status: object) -> None:
+    """A malformed stored status does not stop the report."""
     body = node.kube.get(NODE_MODEL_STORES, NODE)
-    node.kube.put(NODE_MODEL_STORES, body | {"status": nonsense})
+    node.kube.put(NODE_MODEL_STORES, body | {"status": status})
     start_serving(node)
 
 
@@ -63,7 +63,7 @@ def test_a_hub_client_error_is_an_invalid_configuration(
 
 
 def test_a_spec_change_applies_without_a_restart(node: Stage) -> None:
-    """Limits at once; connections only when the hub's part changed; the old ones are closed."""
+    """Limits apply at once; the hub client is replaced only when `spec.hub` changes."""
     start_serving(node)
     assert node.limits is not None
     assert node.limits.concurrency == 4
@@ -78,7 +78,7 @@ def test_a_spec_change_applies_without_a_restart(node: Stage) -> None:
 
 
 def test_running_downloads_are_served_live(node: Stage) -> None:
-    """An empty list, then the numbers of the running one; only GET."""
+    """/model/downloads lists the progress of running downloads, and refuses POST."""
     digest = node.add_artifact(files={"weights": b"x" * 1000})
     node.hub.gate.clear()
     start_serving(node)
@@ -93,8 +93,8 @@ def test_running_downloads_are_served_live(node: Stage) -> None:
     assert node.https("/nowhere")[0] == 404
 
 
-def test_conflicts_without_end_are_left_for_the_next_round(node: Stage) -> None:
-    """Three tries a round, then another round; nothing spins and nothing is lost."""
+def test_repeated_conflicts_trigger_another_reconcile(node: Stage) -> None:
+    """After three conflicts the status is written by the next reconcile."""
     start_serving(node)
     digest = node.add_artifact()
     update, tries = node.kube.update, []
@@ -111,7 +111,7 @@ def test_conflicts_without_end_are_left_for_the_next_round(node: Stage) -> None:
     assert len(tries) >= 5
 
 
-def test_many_changes_at_once_are_few_reports(node: Stage) -> None:
+def test_status_writes_are_rate_limited(node: Stage) -> None:
     """Fifty mounts cause a few status writes, and the last one is up to date."""
     digest = node.add_artifact()
     start_serving(node)
@@ -126,7 +126,7 @@ def test_many_changes_at_once_are_few_reports(node: Stage) -> None:
     eventually(lambda: node.model(digest).get("referenced"), "the reference of the last")
 
 
-def test_uses_within_a_minute_are_one_record(node: Stage) -> None:
+def test_the_last_use_is_written_once_a_minute(node: Stage) -> None:
     """Each use is kept in memory; only the first of each minute is written."""
     digest = node.add_artifact()
     start_serving(node)

@@ -45,7 +45,7 @@ def listing(node: Stage) -> Iterator[str]:
 
 
 def test_an_endless_listing_times_out_with_a_reason(node: Stage, listing: str) -> None:
-    """Five minutes of listing are enough: then the attempt has failed, and says so."""
+    """The attempt fails after five minutes."""
     for _ in range(10):
         node.clock.advance(29)
         node.publish(listing)
@@ -56,8 +56,8 @@ def test_an_endless_listing_times_out_with_a_reason(node: Stage, listing: str) -
     assert "did not answer in full within 5 minutes" in message
 
 
-def test_a_plugin_that_stops_waits_for_no_listing(node: Stage, listing: str) -> None:
-    """It stops as a kill would: nothing is recorded, and the next start asks again."""
+def test_an_endless_listing_does_not_delay_a_stop(node: Stage, listing: str) -> None:
+    """The listing is aborted, and no failure is recorded."""
     node.stop()
     (record,) = (node.cache / "ledger" / "digests").iterdir()
     assert b"reason" not in record.read_bytes()
@@ -68,10 +68,8 @@ def test_a_plugin_that_stops_waits_for_no_listing(node: Stage, listing: str) -> 
     [("http", True), ("https", True), ("http", False)],
     ids=["no-answer", "no-handshake", "no-connection"],
 )
-def test_a_hub_that_never_answers_holds_up_no_stop(
-    node: Stage, scheme: str, *, accepts: bool
-) -> None:
-    """The listing is ended in the middle, long before its half minute is over, and not recorded."""
+def test_a_silent_hub_does_not_delay_a_stop(node: Stage, scheme: str, *, accepts: bool) -> None:
+    """The request is aborted before its 30 s timeout, and no failure is recorded."""
     digest = node.add_artifact()
     with Silent(accepts=accepts) as hub:
         node.configure(hub={"huggingFaceEndpoint": f"{scheme}://{hub.address}"})

@@ -67,7 +67,7 @@ def logged_errors(caplog: pytest.LogCaptureFixture) -> list[str]:
 def test_a_plugin_unmounts_without_its_cache_and_opens_it_when_it_is_back(
     node: Stage, caplog: pytest.LogCaptureFixture, number: int
 ) -> None:
-    """Everything else waits and says why, in the log once, and nothing is downloaded again."""
+    """Mounts fail with the reason, which is logged once, and nothing is downloaded again."""
     digest = node.start_with_mount()
     node.mount(digest, "u2")
     node.stop()
@@ -140,7 +140,7 @@ def test_a_configuration_error_still_fails_the_start(node: Stage, number: int) -
 def test_a_disk_failure_while_markers_are_read_removes_no_tree(
     node: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A marker that cannot be read counts as none, so the root is looked at once more."""
+    """An unreadable marker counts as missing, so the root is probed before trees are removed."""
     digest = node.start_with_mount()
     assert node.unpublish() == ("OK", "")
     node.stop()
@@ -183,7 +183,7 @@ def test_an_unmount_during_the_rebuild_leaves_no_reference(node: Stage) -> None:
 def test_a_cache_that_became_read_only_is_reported(
     node: Stage, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """In the node's condition and once in the log, until it can be written again.
+    """Ready is False and one error is logged, until it is writable again.
 
     No removal is tried meanwhile: each would fail and be logged.
     """
@@ -271,6 +271,6 @@ node.close()
 
 
 @pytest.mark.needs("kernel-mounts", "loop-mounts")
-def test_a_filesystem_that_really_died() -> None:
-    """An ext4 that was shut down, under a plugin and at its start, and mounted anew."""
+def test_a_real_ext4_shutdown() -> None:
+    """The plugin survives it while running and at its start, and recovers after a remount."""
     run_in_mount_namespace(_ON_EXT4)

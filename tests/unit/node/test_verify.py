@@ -34,17 +34,17 @@ def verify(node: Stage, *arguments: str) -> int:
 
 
 def snapshot(root: Path) -> dict[str, tuple[int, int, int, float]]:
-    """Return what would show that something was written."""
+    """Return the inode, mode, size and mtime of everything below a directory."""
     return {
         str(path): ((s := path.lstat()).st_ino, s.st_mode, s.st_size, s.st_mtime_ns)
         for path in sorted(root.rglob("*"))
     }
 
 
-def test_whole_trees_are_whole_while_the_plugin_runs(
+def test_intact_trees_pass_while_the_plugin_runs(
     node: Stage, digest: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """One summary line; by default every tree, and only those that are named."""
+    """It checks all trees or the named ones, prints one summary line and writes nothing."""
     other = node.add_artifact("other", repository="org/o", files={"a": b"1"})
     node.mount(other, "u2", name="other")
     before = snapshot(node.cache / "published")
@@ -58,10 +58,10 @@ def test_whole_trees_are_whole_while_the_plugin_runs(
 
 
 @pytest.mark.parametrize("unreadable", ["marker", "manifest.json", "."])
-def test_what_may_not_be_read_is_not_called_damaged(
+def test_a_missing_permission_is_not_reported_as_damage(
     node: Stage, digest: str, unreadable: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The remedy for damage is a deletion: another user than the plugin's gets one line instead."""
+    """Damaged trees get deleted, so an unprivileged user is told to run it as root."""
     node.stop()  # seteuid affects its threads too
     node.root.chmod(0o755)
     tree = node.cache / "published" / digest.removeprefix("sha256:")
@@ -79,7 +79,7 @@ def test_what_may_not_be_read_is_not_called_damaged(
 
 
 def flip(path: Path) -> None:
-    """Change a byte and nothing that a mount would look at."""
+    """Flip one bit, which the check before a mount does not notice."""
     content = bytearray(path.read_bytes())
     content[len(content) // 2] ^= 1
     path.write_bytes(content)
@@ -92,7 +92,7 @@ def replace(path: Path, make: Callable[[Path], object]) -> None:
 
 
 def chmod_all(tree: Path, directory: int, file: int) -> None:
-    """Set the modes of everything in a tree that stands there."""
+    """Set the modes of everything in a tree, if it exists."""
     for path in [tree, *tree.rglob("*")] if tree.exists() else []:
         if not path.is_symlink():
             path.chmod(directory if path.is_dir() else file)
@@ -126,7 +126,7 @@ def test_every_damage_is_named(
     damage: Callable[[Path], object],
     expected: str,
 ) -> None:
-    """With the digest and the file, and status 1."""
+    """The output names the digest and the file, and the exit status is 1."""
     tree = node.tree(digest)
     chmod_all(tree, 0o755, 0o644)
     damage(tree.parent)
@@ -154,7 +154,7 @@ def test_a_changed_mode_is_named(
     mode: int,
     expected: str,
 ) -> None:
-    """A tree that somebody could have written to is no published one."""
+    """A writable file or directory counts as damage."""
     (node.tree(digest) / place).chmod(mode)
     assert verify(node) == 1
     assert capsys.readouterr().out.splitlines()[0] == f"{digest}: {expected}"
@@ -163,7 +163,7 @@ def test_a_changed_mode_is_named(
 def test_progress_is_shown_on_a_terminal(
     node: Stage, digest: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a terminal, in one line that is gone at the end; nothing of it is in the output."""
+    """The progress goes to stderr and is erased at the end."""
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     assert verify(node) == 0
     out, err = capsys.readouterr()
@@ -172,10 +172,8 @@ def test_progress_is_shown_on_a_terminal(
     assert out.startswith("1 tree, 3 files, ")
 
 
-def test_damage_is_data_for_programs(
-    node: Stage, digest: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """Each tree with what was read of it and what is wrong, whole ones too."""
+def test_json_output(node: Stage, digest: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """Each tree has its file count, size and damages."""
     (node.tree(digest) / "config.json").chmod(0o644)
     assert verify(node, "--output=json") == 1
     assert json.loads(capsys.readouterr().out) == [
@@ -206,7 +204,7 @@ def test_bad_input_is_one_line_and_status_two(
     arguments: list[str],
     expected: str,
 ) -> None:
-    """Nothing is hashed before all of the input is good."""
+    """Arguments are checked before anything is hashed."""
     assert verify(node, *(argument.format(root=node.root) for argument in arguments)) == 2
     output = capsys.readouterr()
     assert output.out == ""
@@ -217,16 +215,16 @@ def test_bad_input_is_one_line_and_status_two(
 def test_another_layout_is_refused(
     node: Stage, digest: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """What another version laid out may be whole by rules that this one does not know."""
+    """This version cannot verify the format of another."""
     (node.cache / "layout").write_text("gpustack-model-store v9\n")
     assert verify(node) == 2
     assert "another layout" in capsys.readouterr().err
 
 
-def test_what_is_collected_meanwhile_is_no_damage(
+def test_a_tree_collected_meanwhile_is_skipped(
     node: Stage, digest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A tree that leaves while it is hashed is passed over, and so is one that has left."""
+    """A tree that is removed before or while it is hashed is not reported."""
     directory = node.tree(digest).parent
     verify_tree = verifying._verify_tree
 

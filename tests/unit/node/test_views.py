@@ -15,14 +15,14 @@ from tests.unit.node.stage import COMMIT, FILES, Stage, read_files
 
 
 def mount_source(node: Stage, pod: str = "u1") -> Path:
-    """Return the directory that a Pod's mount shows."""
+    """Return the source directory of a Pod's mount."""
     (mount,) = [m for m in node.mounts.table() if m.target == node.target(pod)]
     assert mount.read_only
     return Path(mount.root)
 
 
 def mount_view(node: Stage, digest: str, pod: str = "u1") -> Path:
-    """Mount an artifact in the hub cache's layout; return what the mount shows."""
+    """Mount an artifact in the Hugging Face cache layout; return the mount's source."""
     node.mount(digest, pod, layout="HuggingFaceCache")
     return mount_source(node, pod)
 
@@ -43,8 +43,8 @@ def test_the_hubs_client_finds_a_model_by_its_name(node: Stage) -> None:
         snapshot_download("org/name", revision="v2", cache_dir=cache, local_files_only=True)
 
 
-def test_the_tree_stays_and_takes_no_more_room(node: Stage) -> None:
-    """Both layouts at once show the same files, whole by `verify` and counted once."""
+def test_a_view_shares_the_trees_files(node: Stage) -> None:
+    """The tree is unchanged, passes `verify`, and its bytes are counted once."""
     digest = node.start_with_mount()
     before = sorted(p.relative_to(node.tree(digest)) for p in node.tree(digest).rglob("*"))
     cache = mount_view(node, digest, "u2")
@@ -82,7 +82,7 @@ def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
     assert not list(node.cache.rglob("model.bin"))
 
 
-def test_a_view_that_somebody_changed_is_made_anew(node: Stage) -> None:
+def test_a_modified_view_is_rebuilt(node: Stage) -> None:
     """The Pod that mounts the changed one keeps it."""
     digest = node.add_artifact()
     node.start()
@@ -109,7 +109,7 @@ def test_only_known_layouts_are_mounted(node: Stage) -> None:
 @pytest.mark.parametrize(
     "revision", ["v1.0", "refs/pr/1", "../../../../out", "main", "main/v1", "a" * 3000]
 )
-def test_a_revision_is_found_by_its_name_and_leads_nowhere_else(node: Stage, revision: str) -> None:
+def test_only_safe_revisions_become_refs(node: Stage, revision: str) -> None:
     """A revision that cannot be a file under `refs/` is found only as `main`."""
     digest = node.add_artifact()
     body = node.kube.get(MODEL_ARTIFACTS, "qwen", "team-a")

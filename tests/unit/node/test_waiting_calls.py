@@ -36,7 +36,7 @@ def digest(node: Stage) -> str:
 
 
 def test_a_call_answers_after_half_a_minute(node: Stage, digest: str) -> None:
-    """With how much has arrived."""
+    """It returns ABORTED with the progress."""
     call = start_waiting_call(node, digest)
     began = node.clock.now()
     node.advance_until(call.done, "the response")
@@ -46,7 +46,7 @@ def test_a_call_answers_after_half_a_minute(node: Stage, digest: str) -> None:
 
 
 def test_a_failure_is_returned_at_once(node: Stage, digest: str) -> None:
-    """Nobody waits for a download that has ended."""
+    """The waiting call returns when the attempt fails."""
     call = start_waiting_call(node, digest)
     node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.hub.gate.set()
@@ -68,8 +68,8 @@ def test_waiting_calls_block_no_others(node: Stage, digest: str) -> None:
     eventually(lambda: waiting_calls() == 0, "no more threads than before")
 
 
-def test_a_volume_that_is_unmounted_meanwhile_stays_so(node: Stage, digest: str) -> None:
-    """A kubelet that started again may take a volume down while its earlier call still waits."""
+def test_a_volume_unpublished_while_its_call_waits_is_not_mounted(node: Stage, digest: str) -> None:
+    """A restarted kubelet may unpublish a volume whose earlier call still waits."""
     call = start_waiting_call(node, digest)
     assert node.unpublish("u1") == ("OK", "")
     node.hub.gate.set()
