@@ -2,15 +2,15 @@
 
     python -m tests.soak [--seconds N] [--seed N] [--only prove|crash|power|race]
 
-prove   first of all, each mutant is led into the attack that must notice it
-crash   a plugin is killed at every named step of a life and of the lives after a death, and then
-        along chains of deaths at random steps and moments
-power   the same chains, and each death is a power cut: what was not synced is there, gone or torn
-race    many Pods, deaths, collections and cancellations at once
+prove   each mutant must violate the invariant that its fault breaks
+crash   the plugin is killed at every named step, including those of recovery, and then repeatedly
+        at random steps and times
+power   random kills, each with a power cut that keeps, drops or tears unsynced data
+race    concurrent Pods, kills, collections and cancellations
 
-A line is printed for each; the first broken invariant ends it with status 1 and the seed and plans
-that led there. So does a mutant that was not caught, or a named step at which no plugin died. The
-mutants and the named steps are always gone through; the seconds are shared by what is random.
+Each mode prints one line. The exit status is 1, with the seed and the kill plans, if an invariant
+is violated, a mutant survives, or a named step is never hit. Mutants and named steps always run in
+full; --seconds bounds the random parts.
 """
 
 from __future__ import annotations
@@ -24,46 +24,48 @@ from typing import Final
 
 from gpustack_delivery.terminal import Parser, whole_number
 from spec_tests.needs import missing
-from tests.soak.lives import Tour, chains, live, node
+from tests.soak.node import SoakNode
 from tests.soak.power import PowerCut
 from tests.soak.proving import prove
 from tests.soak.races import race
-from tests.soak.scene import NodeUnderAttack
+from tests.soak.scenario import StepExplorer, random_chains, run_scenario, scenario_cluster
 
-Over = Callable[[], bool]
-Attack = Callable[[Over, random.Random], str]
+Deadline = Callable[[], bool]
+Mode = Callable[[Deadline, random.Random], str]
 SHARES: Final = {"prove": 0.0, "crash": 0.5, "power": 0.3, "race": 0.2}
 
 
-def crash(over: Over, chance: random.Random) -> str:
+def crash(time_is_up: Deadline, rng: random.Random) -> str:
     """Kill at each named step, then at random."""
-    with node() as world, NodeUnderAttack(world) as scene:
-        tour = Tour(scene, world.models)
-        tour.walk()
-        named = scene.deaths
-        for plans in chains(tour.steps, chance):
-            if over():
+    with scenario_cluster() as cluster, SoakNode(cluster) as node:
+        explorer = StepExplorer(node)
+        explorer.explore()
+        named = node.kills
+        for plans in random_chains(explorer.steps, rng):
+            if time_is_up():
                 break
-            live(scene, world.models, plans)
-        kills = scene.deaths - named
-        return f"{named} kills at all of {len(tour)} named steps, {kills} at random"
+            run_scenario(node, plans)
+        kills = node.kills - named
+        return f"{named} kills at all of {len(explorer)} named steps, {kills} at random"
 
 
-def power(over: Over, chance: random.Random) -> str:
+def power(time_is_up: Deadline, rng: random.Random) -> str:
     """Cut the power at random."""
-    with node() as world, NodeUnderAttack(world, PowerCut(chance)) as scene:
-        live(scene, world.models, [])
-        steps = scene.steps()
-        arriving = [step for step in steps if "partial/H/N" in step]
-        for pair in zip(chains(arriving, chance), chains(steps, chance), strict=False):
+    with scenario_cluster() as cluster, SoakNode(cluster, PowerCut(rng)) as node:
+        run_scenario(node, [])
+        steps = node.steps()
+        download_steps = [step for step in steps if "partial/H/N" in step]
+        for pair in zip(
+            random_chains(download_steps, rng), random_chains(steps, rng), strict=False
+        ):
             for plans in pair:
-                live(scene, world.models, plans)
-            if over():
+                run_scenario(node, plans)
+            if time_is_up():
                 break
-        return f"{scene.deaths} power cuts at {len(scene.died_at)} named steps"
+        return f"{node.kills} power cuts at {len(node.killed_at)} named steps"
 
 
-ATTACKS: Final[Mapping[str, Attack]] = {
+MODES: Final[Mapping[str, Mode]] = {
     "prove": prove,
     "crash": crash,
     "power": power,
@@ -71,16 +73,16 @@ ATTACKS: Final[Mapping[str, Attack]] = {
 }
 
 
-def _deadline(seconds: float) -> Over:
+def _deadline(seconds: float) -> Deadline:
     end = time.monotonic() + seconds
     return lambda: time.monotonic() > end
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run them and print what was survived."""
-    parser = Parser(prog="python -m tests.soak", description="Attack the plugin.")
-    usual = os.environ.get("SOAK_SECONDS", "300")
-    parser.add_argument("--seconds", type=whole_number(1, 86400), default=usual, metavar="N")
+    """Run the modes and print a summary of each."""
+    parser = Parser(prog="python -m tests.soak", description="Soak-test the node plugin.")
+    default = os.environ.get("SOAK_SECONDS", "300")
+    parser.add_argument("--seconds", type=whole_number(1, 86400), default=default, metavar="N")
     parser.add_argument(
         "--seed", type=whole_number(0, 2**32 - 1), default=random.SystemRandom().randrange(1 << 32)
     )
@@ -92,11 +94,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     for name in [args.only] if args.only else SHARES:
         seconds = args.seconds * (1.0 if args.only else SHARES[name])
         try:
-            survived = ATTACKS[name](_deadline(seconds), random.Random(args.seed))  # noqa: S311 - repeatable
+            summary = MODES[name](_deadline(seconds), random.Random(args.seed))  # noqa: S311 - repeatable
         except AssertionError as error:
             sys.stderr.write(f"soak: {name} broke with --seed {args.seed}: {error}\n")
             return 1
-        sys.stdout.write(f"{name:6} {survived} (seed {args.seed})\n")
+        sys.stdout.write(f"{name:6} {summary} (seed {args.seed})\n")
         sys.stdout.flush()
     return 0
 

@@ -1,12 +1,11 @@
-"""Starts plugin processes to be killed, in a mount namespace and over a cache of their own.
+"""Forks plugin processes in a private mount namespace.
 
     unshare --mount --propagation private python -m tests.soak.launcher KUBELET_DIR CACHE_ROOT
 
-It puts a small tmpfs on the cache root, loads the plugin's modules once, and then does what the
-lines of its standard input say, one JSON object each, answering each with one. Every plugin is a
-fork of it that runs `gpustack-delivery model-manager`; finer segments, checkpoints and graces than
-production's, the steps of `steps`, and a mutant's fault exist in that fork alone. Mounts go with
-the namespace when this process ends.
+It mounts a small tmpfs on the cache root, imports the plugin once, and then answers JSON commands
+from stdin, one per line. Each plugin is a fork that runs `gpustack-delivery model-manager`. Small
+segments, short timeouts, the hooks of `steps` and mutants are patched into the fork only. The
+mounts vanish with the namespace when this process exits.
 """
 
 from __future__ import annotations
@@ -40,11 +39,11 @@ CHECKPOINT: Final = 128 << 10
 CACHE_BYTES: Final = 12 << 20
 ABANDONED_SECONDS: Final = 1.0
 _PR_SET_PDEATHSIG: Final = 1
-Answer = dict[str, Any]
+Message = dict[str, Any]
 
 
 class Launcher:
-    """At most one plugin at a time."""
+    """Runs at most one plugin at a time."""
 
     def __init__(self, kubelet: Path, cache: Path) -> None:
         self._kubelet = kubelet
@@ -52,67 +51,64 @@ class Launcher:
         self._child = 0
         self._status = 0
 
-    def start(self, order: Answer) -> Answer:
+    def start(self, command: Message) -> Message:
         """Fork a plugin."""
         self._child = os.fork()
         if self._child == 0:
-            self._become(order)
+            self._run_plugin(command)
         return {"pid": self._child}
 
-    def poll(self, _: Answer) -> Answer:
+    def poll(self, _: Message) -> Message:
         """Say whether the plugin still runs."""
         if self._child and (ended := os.waitpid(self._child, os.WNOHANG)) != (0, 0):
             self._child, self._status = 0, ended[1]
         return {"running": bool(self._child), "status": self._status}
 
-    def unmount(self, _: Answer) -> Answer:
+    def unmount(self, _: Message) -> Message:
         """Take every mount off the kubelet directory, as a power cut does."""
         for mount in reversed(KernelMounts().table()):
             if mount.target.is_relative_to(self._kubelet):
                 kernel.unmount(mount.target, detach=True)
         return {}
 
-    def clear(self, _: Answer) -> Answer:
+    def clear(self, _: Message) -> Message:
         """Empty the cache."""
         for path in self._cache.iterdir():
-            if path.is_dir():
-                delete_tree(path)
-            else:
-                path.unlink()
+            delete_tree(path)
         return {}
 
-    def _become(self, order: Answer) -> None:
-        """Be the plugin until it ends."""
+    def _run_plugin(self, command: Message) -> None:
+        """Run the plugin in the forked child; never returns."""
         status = 70
         try:
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)  # no plugin outlives us
-            log = os.open(order["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+            log = os.open(command["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND)
             os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
             os.dup2(log, 1)
             os.dup2(log, 2)
-            shape = DownloadOptions(segment_bytes=SEGMENT, checkpoint_bytes=CHECKPOINT)
-            Downloader.__init__.__defaults__ = (shape,)
+            options = DownloadOptions(segment_bytes=SEGMENT, checkpoint_bytes=CHECKPOINT)
+            Downloader.__init__.__defaults__ = (options,)
             collection.GRACE_SECONDS = 0.0  # type: ignore[misc]
             attempts.ABANDONED_SECONDS = ABANDONED_SECONDS  # type: ignore[misc]
-            journal = Path(order["journal"]) if order["journal"] else None
-            plan = KillPlan(order["step"], order["occurrence"], order["seconds"])
+            journal = Path(command["journal"]) if command["journal"] else None
+            plan = KillPlan(command["step"], command["occurrence"], command["seconds"])
             watched = (self._cache, self._kubelet)
-            if order["mutant"]:
-                MUTANTS[order["mutant"]].breaks(pytest.MonkeyPatch())
-            StepCounter(plan, watched, Path(order["trace"]), journal).install()
-            status = main(["model-manager", *order["arguments"]])
+            if command["mutant"]:
+                MUTANTS[command["mutant"]].apply(pytest.MonkeyPatch())
+            StepCounter(plan, watched, Path(command["trace"]), journal).install()
+            status = main(["model-manager", *command["arguments"]])
         finally:
             os._exit(status)
 
 
 def serve(kubelet: Path, cache: Path) -> None:
-    """Do what the lines say until there are no more."""
+    """Execute commands from stdin until it is closed."""
     size = f"size={CACHE_BYTES},mode=0755"
-    subprocess.run(["mount", "-t", "tmpfs", "-o", size, "soak", str(cache)], check=True)  # noqa: S603, S607 - our own words
+    subprocess.run(["mount", "-t", "tmpfs", "-o", size, "soak", str(cache)], check=True)  # noqa: S603, S607 - fixed arguments
     for module in ("gpustack_delivery.node.process", "gpustack_delivery.adapters.kube_identity"):
         importlib.import_module(module)  # once, for all forks
     launcher = Launcher(kubelet, cache)
-    orders: dict[str, Callable[[Answer], Answer]] = {
+    handlers: dict[str, Callable[[Message], Message]] = {
         "start": launcher.start,
         "poll": launcher.poll,
         "unmount": launcher.unmount,
@@ -121,8 +117,8 @@ def serve(kubelet: Path, cache: Path) -> None:
     # Nothing here has a thread; the modules that warn about forks with threads load none yet.
     warnings.simplefilter("ignore", DeprecationWarning)
     for line in sys.stdin:
-        order = json.loads(line)
-        sys.stdout.write(json.dumps(orders[order["do"]](order)) + "\n")
+        command = json.loads(line)
+        sys.stdout.write(json.dumps(handlers[command["name"]](command)) + "\n")
         sys.stdout.flush()
 
 

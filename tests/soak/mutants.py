@@ -1,8 +1,7 @@
-"""Broken plugins that the soak must notice: each breaks one order that a kill or a cut relies on.
+"""Faulty plugins that the soak must catch; each breaks an ordering that crash safety needs.
 
-A mutant is broken in the forks of the launcher alone, in the middle of the real plugin. `proving`
-leads each one through the life or race that shows its fault, and wants the very invariant that the
-fault breaks: a soak that would pass a broken plugin proves nothing about ours.
+The launcher patches a mutant into its forks. `proving` runs each one and expects the violation of
+one specific invariant.
 """
 
 from __future__ import annotations
@@ -21,28 +20,28 @@ from gpustack_delivery.node.downloading import checkpoints, durability
 from tests.soak.steps import KillPlan
 
 Patch = pytest.MonkeyPatch
-_DAWDLE_SECONDS: Final = 0.05
-_DAWDLES: Final = 40
+_POLL_SECONDS: Final = 0.05
+_POLLS: Final = 40
 
 
 @dataclass(frozen=True, slots=True)
 class SoakMutant:
-    """A broken plugin, and what shows it.
+    """A fault, and the run that exposes it.
 
     Args:
         attack: `crash`, `power` or `race`.
-        says: a part of what the broken invariant's message says.
+        message: a substring of the expected assertion message.
         plans: where the plugin dies.
     """
 
     name: str
-    breaks: Callable[[Patch], None]
-    attack: str
-    says: str
+    apply: Callable[[Patch], None]
+    mode: str
+    message: str
     plans: tuple[KillPlan, ...] = ()
 
 
-def _idle(*_: Any, **__: Any) -> None:
+def _noop(*_: Any, **__: Any) -> None:
     """Do nothing."""
 
 
@@ -61,7 +60,7 @@ def _seals_after_the_rename(patch: Patch) -> None:
         seal_tree(target / "tree", listing, self._disk)
         self._markers[marker.digest] = marker
 
-    patch.setattr(sealing, "seal_tree", _idle)
+    patch.setattr(sealing, "seal_tree", _noop)
     patch.setattr(trees.Trees, "_move_in", moved_in)
 
 
@@ -88,13 +87,13 @@ def _publication_not_synced(patch: Patch) -> None:
 
 
 def _checkpoint_ahead_of_bytes(patch: Patch) -> None:
-    """Note how far a file is before its bytes are on the disk."""
+    """Write a checkpoint without syncing the file."""
     patch.setattr(durability.DurableFiles, "_sync", lambda self, file: True)
 
 
 def _checkpoints_ignored(patch: Patch) -> None:
     """Begin every file again."""
-    patch.setattr(checkpoints.Checkpoints, "checkpoint", _idle)
+    patch.setattr(checkpoints.Checkpoints, "checkpoint", _noop)
 
 
 def _reference_after_bind(patch: Patch) -> None:
@@ -125,21 +124,21 @@ def _reference_dropped_before_unmount(patch: Patch) -> None:
     patch.setattr(mounting.Mounting, "unpublish", unpublished)
 
 
-def _mounts_without_looking(patch: Patch) -> None:
+def _mounts_without_checking(patch: Patch) -> None:
     """Bind at every call, whatever is at the target already."""
     patch.setattr(mounting.Mounting, "_is_mounted", lambda *_: False)
-    patch.setattr(mounting.Mounting, "_clear", _idle)
+    patch.setattr(mounting.Mounting, "_clear", _noop)
 
 
 def _removes_what_was_just_bound(patch: Patch) -> None:
-    """Choose a tree to remove, dawdle until somebody mounts it, and do not look again."""
+    """Wait until a tree chosen for removal is mounted, then remove it without a new check."""
     remove = trees.Trees.remove
 
     def removed(self: Any, digest: str, *, in_use: Callable[[str], bool]) -> bool:
-        for _ in range(_DAWDLES):
-            threading.Event().wait(_DAWDLE_SECONDS)
+        for _ in range(_POLLS):
+            threading.Event().wait(_POLL_SECONDS)
             if in_use(digest):
-                threading.Event().wait(_DAWDLE_SECONDS)  # the bind follows the record
+                threading.Event().wait(_POLL_SECONDS)  # the bind follows the record
                 break
         self._held.clear()
         return remove(self, digest, in_use=lambda _: False)
@@ -148,12 +147,12 @@ def _removes_what_was_just_bound(patch: Patch) -> None:
 
 
 def _trash_kept(patch: Patch) -> None:
-    """Start without clearing what a removal that was cut had left."""
-    patch.setattr(trees.Trees, "empty_trash", _idle)
+    """Never empty the trash."""
+    patch.setattr(trees.Trees, "empty_trash", _noop)
 
 
-def _records_believed(patch: Patch) -> None:
-    """Take the records for what is mounted, and do not ask the mount table."""
+def _records_trusted(patch: Patch) -> None:
+    """Load the references from their records, ignoring the mount table."""
 
     def rebuilt(self: Any, _: Iterable[Any]) -> frozenset[str]:
         found = [references._read(path) for path in self._root.references.glob("*.json")]
@@ -217,15 +216,15 @@ MUTANTS: Final = {
             (KillPlan("before unmount target"),),
         ),
         SoakMutant(
-            "mounts-without-looking",
-            _mounts_without_looking,
+            "mounts-without-checking",
+            _mounts_without_checking,
             "crash",
             "2 mounts at",
             (KillPlan("after bind target"),),
         ),
         SoakMutant(
-            "records-believed",
-            _records_believed,
+            "records-trusted",
+            _records_trusted,
             "crash",
             "of mounts",
             (KillPlan("before bind target"),),

@@ -1,17 +1,14 @@
-"""A power cut: what was synced is there, everything else is there, gone or torn, as it happens.
+"""Simulates a power cut: synced data survives, and the rest is kept, lost or torn at random.
 
-The journal holds, for each inode, what its last `fsync` made durable: a file's bytes and mode, a
-directory's entries and mode. What the disk holds beyond that is up to chance, for every inode on
-its own:
+For each inode the journal holds what its last fsync made durable: a file's bytes and mode, or a
+directory's entries and mode. Later changes are decided for each inode independently:
 
-    a name        where it durably stands, or where it stands now; one that was made since the last
-                  sync of its directory may be there or not, a removed one may be back
-    a file        durable bytes, present bytes, or a mixture page by page, with zeros where neither
-                  has reached the disk
-    a mode        the durable or the present one
+    name      the durable or the current one; a new name may be missing, a removed one may be back
+    content   durable or current bytes, page by page, with zeros where neither reached the disk
+    mode      the durable or the current one
 
-Two things no filesystem does, and neither does this one: a rename never loses what had a durable
-name, be it the thing renamed or the thing replaced, and nothing stands in two places.
+As on a real filesystem, a rename is atomic: neither its source nor its target is left without a
+name unless the target is replaced, and no inode appears twice.
 """
 
 from __future__ import annotations
@@ -24,22 +21,22 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.node.directories import delete_tree
-from tests.soak.steps import keep
+from tests.soak.steps import record_durable
 
 PAGE: Final = 4096
-Place = tuple[int, str]
+Dentry = tuple[int, str]
 
 
 @dataclass(slots=True)
 class Inode:
-    """A file or a directory, as it is now and as it durably is; None where it is not.
+    """The current and the durable state of a file or directory; None where it has none.
 
-    A place is the inode of a directory and a name in it.
+    A dentry is the inode of a directory and a name in it.
     """
 
     directory: bool = False
-    present: Place | None = None
-    durable: Place | None = None
+    present: Dentry | None = None
+    durable: Dentry | None = None
     present_mode: int | None = None
     durable_mode: int | None = None
     present_bytes: bytes | None = None
@@ -47,10 +44,10 @@ class Inode:
 
 
 class PowerCut:
-    """Cuts the power of one cache, again and again, by chance."""
+    """Applies random power cuts to a cache."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
 
     def __call__(self, cache: Path, journal: Path) -> None:
         """Replace a cache by what the disk holds after a cut, all of it durable from now on."""
@@ -58,38 +55,44 @@ class PowerCut:
         _read_present(cache, inodes)
         _read_durable(journal, inodes)
         children: dict[int, list[tuple[str, int]]] = {}
-        for number, (parent, name) in self._places(inodes).items():
+        for number, (parent, name) in self._dentries(inodes).items():
             children.setdefault(parent, []).append((name, number))
         top = cache.stat().st_ino
         _empty(cache)
         _empty(journal)
         self._build(cache, children.get(top, []), inodes, children)
-        _remember(cache, journal)
+        _record_all(cache, journal)
 
-    def _places(self, inodes: dict[int, Inode]) -> dict[int, Place]:
-        """Return where each inode stands after the cut; those that are gone are left out."""
-        chosen: dict[int, Place | None] = {}
-        holders = {inode.durable: number for number, inode in inodes.items() if inode.durable}
-        heirs = {inode.present: number for number, inode in inodes.items() if inode.present}
+    def _dentries(self, inodes: dict[int, Inode]) -> dict[int, Dentry]:
+        """Choose each inode's name after the cut; lost inodes are left out."""
+        chosen: dict[int, Dentry | None] = {}
+        durable_owners = {
+            inode.durable: number for number, inode in inodes.items() if inode.durable
+        }
+        current_owners = {
+            inode.present: number for number, inode in inodes.items() if inode.present
+        }
         for number, inode in inodes.items():
-            # Mostly as it stands now: a tree of names is deep, and each level has to survive.
-            chosen[number] = self._chance.choice((*[inode.present] * 11, inode.durable))
+            # Favour the current name: a deep file survives only if all its parents do.
+            chosen[number] = self._rng.choice((*[inode.present] * 11, inode.durable))
         for number, inode in inodes.items():
             before = inode.durable
-            heir = heirs.get(before) if before is not None and inode.present is None else None
-            if heir is not None:  # replaced: the old one is there as long as the new one is not
-                chosen[number] = None if chosen[heir] == before else before
+            replacement = (
+                current_owners.get(before) if before is not None and inode.present is None else None
+            )
+            if replacement is not None:  # exactly one of the two keeps the name
+                chosen[number] = None if chosen[replacement] == before else before
         pending = list(inodes)
-        while pending:  # who stands somewhere by a durable name yields to who stands there now
+        while pending:  # if two inodes claim a name, its current owner wins
             number = pending.pop()
-            place = chosen[number]
-            rival = holders.get(place) if place is not None else None
-            if place != inodes[number].present or rival in {None, number}:
+            dentry = chosen[number]
+            previous = durable_owners.get(dentry) if dentry is not None else None
+            if dentry != inodes[number].present or previous in {None, number}:
                 continue
-            if chosen[rival] == place:
-                chosen[rival] = inodes[rival].present
-                pending.append(rival)
-        return {number: place for number, place in chosen.items() if place is not None}
+            if chosen[previous] == dentry:
+                chosen[previous] = inodes[previous].present
+                pending.append(previous)
+        return {number: dentry for number, dentry in chosen.items() if dentry is not None}
 
     def _build(
         self,
@@ -106,16 +109,16 @@ class PowerCut:
             else:
                 path.write_bytes(self._bytes(inode))
             modes = [m for m in (inode.present_mode, inode.durable_mode) if m is not None]
-            path.chmod(self._chance.choice(modes))
+            path.chmod(self._rng.choice(modes))
 
     def _bytes(self, inode: Inode) -> bytes:
         versions = [v for v in (inode.present_bytes, inode.durable_bytes) if v is not None]
         if inode.durable_bytes is None:
             versions.append(b"")
-        length = len(self._chance.choice((*versions[:1] * 3, *versions)))
+        length = len(self._rng.choice((*versions[:1] * 3, *versions)))
         pages = []
         for start in range(0, length, PAGE):
-            page = self._chance.choice(versions)[start : min(start + PAGE, length)]
+            page = self._rng.choice(versions)[start : min(start + PAGE, length)]
             pages.append(page.ljust(min(PAGE, length - start), b"\0"))
         return b"".join(pages)
 
@@ -123,11 +126,11 @@ class PowerCut:
 def _read_present(folder: Path, inodes: dict[int, Inode]) -> None:
     parent = folder.stat().st_ino
     for path in folder.iterdir():
-        facts = path.lstat()
-        inode = inodes[facts.st_ino] = Inode(
-            directory=stat.S_ISDIR(facts.st_mode),
+        info = path.lstat()
+        inode = inodes[info.st_ino] = Inode(
+            directory=stat.S_ISDIR(info.st_mode),
             present=(parent, path.name),
-            present_mode=stat.S_IMODE(facts.st_mode),
+            present_mode=stat.S_IMODE(info.st_mode),
         )
         if inode.directory:
             _read_present(path, inodes)
@@ -158,21 +161,18 @@ def _read_durable(journal: Path, inodes: dict[int, Inode]) -> None:
 
 def _empty(folder: Path) -> None:
     for path in folder.iterdir():
-        if path.is_dir():
-            delete_tree(path)
-        else:
-            path.unlink()
+        delete_tree(path)
 
 
-def _remember(folder: Path, journal: Path) -> None:
-    """Write down that everything in a directory is durable."""
+def _record_all(folder: Path, journal: Path) -> None:
+    """Record everything in a directory as durable."""
     entries = {}
     for path in folder.iterdir():
-        facts = path.lstat()
-        entries[path.name] = facts.st_ino
-        if stat.S_ISDIR(facts.st_mode):
-            _remember(path, journal)
+        info = path.lstat()
+        entries[path.name] = info.st_ino
+        if stat.S_ISDIR(info.st_mode):
+            _record_all(path, journal)
         else:
-            keep(journal, facts.st_ino, (stat.S_IMODE(facts.st_mode), path.read_bytes()), 0)
-    facts = folder.stat()
-    keep(journal, facts.st_ino, (stat.S_IMODE(facts.st_mode), entries), 0)
+            record_durable(journal, info.st_ino, (stat.S_IMODE(info.st_mode), path.read_bytes()), 0)
+    info = folder.stat()
+    record_durable(journal, info.st_ino, (stat.S_IMODE(info.st_mode), entries), 0)

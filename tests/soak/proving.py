@@ -1,4 +1,4 @@
-"""Shows that the attacks can fail: every mutant is caught, by the invariant that it breaks."""
+"""Checks that the soak catches every mutant, by the invariant that it breaks."""
 
 from __future__ import annotations
 
@@ -7,42 +7,41 @@ import random
 from collections.abc import Callable
 from typing import Final
 
-from tests.soak.lives import live, node
 from tests.soak.mutants import MUTANTS, SoakMutant
+from tests.soak.node import SoakNode
 from tests.soak.power import PowerCut
 from tests.soak.races import race
-from tests.soak.scene import NodeUnderAttack
+from tests.soak.scenario import run_scenario, scenario_cluster
 
-_LIVES: Final = {"crash": 2, "power": 30}
-"""How often a mutant is led through its life: what a power cut takes is up to chance."""
+_RUNS: Final = {"crash": 2, "power": 30}
+"""Scenario runs per mutant; a power cut loses data at random, so it needs many."""
 
-_TURNS: Final = 400
-"""How often the Pods of a race look whether it is over."""
+_RACE_ITERATIONS: Final = 400
 
 
-def prove(_: Callable[[], bool], chance: random.Random) -> str:
-    """Lead each mutant into the attack that must notice it.
+def prove(_: Callable[[], bool], rng: random.Random) -> str:
+    """Run each mutant in the mode that must catch it.
 
     Raises:
-        AssertionError: one was not noticed, or for another reason than its own.
+        AssertionError: one survived, or violated another invariant.
     """
     for mutant in MUTANTS.values():
         caught = ""
         try:
-            (_race if mutant.attack == "race" else _lead)(mutant, chance)
+            (_race if mutant.mode == "race" else _run_scenario)(mutant, rng)
         except AssertionError as error:
             caught = str(error)
-        assert mutant.says in caught, f"the mutant {mutant.name} was not caught: {caught}"
+        assert mutant.message in caught, f"the mutant {mutant.name} was not caught: {caught}"
     return f"{len(MUTANTS)} of {len(MUTANTS)} mutants caught"
 
 
-def _lead(mutant: SoakMutant, chance: random.Random) -> None:
-    power = PowerCut(chance) if mutant.attack == "power" else None
-    with node() as world, NodeUnderAttack(world, power, mutant.name) as scene:
-        for _ in range(_LIVES[mutant.attack]):
-            live(scene, world.models, mutant.plans)
+def _run_scenario(mutant: SoakMutant, rng: random.Random) -> None:
+    power = PowerCut(rng) if mutant.mode == "power" else None
+    with scenario_cluster() as cluster, SoakNode(cluster, power, mutant.name) as node:
+        for _ in range(_RUNS[mutant.mode]):
+            run_scenario(node, mutant.plans)
 
 
-def _race(mutant: SoakMutant, chance: random.Random) -> None:
-    turns = itertools.count()
-    race(lambda: next(turns) > _TURNS, chance, mutant.name)
+def _race(mutant: SoakMutant, rng: random.Random) -> None:
+    iterations = itertools.count()
+    race(lambda: next(iterations) > _RACE_ITERATIONS, rng, mutant.name)

@@ -1,12 +1,11 @@
-"""Named steps of a plugin process, and an end at one of them.
+"""Names the steps of a plugin process, and kills it at one of them.
 
-The functions through which the plugin changes its disk and its mounts are wrapped, in this process
-alone: each call under the watched directories is two steps, one before it and one after. A step's
-name is the call and the kind of place, such as `after rename published/H`, so that it means the
-same in every run. At the step of the plan the process kills itself, as the kernel would: nothing
-after it happens, not even the end of another thread's call.
+The calls that change the disk and the mounts are wrapped in this process. Each call below a watched
+directory is two steps, before and after it. A step is named by the call and a path pattern, such as
+`after rename published/H`, which is the same in every run. At the planned step the process sends
+itself SIGKILL.
 
-With a journal the wrapped `fsync` also writes down what it has made durable, for `power`.
+With a journal, the wrapped fsync also records what it made durable, for `power`.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ _KINDS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class KillPlan:
-    """Where a process ends: at the n-th time a step comes, n counted from 1; "" for nowhere.
+    """Kill at the n-th occurrence of a step, counted from 1; "" means at no step.
 
     With `seconds` it ends that long after its start, wherever it is.
     """
@@ -61,7 +60,7 @@ class KillPlan:
 
 
 class StepCounter:
-    """Counts the steps of this process, writes them down, and ends it where the plan says.
+    """Counts and traces the steps of this process, and kills it as planned.
 
     Args:
         watched: the directories whose changes are steps.
@@ -82,48 +81,50 @@ class StepCounter:
         self._serial = itertools.count(1)
 
     def install(self) -> None:
-        """Wrap the calls of this process, for good."""
+        """Wrap the calls for the rest of this process's lifetime."""
         for name in CALLS:
             setattr(os, name, self._wrapped(name, self._real[name]))
         kernel.allocate = self._wrapped("allocate", kernel.allocate)
-        kernel.attach_read_only = self._mounting("bind", kernel.attach_read_only, 1)
-        kernel.unmount = self._mounting("unmount", kernel.unmount, 0)
+        kernel.attach_read_only = self._wrapped_mount("bind", kernel.attach_read_only, 1)
+        kernel.unmount = self._wrapped_mount("unmount", kernel.unmount, 0)
         signal.setitimer(signal.ITIMER_REAL, self._plan.seconds)  # its signal kills, unhandled
 
     def _wrapped(self, name: str, real: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(real)
-        def call(first: Any, *others: Any, **named: Any) -> Any:
-            path = _path_of(first, named.get("dir_fd") or named.get("src_dir_fd"))
+        def call(first: Any, *args: Any, **kwargs: Any) -> Any:
+            path = _path_of(first, kwargs.get("dir_fd") or kwargs.get("src_dir_fd"))
             if name in {"rename", "replace"}:
-                path = _path_of(others[0], None)
+                path = _path_of(args[0], None)
             kind = self._kind(path)
             if not kind:
-                return real(first, *others, **named)
+                return real(first, *args, **kwargs)
             self._step(f"before {name} {kind}")
             if name == "fsync" and self._journal is not None:
                 durable = self._snapshot(path)
                 real(first)
-                self._keep(*durable)
+                self._record_durable(*durable)
                 result = None
             else:
-                result = real(first, *others, **named)
+                result = real(first, *args, **kwargs)
             self._step(f"after {name} {kind}")
             return result
 
         return call
 
-    def _mounting(self, name: str, real: Callable[..., Any], place: int) -> Callable[..., Any]:
+    def _wrapped_mount(
+        self, name: str, real: Callable[..., Any], target_index: int
+    ) -> Callable[..., Any]:
         @functools.wraps(real)
-        def call(*paths: Path, **named: Any) -> None:
-            kind = self._kind(paths[place])
+        def call(*paths: Path, **kwargs: Any) -> None:
+            kind = self._kind(paths[target_index])
             self._step(f"before {name} {kind}")
-            real(*paths, **named)
+            real(*paths, **kwargs)
             self._step(f"after {name} {kind}")
 
         return call
 
     def _kind(self, path: Path) -> str:
-        """Return the kind of a watched place, "" for one that is not watched."""
+        """Return the pattern of a watched path, "" for any other."""
         for directory in self._watched:
             if path.is_relative_to(directory):
                 kind = str(path.relative_to(directory))
@@ -141,36 +142,36 @@ class StepCounter:
 
     def _snapshot(self, path: Path) -> tuple[int, Any]:
         """Return what a sync that begins now is sure to make durable."""
-        facts = path.lstat()
-        if stat.S_ISDIR(facts.st_mode):
+        info = path.lstat()
+        if stat.S_ISDIR(info.st_mode):
             with os.scandir(path) as entries:
                 content: Any = {entry.name: entry.inode() for entry in entries}
         else:
             content = path.read_bytes()
-        return facts.st_ino, (stat.S_IMODE(facts.st_mode), content)
+        return info.st_ino, (stat.S_IMODE(info.st_mode), content)
 
-    def _keep(self, inode: int, durable: tuple[int, Any]) -> None:
+    def _record_durable(self, inode: int, durable: tuple[int, Any]) -> None:
         assert self._journal is not None
         with self._lock:
-            keep(self._journal, inode, durable, next(self._serial), self._real["replace"])
+            record_durable(self._journal, inode, durable, next(self._serial), self._real["replace"])
 
 
-def keep(
+def record_durable(
     journal: Path,
     inode: int,
     durable: tuple[int, Any],
     serial: int,
     replace: Callable[[Path, Path], None] = os.replace,
 ) -> None:
-    """Write down a file's or a directory's durable form, in one step."""
+    """Atomically record the durable state of a file or directory."""
     mode, content = durable
-    fresh = journal / "fresh"
+    temporary = journal / "fresh"
     if isinstance(content, bytes):
-        fresh.write_bytes(mode.to_bytes(4, "big") + content)
-        replace(fresh, journal / f"f{inode}")
+        temporary.write_bytes(mode.to_bytes(4, "big") + content)
+        replace(temporary, journal / f"f{inode}")
     else:
-        fresh.write_text(json.dumps({"mode": mode, "entries": content, "serial": serial}))
-        replace(fresh, journal / f"d{inode}")
+        temporary.write_text(json.dumps({"mode": mode, "entries": content, "serial": serial}))
+        replace(temporary, journal / f"d{inode}")
 
 
 def _path_of(first: Any, directory: int | None) -> Path:

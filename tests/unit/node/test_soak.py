@@ -7,12 +7,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.soak.lives import live, node
+from tests.soak.cluster import SoakCluster
+from tests.soak.node import SoakNode
 from tests.soak.power import PowerCut
 from tests.soak.races import race
-from tests.soak.scene import NodeUnderAttack
+from tests.soak.scenario import run_scenario, scenario_cluster
 from tests.soak.steps import KillPlan
-from tests.soak.world import SoakCluster
 
 FILE = "partial/H/N/tree/*"
 PLANS = [
@@ -32,30 +32,30 @@ PLANS = [
 @pytest.fixture
 def cluster() -> Iterator[SoakCluster]:
     """Yield an API, a hub and the test models."""
-    with node() as cluster:
+    with scenario_cluster() as cluster:
         yield cluster
 
 
 @pytest.mark.needs("kernel-mounts")
 def test_killed_processes_lose_nothing_and_leave_nothing(cluster: SoakCluster) -> None:
     """Ten kills, each at a step where something is half done, in two chains."""
-    with NodeUnderAttack(cluster) as target:
-        live(target, cluster.models, PLANS[:5])
-        live(target, cluster.models, PLANS[5:])
-        assert target.deaths == len(PLANS)
+    with SoakNode(cluster) as node:
+        run_scenario(node, PLANS[:5])
+        run_scenario(node, PLANS[5:])
+        assert node.kills == len(PLANS)
 
 
 @pytest.mark.needs("kernel-mounts")
 def test_power_cuts_mount_no_wrong_byte(cluster: SoakCluster) -> None:
-    """What was mounted once is there after the cut; what was not synced is never taken for it."""
-    with NodeUnderAttack(cluster, PowerCut(random.Random(1))) as target:  # noqa: S311 - repeatable
-        live(target, cluster.models, [PLANS[1], PLANS[0], PLANS[2], PLANS[3], PLANS[4]])
-        assert target.deaths == 5
+    """A tree that was mounted survives the cut, and unsynced data is never mounted."""
+    with SoakNode(cluster, PowerCut(random.Random(1))) as node:  # noqa: S311 - repeatable
+        run_scenario(node, [PLANS[1], PLANS[0], PLANS[2], PLANS[3], PLANS[4]])
+        assert node.kills == 5
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_a_race_of_pods_and_deaths_breaks_nothing() -> None:
-    """For a few turns of each Pod."""
+def test_concurrent_pods_and_kills_keep_the_invariants() -> None:
+    """Each Pod runs a few iterations of the race."""
     turns = iter(range(12))
-    survived = race(lambda: next(turns, None) is None, random.Random(1))  # noqa: S311 - repeatable
-    assert " kills" in survived
+    summary = race(lambda: next(turns, None) is None, random.Random(1))  # noqa: S311 - repeatable
+    assert " kills" in summary

@@ -1,4 +1,4 @@
-"""The emulated API and hub around a node under attack: its store, some models, what was asked."""
+"""The emulated API server and hub of the soak, with a NodeModelStore and some models."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _RANGE: Final = re.compile(r"bytes=(\d+)-(\d+)")
 
 @dataclass(frozen=True, slots=True)
 class SoakModel:
-    """A repository, the artifact that names it, and what every mount of it must show."""
+    """An artifact and the files that its mounts must have."""
 
     name: str
     uid: str
@@ -56,19 +56,18 @@ def contents(seed: int) -> dict[str, bytes]:
 
 
 class SoakCluster:
-    """A cluster with one node's store and some models, from `with` to its end.
+    """A cluster with one NodeModelStore and some models, as a context manager.
 
     Args:
         high, low: the node's watermarks in percent.
-        bytes_per_second: what its downloads may take, 0 for anything.
-
+        bytes_per_second: the bandwidth limit, 0 for none.
     """
 
     def __init__(
         self, *, models: int, high: int = 95, low: int = 50, bytes_per_second: int = 0
     ) -> None:
         self._stack = ExitStack()
-        self._wanted = models
+        self._model_count = models
         self._watermarks = {"highPercent": high, "lowPercent": low}
         self._download = {"concurrency": 4}
         if bytes_per_second:
@@ -99,15 +98,15 @@ class SoakCluster:
                 },
             }
             client.create(store)
-            self.models = [self._model(number) for number in range(self._wanted)]
+            self.models = [self._model(number) for number in range(self._model_count)]
             self._stack = stack.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
-        """End both."""
+        """Stop the API server and the hub."""
         self._stack.close()
 
-    def asked_bytes(self) -> int:
+    def requested_bytes(self) -> int:
         """Return how many bytes of files were asked for since `forget_requests`."""
         total = 0
         for entry in self.hub.requests.entries(method="GET"):
@@ -116,16 +115,18 @@ class SoakCluster:
         return total
 
     def forget_requests(self) -> None:
-        """Forget what a process asked that has died; wait until the hub has noticed its death."""
+        """Wait until a killed plugin's requests have ended, then clear the request log."""
         eventually(lambda: not self.hub.requests.in_flight, "the end of a dead process's requests")
         self.hub.requests.clear()
 
-    def reports(self, ready: Set[str], used: Set[str]) -> bool:
+    def reports(self, ready: Set[str], referenced: Set[str]) -> bool:
         """Say whether the node reports exactly these digests as published and in use."""
         store = self.cluster.client.get(VERSION, "NodeModelStore", NODE)
         entries = store.get("status", {}).get("models", [])
         found = {e["digest"] for e in entries if e["state"] == "Ready"}
-        return found == ready and {e["digest"] for e in entries if e.get("referenced")} == used
+        return (
+            found == ready and {e["digest"] for e in entries if e.get("referenced")} == referenced
+        )
 
     def _model(self, number: int) -> SoakModel:
         name, files = f"m{number}", contents(number)
@@ -142,11 +143,11 @@ class SoakCluster:
                 "spec": {"source": {"huggingFace": {"repository": repository}}},
             }
         )
-        moment = "2026-01-01T00:00:00Z"
+        timestamp = "2026-01-01T00:00:00Z"
         condition = {"type": "Resolved", "status": "True", "reason": "Resolved", "message": ""}
         artifact["status"] = {
-            "resolved": {"revision": commit, "manifestDigest": digest, "resolvedTime": moment},
-            "conditions": [condition | {"lastTransitionTime": moment}],
+            "resolved": {"revision": commit, "manifestDigest": digest, "resolvedTime": timestamp},
+            "conditions": [condition | {"lastTransitionTime": timestamp}],
         }
         self.cluster.client.update_status(artifact)
         return SoakModel(name, artifact["metadata"]["uid"], digest, files)

@@ -1,9 +1,7 @@
-"""A node under attack: the plugin as a process with kernel mounts, and kubelet's part played here.
+"""A plugin process with kernel mounts, and a stand-in for its kubelet.
 
-`NodeUnderAttack` asks the plugin's socket again until it is served, as kubelet does; when the
-plugin has died it looks at everything (`checks`), lets a power cut do its harm if one is wanted,
-starts the next
-plugin with the next plan, and looks again.
+`SoakNode` retries each call until it succeeds. When the plugin was killed, it applies the power cut
+if there is one, checks the invariants, starts a plugin with the next kill plan, and checks again.
 """
 
 from __future__ import annotations
@@ -24,42 +22,41 @@ import grpc
 from gpustack_delivery.adapters.host import KernelMounts
 from gpustack_delivery.csi_wire import csi_pb2
 from spec_tests.waiting import eventually
-from tests.soak.checks import Look
+from tests.soak.cluster import NAMESPACE, NODE, SoakCluster, SoakModel
+from tests.soak.invariants import NodeState
 from tests.soak.steps import KillPlan
-from tests.soak.world import NAMESPACE, NODE, SoakCluster, SoakModel
 
 ROOT: Final = Path(__file__).parents[2]
-NOWHERE: Final = KillPlan()
+NO_KILL: Final = KillPlan()
 _EXPECTED: Final = {"OK", "ABORTED", "UNAVAILABLE", "INTERNAL"}
 
 
-class NodeUnderAttack:
-    """One node from `with` to its end; needs the right to mount.
+class SoakNode:
+    """One node, as a context manager; needs permission to mount.
 
     Args:
-        world: the API and the hub around it.
-        power: what a death does to the cache beyond a kill, given the cache and the journal of what
-            was made durable; None for a kill alone.
-        mutant: how the plugin is broken, a name of `mutants`; "" for not at all.
+        power: called with the cache and the fsync journal after each kill.
+        mutant: a key of `mutants.MUTANTS`; "" runs the unchanged plugin.
     """
 
     def __init__(
         self,
-        world: SoakCluster,
+        cluster: SoakCluster,
         power: Callable[[Path, Path], None] | None = None,
         mutant: str = "",
     ) -> None:
-        self._world = world
+        self.models = cluster.models
+        self._cluster = cluster
         self._power = power
         self._mutant = mutant
         self._stack = ExitStack()
         self._plans: list[KillPlan] = []
-        self._limit = 0
-        self._served: set[str] = set()
+        self._allowed_bytes = 0
+        self._must_survive: set[str] = set()
         self._unwanted: set[str] = set()
-        self._lives = 0
-        self.deaths = 0
-        self.died_at: set[str] = set()
+        self._starts = 0
+        self.kills = 0
+        self.killed_at: set[str] = set()
         self.alive = False
         self.pid = 0
 
@@ -74,14 +71,19 @@ class NodeUnderAttack:
             unshare = ["unshare", "--mount", "--propagation", "private", sys.executable]
             where = ["-m", "tests.soak.launcher", str(self.kubelet), str(self.cache)]
             process = subprocess.Popen(  # noqa: S603 - our own module
-                [*unshare, *where], cwd=ROOT, stdin=-1, stdout=-1, text=True
+                [*unshare, *where],
+                cwd=ROOT,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
             )
             self._launcher = stack.enter_context(process)
             stack.callback(self.kill)
-            self._order("poll")
+            self._command("poll")
             table = KernelMounts(Path(f"/proc/{process.pid}/mountinfo"))
             root = Path(f"/proc/{process.pid}/root")
-            self.look = Look(root, self.kubelet, self.cache, table, world_models(self._world))
+            models = {model.hex: model for model in self._cluster.models}
+            self.state = NodeState(root, self.kubelet, self.cache, table, models)
             self._stack = stack.pop_all()
         return self
 
@@ -90,39 +92,39 @@ class NodeUnderAttack:
         self._stack.close()
 
     def reset(self, plans: Iterable[KillPlan]) -> None:
-        """Make the node new, and say where its plugins will die, one after another."""
+        """Empty the node and start a plugin; each start uses the next kill plan."""
         self.kill()
-        self._order("unmount")
-        self._order("clear")
+        self._command("unmount")
+        self._command("clear")
         for path in (*self.journal.iterdir(), *self.traces.iterdir()):
             path.unlink()
-        self._lives = 0
+        self._starts = 0
         self._plans = list(plans)
-        self._served.clear()
+        self._must_survive.clear()
         self._unwanted.clear()
-        self._world.forget_requests()
-        self._limit = self.look.missing_bytes()
+        self._cluster.forget_requests()
+        self._allowed_bytes = self.state.missing_bytes()
         self._start()
 
     def mount(self, model: SoakModel, pod: str) -> None:
-        """Publish until it is served, through every death on the way."""
+        """Retry NodePublishVolume until it succeeds, restarting killed plugins."""
         target = self.target(pod)
 
         def served() -> bool:
             target.parent.mkdir(parents=True, exist_ok=True)
-            return self.call("NodePublishVolume", publication(model, pod, target)) == "OK"
+            return self.call("NodePublishVolume", publish_request(model, pod, target)) == "OK"
 
         self._until(served, f"a mount of {model.name}")
-        self._served.add(model.digest)
-        assert self.look.shown(target) == model.digest, f"{pod} does not show {model.name}"
-        self.look.mount(target)
+        self._must_survive.add(model.digest)
+        assert self.state.digest_at(target) == model.digest, f"{pod} does not show {model.name}"
+        self.state.check_mount(target)
 
     def unmount(self, pod: str) -> None:
         """Unpublish until it is done."""
         target = self.target(pod)
         request = csi_pb2.NodeUnpublishVolumeRequest(volume_id=pod, target_path=str(target))
         self._until(lambda: self.call("NodeUnpublishVolume", request) == "OK", "an unmount")
-        assert self.look.shown(target) is None
+        assert self.state.digest_at(target) is None
 
     def target(self, pod: str) -> Path:
         """Return a Pod's target."""
@@ -130,46 +132,50 @@ class NodeUnderAttack:
 
     def damage(self, model: SoakModel) -> None:
         """Change a file's mode in a published tree that nobody uses."""
-        self._survive()
-        if model.digest in self.look.published():
-            self.look.damage(model.hex)
-            self._served.discard(model.digest)
-            self._limit += model.size_bytes
+        self._restart_if_killed()
+        if model.digest in self.state.published():
+            self.state.damage(model.hex)
+            self._must_survive.discard(model.digest)
+            self._allowed_bytes += model.size_bytes
 
-    def give_up(self, model: SoakModel) -> None:
+    def allow_collection(self, model: SoakModel) -> None:
         """Let a model be collected: no Pod will ask for it again."""
-        self._served.discard(model.digest)
+        self._must_survive.discard(model.digest)
         self._unwanted.add(model.digest)
 
     def finish(self) -> None:
-        """Look at everything a last time."""
-        look, reports = self.look, self._world.reports
-        self._until(lambda: reports(look.published(), look.used()), "a true report")
-        self.look.mounts()
-        self.look.references()
-        self._account()
+        """Check the status and all invariants."""
+        state, reports = self.state, self._cluster.reports
+        self._until(
+            lambda: reports(state.published(), state.mounted_digests()), "an accurate status"
+        )
+        self.state.check_mounts()
+        self.state.check_references()
+        self._check_requested_bytes()
 
     def restart(self) -> None:
-        """Kill the plugin, look at what it left, and start another."""
+        """Kill the plugin, check the invariants, and start another."""
         self.kill()
-        self._world.forget_requests()
-        self.look.mounts()
-        self._limit = self.look.missing_bytes(self._unwanted)
+        self._cluster.forget_requests()
+        self.state.check_mounts()
+        self._allowed_bytes = self.state.missing_bytes(self._unwanted)
         self._start()
 
-    def lives(self) -> list[list[str]]:
+    def steps_by_process(self) -> list[list[str]]:
         """Return the steps of each plugin since `reset`, in order."""
-        return [self._trace(life).read_text().splitlines() for life in range(1, self._lives + 1)]
+        return [
+            self._trace(process).read_text().splitlines() for process in range(1, self._starts + 1)
+        ]
 
     def steps(self) -> list[str]:
         """Return the steps of all plugins since `reset`, in order."""
-        return [step for life in self.lives() for step in life]
+        return [step for process in self.steps_by_process() for step in process]
 
     def kill(self) -> None:
         """Kill the plugin if there is one, and wait for its end."""
         if self.alive:
             os.kill(self.pid, signal.SIGKILL)
-        eventually(lambda: not self._order("poll")["running"], "the end of a plugin")
+        eventually(lambda: not self._command("poll")["running"], "the end of a plugin")
         self.alive = False
 
     def call(self, method: str, request: Any) -> str:
@@ -179,43 +185,43 @@ class NodeUnderAttack:
             try:
                 call(request.SerializeToString(), timeout=60)
             except grpc.RpcError as error:
-                code, said = error.code().name, error.details()
+                code, message = error.code().name, error.details()
             else:
-                code, said = "OK", ""
-        assert code in _EXPECTED, f"{method}: {code} {said}"
+                code, message = "OK", ""
+        assert code in _EXPECTED, f"{method}: {code} {message}"
         return str(code)
 
     def _until(self, done: Callable[[], bool], what: str) -> None:
         def stepped() -> bool:
-            self._survive()
+            self._restart_if_killed()
             return done()
 
-        eventually(stepped, what, instead=self._tail)
+        eventually(stepped, what, instead=self._log_tail)
 
-    def _survive(self) -> None:
-        """If the plugin has died, look at what it left and start the next one."""
-        while not (found := self._order("poll"))["running"]:
+    def _restart_if_killed(self) -> None:
+        """If the plugin was killed, check the invariants and start the next one."""
+        while not (found := self._command("poll"))["running"]:
             killed = found["status"] in {signal.SIGKILL, signal.SIGALRM}
-            assert killed, f"the plugin ended by itself: {found['status']}\n{self._tail()}"
+            assert killed, f"the plugin ended by itself: {found['status']}\n{self._log_tail()}"
             self.alive = False
-            self.deaths += 1
+            self.kills += 1
             if found["status"] == signal.SIGKILL:
-                self.died_at.update(self.lives()[-1][-1:])
-            self._account()
-            self._world.forget_requests()
+                self.killed_at.update(self.steps_by_process()[-1][-1:])
+            self._check_requested_bytes()
+            self._cluster.forget_requests()
             if self._power is not None:
-                self._order("unmount")
-                self._power(self.look.root / self.cache.relative_to("/"), self.journal)
-            self.look.mounts()
-            lost = self._served - self.look.published()
-            assert not lost, f"mounted before this death, and not published after it: {lost}"
+                self._command("unmount")
+                self._power(self.state.inside(self.cache), self.journal)
+            self.state.check_mounts()
+            lost = self._must_survive - self.state.published()
+            assert not lost, f"mounted before this kill, and not published after it: {lost}"
             if self._power is not None:
-                self._served.clear()  # their mounts are gone, and they may be collected
-            self._limit = self.look.missing_bytes(self._unwanted)
+                self._must_survive.clear()  # their mounts are gone, and they may be collected
+            self._allowed_bytes = self.state.missing_bytes(self._unwanted)
             self._start()
 
     def _start(self) -> None:
-        plan = self._plans.pop(0) if self._plans else NOWHERE
+        plan = self._plans.pop(0) if self._plans else NO_KILL
         flags = {
             "node-name": NODE,
             "namespace": "gpustack-system",
@@ -224,52 +230,49 @@ class NodeUnderAttack:
             "csi-socket": self.kubelet / "csi.sock",
             "host": "127.0.0.1",
             "secure-port": "0",
-            "kubeconfig": self._world.kubeconfig,
+            "kubeconfig": self._cluster.kubeconfig,
         }
         (self.kubelet / "csi.sock").unlink(missing_ok=True)
-        self._lives += 1
-        answer = self._order(
+        self._starts += 1
+        reply = self._command(
             "start",
             step=plan.step,
             occurrence=plan.occurrence,
             seconds=plan.seconds,
             arguments=[f"--{name}={value}" for name, value in flags.items()],
-            trace=str(self._trace(self._lives)),
+            trace=str(self._trace(self._starts)),
             mutant=self._mutant,
             log=str(self.log),
             journal=str(self.journal) if self._power is not None else "",
         )
-        self.pid, self.alive = answer["pid"], True
+        self.pid, self.alive = reply["pid"], True
         up = (self.kubelet / "csi.sock").exists
-        eventually(lambda: up() or not self._order("poll")["running"], "the plugin's socket")
+        eventually(lambda: up() or not self._command("poll")["running"], "the plugin's socket")
         if up():
-            self.look.recovered()
+            self.state.check_recovered()
 
-    def _account(self) -> None:
-        asked = self._world.asked_bytes()
-        assert asked <= self._limit, f"asked for {asked} bytes where {self._limit} were missing"
+    def _check_requested_bytes(self) -> None:
+        asked = self._cluster.requested_bytes()
+        assert asked <= self._allowed_bytes, (
+            f"asked for {asked} bytes where {self._allowed_bytes} were missing"
+        )
 
-    def _order(self, do: str, **more: object) -> dict[str, Any]:
+    def _command(self, name: str, **arguments: object) -> dict[str, Any]:
         assert self._launcher.stdin is not None
         assert self._launcher.stdout is not None
-        self._launcher.stdin.write(json.dumps({"do": do} | more) + "\n")
+        self._launcher.stdin.write(json.dumps({"name": name} | arguments) + "\n")
         self._launcher.stdin.flush()
-        answer: dict[str, Any] = json.loads(self._launcher.stdout.readline())
-        return answer
+        reply: dict[str, Any] = json.loads(self._launcher.stdout.readline())
+        return reply
 
-    def _trace(self, life: int) -> Path:
-        return self.traces / str(life)
+    def _trace(self, process: int) -> Path:
+        return self.traces / str(process)
 
-    def _tail(self) -> str:
+    def _log_tail(self) -> str:
         return self.log.read_text(errors="replace")[-3000:] if self.log.exists() else ""
 
 
-def world_models(world: SoakCluster) -> dict[str, SoakModel]:
-    """Return a world's models by the name of their directories."""
-    return {model.hex: model for model in world.models}
-
-
-def publication(model: SoakModel, pod: str, target: Path) -> object:
+def publish_request(model: SoakModel, pod: str, target: Path) -> object:
     """Return kubelet's request for a Pod's volume."""
     return csi_pb2.NodePublishVolumeRequest(
         volume_id=pod,

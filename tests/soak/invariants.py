@@ -1,12 +1,13 @@
-"""What must hold on a node, seen from outside the plugin: by the kernel's mount table and by bytes.
+"""A node's invariants, checked from outside the plugin in the mount table and the files.
 
-at any moment     a mount of ours shows exactly its digest's files, read-only, one a target
-                  a mount has its record, which says that digest: it was written before the bind
-                  and goes after the unmount
-                  a directory under `published` with a marker is whole
-after a restart   the records of references are exactly the live mounts
-                  nothing in the trash, at most one partial a digest, no record half written,
-                  nothing published without a marker
+Always:
+- A target has one read-only mount, with exactly its digest's files.
+- A mount has a reference to its digest: written before the bind, removed after the unmount.
+- A directory under `published` with a marker is complete.
+
+After a restart:
+- The references are exactly the live mounts.
+- There is no trash, no half-written record, no unmarked tree and at most one partial per digest.
 """
 
 from __future__ import annotations
@@ -22,20 +23,20 @@ from typing import Final
 
 from gpustack_delivery.node.inspection import FILE_MODE
 from gpustack_delivery.ports import Mount, Mounts
-from tests.soak.world import SoakModel
+from tests.soak.cluster import SoakModel
 
-_VICTIM: Final = "config.json"
+_DAMAGED_FILE: Final = "config.json"
 _TREE: Final = re.compile(r"/(?:published|trash)/([0-9a-f]{64})[^/]*/tree$")
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
-    """A view of one node.
+class NodeState:
+    """Reads and checks the mounts and the cache of one node.
 
     Args:
-        root: the root directory of the mount namespace that the plugin lives in.
+        root: the root directory of the mount namespace that the plugin runs in.
         table: that namespace's mount table.
-        models: what may be there, by the hex of the digest.
+        models: the expected content, by the hex of its digest.
     """
 
     root: Path
@@ -44,34 +45,34 @@ class Look:
     table: Mounts
     models: Mapping[str, SoakModel]
 
-    def mounts(self) -> None:
+    def check_mounts(self) -> None:
         """Check every mount, and every tree that could be mounted."""
-        for mount in self._ours():
-            self.mount(mount.target)
-            assert self._recorded().get(str(mount.target)) == _shown(mount), (
+        for mount in self._kubelet_mounts():
+            self.check_mount(mount.target)
+            assert self._recorded().get(str(mount.target)) == _mounted_hex(mount), (
                 f"a mount without its record: {mount.target}"
             )
         for directory in self._children("published"):
-            if _marked(directory):
-                self._whole(directory / "tree", self.models[directory.name])
+            if _has_marker(directory):
+                self._check_content(directory / "tree", self.models[directory.name])
 
-    def mount(self, target: Path) -> None:
+    def check_mount(self, target: Path) -> None:
         """Check what a container would see through a target."""
-        found = [mount for mount in self._ours() if mount.target == target]
+        found = [mount for mount in self._kubelet_mounts() if mount.target == target]
         assert len(found) == 1, f"{len(found)} mounts at {target}"
         assert found[0].read_only, f"a writable mount at {target}"
         match = _TREE.search(found[0].root)
         assert match, f"{target} is not whole: it shows {found[0].root}"
-        self._whole(self.inside(target), self.models[match[1]])
+        self._check_content(self.inside(target), self.models[match[1]])
 
-    def references(self) -> None:
+    def check_references(self) -> None:
         """Check that the records of references are the live mounts."""
-        live = {str(mount.target): _shown(mount) for mount in self._ours()}
+        live = {str(mount.target): _mounted_hex(mount) for mount in self._kubelet_mounts()}
         assert self._recorded() == live, f"records {self._recorded()} of mounts {live}"
 
-    def recovered(self) -> None:
-        """Check that a plugin which serves has left nothing behind of those that died."""
-        self.references()
+    def check_recovered(self) -> None:
+        """Check that a started plugin has cleaned up after the killed ones."""
+        self.check_references()
         assert self._children("trash") == [], "something is left in the trash"
         for directory in self._children("published"):
             assert (directory / "marker").exists(), f"published without a marker: {directory}"
@@ -82,47 +83,47 @@ class Look:
             torn = [p for p in self._children(where) if p.suffix != ".json"]
             assert torn == [], f"half written records: {torn}"
 
-    def shown(self, target: Path) -> str | None:
+    def digest_at(self, target: Path) -> str | None:
         """Return the digest that is mounted at a target."""
-        found = [mount for mount in self._ours() if mount.target == target]
-        return f"sha256:{_shown(found[-1])}" if found else None
+        found = [mount for mount in self._kubelet_mounts() if mount.target == target]
+        return f"sha256:{_mounted_hex(found[-1])}" if found else None
 
-    def used(self) -> set[str]:
+    def mounted_digests(self) -> set[str]:
         """Return every digest that is mounted."""
-        return {f"sha256:{_shown(mount)}" for mount in self._ours()}
+        return {f"sha256:{_mounted_hex(mount)}" for mount in self._kubelet_mounts()}
 
     def published(self) -> set[str]:
         """Return every published digest."""
-        return {f"sha256:{path.name}" for path in self._children("published") if _marked(path)}
+        return {f"sha256:{path.name}" for path in self._children("published") if _has_marker(path)}
 
     def missing_bytes(self, unwanted: Set[str] = frozenset()) -> int:
-        """Return how many bytes of all models are neither published nor noted as safe.
+        """Return the bytes of all models that are neither published nor checkpointed.
 
         Args:
-            unwanted: digests that nobody will ask for again.
+            unwanted: digests that will not be mounted again.
         """
         missing = 0
         for name, model in self.models.items():
             directory = self.inside(self.cache / "published" / name)
             if model.digest in unwanted:
                 continue
-            if not _marked(directory) or self._damaged(directory):
-                missing += model.size_bytes - self._safe_bytes(name)
+            if not _has_marker(directory) or self._damaged(directory):
+                missing += model.size_bytes - self._checkpointed_bytes(name)
         return missing
 
     def damage(self, name: str) -> None:
         """Change a file's mode in a published tree."""
-        (self.inside(self.cache / "published" / name) / "tree" / _VICTIM).chmod(0o644)
+        (self.inside(self.cache / "published" / name) / "tree" / _DAMAGED_FILE).chmod(0o644)
 
     def _damaged(self, directory: Path) -> bool:
-        return stat.S_IMODE((directory / "tree" / _VICTIM).stat().st_mode) != FILE_MODE
+        return stat.S_IMODE((directory / "tree" / _DAMAGED_FILE).stat().st_mode) != FILE_MODE
 
     def inside(self, path: Path) -> Path:
         """Return a path of the namespace as this process can open it."""
         return self.root / path.relative_to("/")
 
-    def _safe_bytes(self, name: str) -> int:
-        """Return the bytes of a digest's newest partial that its own notes call safe."""
+    def _checkpointed_bytes(self, name: str) -> int:
+        """Return the checkpointed and finished bytes of a digest's newest partial."""
         attempts = sorted(self._children(f"partial/{name}"), key=lambda path: int(path.name))
         if not attempts:
             return 0
@@ -140,19 +141,19 @@ class Look:
         return sum(s for p, s in present.items() if (tree / p).stat().st_size >= s)
 
     def _recorded(self) -> dict[str, str]:
-        """Return what the records of references say: the hex of a digest by its target."""
+        """Return the references on disk: the hex of a digest by target."""
         paths = [p for p in self._children("ledger/refs") if p.suffix == ".json"]
         records = [json.loads(path.read_bytes()) for path in paths]
         return {record["targetPath"]: record["hex"] for record in records}
 
-    def _ours(self) -> list[Mount]:
+    def _kubelet_mounts(self) -> list[Mount]:
         return [m for m in self.table.table() if m.target.is_relative_to(self.kubelet)]
 
     def _children(self, where: str) -> list[Path]:
         directory = self.inside(self.cache / where)
         return sorted(directory.iterdir()) if directory.is_dir() else []
 
-    def _whole(self, tree: Path, model: SoakModel) -> None:
+    def _check_content(self, tree: Path, model: SoakModel) -> None:
         found = {str(p.relative_to(tree)): _content(p) for p in tree.rglob("*") if p.is_file()}
         wrong = sorted(
             p for p in found.keys() | model.files.keys() if found.get(p) != model.files.get(p)
@@ -168,7 +169,7 @@ def _content(path: Path) -> bytes | None:
         return None
 
 
-def _marked(directory: Path) -> bool:
+def _has_marker(directory: Path) -> bool:
     """Say whether a directory has the marker of its own digest."""
     try:
         marker = json.loads((directory / "marker").read_bytes())
@@ -177,6 +178,6 @@ def _marked(directory: Path) -> bool:
     return bool(marker["digest"] == f"sha256:{directory.name}")
 
 
-def _shown(mount: Mount) -> str:
+def _mounted_hex(mount: Mount) -> str:
     match = _TREE.search(mount.root)
     return match[1] if match else mount.root
