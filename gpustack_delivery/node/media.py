@@ -52,7 +52,8 @@ class _FolderWriter:
     def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
         path = self._folder / name
         path.parent.mkdir(parents=True, exist_ok=True)
-        temporary = path.parent / ".unfinished"
+        # Outside the tree, where a repository may have a file of any name.
+        temporary = self._folder / Path(name).parts[0] / ".unfinished"
         with temporary.open("wb") as file:
             while chunk := content.read(COPY_BYTES):
                 file.write(chunk)

@@ -18,7 +18,8 @@ from gpustack_delivery.node.trees import Trees
 from spec_tests.waiting import eventually
 from tests.unit.node.stage import FILES, Stage, read_files
 
-OTHER = {"a/b": b"1" * 3000, "ünï ćode": b"2" * 70_000}
+# `.unfinished` is also the name of the temporary file of an export.
+OTHER = {".unfinished": b"0", "a/b": b"1" * 3000, "ünï ćode": b"2" * 70_000}
 
 
 @pytest.fixture
