@@ -17,6 +17,7 @@ from gpustack_delivery.node.inspection import (
     TreeInspector,
 )
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
+from spec_tests.waiting import eventually
 
 CONTENT = b"weights"
 
@@ -64,6 +65,17 @@ def listed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return names
 
 
+def wait_for_next_tick(probe: Path) -> None:
+    """Wait until a change gets a later ctime than all changes so far."""
+
+    def touch() -> int:
+        probe.touch()
+        return probe.stat().st_ctime_ns
+
+    before = touch()
+    eventually(lambda: touch() > before, "a later ctime")
+
+
 def _replace(tree: Path, create: Callable[[Path], None]) -> None:
     (tree / "d" / "b").unlink()
     create(tree / "d" / "b")
@@ -108,8 +120,9 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
 @pytest.mark.parametrize("what", DAMAGE)
 def test_a_change_after_one_check_is_found_by_the_next(tree: Path, what: str) -> None:
     """Every kind of damage is found, even when the fast path was available."""
-    inspector = make_tree(tree, ["a", "d/b"], SystemClock())
+    inspector = make_tree(tree, ["a", "d/b"], FutureClock())
     assert inspector.difference() == ""
+    wait_for_next_tick(tree.parent / "probe")
     DAMAGE[what](tree)
     assert inspector.difference() != ""
     assert inspector.difference() != ""
