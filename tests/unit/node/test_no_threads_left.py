@@ -18,9 +18,9 @@ from gpustack_delivery.adapters.hub_timeouts import HubTimeouts
 from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason, HostFault
 from gpustack_delivery.node.socket_server import WORKERS, SocketServer
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import SEGMENT, Site, pattern
+from tests.unit.node.downloading.site import SEGMENT, Site, files_of, pattern
 from tests.unit.node.stage import Stage
-from tests.unit.origin import Origin, Seen, Wire
+from tests.unit.origin import Origin
 
 LARGE, SMALL = pattern(SEGMENT * 9), pattern(100, 1)
 MESSAGE = "the plugin can start no more threads"
@@ -69,11 +69,7 @@ def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
     tmp_path: Path, limit: ThreadLimit, files: dict[str, bytes], left: int
 ) -> None:
     """It never hangs, and a later download completes the files."""
-
-    def serve(seen: Seen, wire: Wire) -> None:
-        wire.respond_range(seen, files[seen.target[1:]])
-
-    with Origin(serve) as origin:
+    with Origin(files_of(files)) as origin:
         site = Site(tmp_path, origin.url)
         targets = [site.target(name, content) for name, content in files.items()]
         limit.allow(left, "/")  # the threads of a download are named after it

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from tests.unit.node.downloading.site import Site
+from tests.unit.node.downloading.site import Serve, Site
 from tests.unit.origin import Handler, Origin
 
 
 @pytest.fixture
-def serve(tmp_path: Path) -> Iterator[Callable[[Handler], tuple[Site, Origin]]]:
-    """Give a way to start an origin with a handler, and a site that downloads from it."""
+def serve(tmp_path: Path) -> Iterator[Serve]:
+    """Yield a function that starts an origin with a handler, and an engine for it."""
     with ExitStack() as stack:
 
         def start(handler: Handler) -> tuple[Site, Origin]:

@@ -1,7 +1,7 @@
-"""A node's download engine with small segments and movable time, for unit tests.
+"""Test harness for the download engine, with small segments and a manual clock.
 
-`Site.fetch` runs one `Downloader.fetch` on a thread of its own while it moves the clock in small
-steps, so that pauses, stalls and bandwidth take no real time.
+`fetch` runs `Downloader.fetch` on another thread and advances the clock meanwhile, so that retry
+delays, stalls and bandwidth limits take no real time.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from emulator.clock import ManualClock
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.adapters.host import KernelDisk
 from gpustack_delivery.adapters.http import Http
+from gpustack_delivery.errors import AttemptFault
 from gpustack_delivery.node.downloading import (
     Cancellation,
     Downloader,
@@ -27,13 +28,14 @@ from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from tests.unit.origin import HANG_UP, Handler, Origin, Seen, Wire
 
 SEGMENT = 16 << 10
 CHECKPOINT = 64 << 10
 
 
 def pattern(size: int, seed: int = 0) -> bytes:
-    """Return content in which every few bytes differ from their neighbours and from other seeds."""
+    """Return pseudo-random bytes that depend only on the seed."""
     block = hashlib.sha512(seed.to_bytes(8, "big")).digest()
     blocks = [block := hashlib.sha512(block).digest() for _ in range(size // 64 + 1)]
     return b"".join(blocks)[:size]
@@ -49,8 +51,43 @@ def entry(path: str, content: bytes, algorithm: str = "sha256") -> ManifestEntry
     return ManifestEntry(path, len(content), f"{algorithm}:{digest}")
 
 
+def ranges_of(content: bytes) -> Handler:
+    """Return a handler that serves ranges of one content at every path."""
+    return lambda seen, wire: wire.respond_range(seen, content)
+
+
+def files_of(files: dict[str, bytes]) -> Handler:
+    """Return a handler that serves ranges of files by their path."""
+    return lambda seen, wire: wire.respond_range(seen, files[seen.target[1:]])
+
+
+class TruncatingHandler:
+    """Serves a file up to the offset `until`, and drops the connection there."""
+
+    def __init__(self, content: bytes, until: int) -> None:
+        self.content = content
+        self.until = until
+        self.ranges: list[tuple[int, int]] = []
+
+    def recover(self) -> None:
+        """Serve the whole file from now on, and forget the requested ranges."""
+        self.until = len(self.content)
+        self.ranges = []
+
+    def __call__(self, seen: Seen, wire: Wire) -> object:
+        first, last = seen.byte_range
+        self.ranges.append((first, last))
+        if last < self.until:
+            wire.respond_range(seen, self.content)
+            return None
+        span = f"bytes {first}-{last}/{len(self.content)}"
+        part = self.content[first : self.until]
+        wire.respond(206, part, Content_Range=span, Content_Length=str(last - first + 1))
+        return HANG_UP
+
+
 class Running:
-    """A fetch under way on its own thread."""
+    """A fetch that runs on its own thread."""
 
     def __init__(
         self, site: Site, targets: Sequence[TargetFile], received: Callable[[int], None]
@@ -82,21 +119,21 @@ class Running:
         return not self._thread.is_alive()
 
     def outcome(self, step_seconds: float = 0.5) -> Exception | None:
-        """Move time until the fetch has ended, and return what it raised."""
+        """Advance the clock until the fetch ends; return its exception, if any."""
         while not self.done:
             self._site.clock.advance(step_seconds)
         self._thread.join()
         return self.fault
 
     def finish(self) -> None:
-        """Move time until the fetch has ended, and raise what it raised."""
+        """Advance the clock until the fetch ends; raise its exception, if any."""
         fault = self.outcome()
         if fault is not None:
             raise fault
 
 
 class Site:
-    """The engine of one node over one origin; close it after use."""
+    """A download engine with a workspace, for one origin; close it after use."""
 
     def __init__(self, root: Path, url: str, *, concurrency: int = 4) -> None:
         self.workspace = Workspace(root, 1)
@@ -113,16 +150,16 @@ class Site:
         self.use(KernelDisk())
 
     def use(self, disk: Disk, *, hashing: Hashing | None = None) -> None:
-        """Build the engine anew over another disk or another way to hash."""
+        """Replace the engine's disk or hashing."""
         self._disk = disk
         self.hashing = hashing or self.hashing
         self.rebuild()
 
     def rebuild(self) -> None:
-        """Build the engine anew over the limits of the moment."""
-        shape = DownloadOptions(SEGMENT, CHECKPOINT)
+        """Rebuild the engine after `limits` was replaced."""
+        options = DownloadOptions(SEGMENT, CHECKPOINT)
         self.downloader = Downloader(
-            self.http, self.limits, self.clock, self._disk, self.hashing, shape
+            self.http, self.limits, self.clock, self._disk, self.hashing, options
         )
 
     def close(self) -> None:
@@ -134,7 +171,7 @@ class Site:
         return TargetFile(entry(path, content, algorithm), f"{self.url}/{path}", self.tree / path)
 
     def start(self, *targets: TargetFile) -> Running:
-        """Begin a fetch; the caller moves the time."""
+        """Start a fetch; the caller advances the clock."""
         return Running(self, targets, self._count)
 
     def fetch(self, *targets: TargetFile) -> None:
@@ -142,15 +179,25 @@ class Site:
         self.received = 0
         self.start(*targets).finish()
 
+    def fetch_fault(self, *targets: TargetFile) -> AttemptFault:
+        """Run a fetch that must fail; return its fault."""
+        fault = self.start(*targets).outcome()
+        assert isinstance(fault, AttemptFault), fault
+        return fault
+
     def resumable(self, *targets: TargetFile) -> int:
-        """Return what a fetch would not ask for."""
+        """Return the bytes that a fetch would not download again."""
         return resumable_bytes(targets, self.state)
 
     def content(self, path: str) -> bytes:
-        """Return what is on disk."""
+        """Return a downloaded file's bytes."""
         return (self.tree / path).read_bytes()
 
     def _count(self, count: int) -> None:
         assert count > 0
         with self._lock:
             self.received += count
+
+
+Serve = Callable[[Handler], tuple[Site, Origin]]
+"""The type of the `serve` fixture."""

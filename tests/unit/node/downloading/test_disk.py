@@ -1,4 +1,4 @@
-"""A disk that is full or broken ends the attempt with its reason and leaves what is safe."""
+"""A full or failing disk ends the attempt with its reason, and synced bytes are kept."""
 
 from __future__ import annotations
 
@@ -16,17 +16,22 @@ from gpustack_delivery.adapters import kernel
 from gpustack_delivery.adapters.host import KernelDisk
 from gpustack_delivery.errors import AttemptFault, DiskFault, FailureReason, HostFault
 from gpustack_delivery.node.downloading import writing
-from tests.unit.node.downloading.site import CHECKPOINT, SEGMENT, Site, pattern
-from tests.unit.origin import Handler, Origin
+from tests.unit.node.downloading.site import (
+    CHECKPOINT,
+    SEGMENT,
+    Serve,
+    Site,
+    pattern,
+    ranges_of,
+)
 
-Serve = Callable[[Handler], tuple[Site, Origin]]
 CONTENT = pattern(CHECKPOINT * 3 + SEGMENT)
 FULL = (FailureReason.INSUFFICIENT_CAPACITY, "the disk is full, in bytes or in inodes: ENOSPC")
 BROKEN = (FailureReason.SOURCE_UNAVAILABLE, "the node's disk failed: EIO")
 
 
 class FailingDisk(KernelDisk):
-    """Real syncs until one is to fail."""
+    """A real disk whose fsync fails for chosen paths."""
 
     def __init__(self, number: int, fails: Callable[[Path], bool]) -> None:
         self._number = number
@@ -40,14 +45,8 @@ class FailingDisk(KernelDisk):
         super().sync_file(path)
 
 
-def site_of(serve: Serve) -> Site:
-    """Return a site whose origin serves the content under any name."""
-    site, _ = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
-    return site
-
-
-def ended(site: Site) -> tuple[FailureReason, str]:
-    """Fetch a file that cannot be stored and return why, which is no source's fault."""
+def fetch_disk_fault(site: Site) -> tuple[FailureReason, str]:
+    """Fetch a file that cannot be stored; return the DiskFault's reason and message."""
     with pytest.raises(DiskFault) as caught:
         site.fetch(site.target("f", CONTENT))
     return caught.value.reason, str(caught.value)
@@ -58,7 +57,7 @@ def test_failed_write(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, number: int, outcome: tuple[FailureReason, str]
 ) -> None:
     """A write that fails ends the attempt; what was hashed before it is kept for the resume."""
-    site = site_of(serve)
+    site, _ = serve(ranges_of(CONTENT))
     write = os.pwrite
 
     def failing(descriptor: int, data: bytes, offset: int) -> int:
@@ -68,7 +67,7 @@ def test_failed_write(
 
     with monkeypatch.context() as broken:
         broken.setattr(os, "pwrite", failing)
-        assert ended(site) == outcome
+        assert fetch_disk_fault(site) == outcome
     target = site.target("f", CONTENT)
     held = site.resumable(target)
     assert 0 < held <= SEGMENT * 6
@@ -81,8 +80,9 @@ def test_failed_write(
 def test_failed_rename_of_a_checkpoint(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, number: int, outcome: tuple[FailureReason, str]
 ) -> None:
-    """A checkpoint that cannot take its place ends the attempt; the one before it stands."""
-    site, renames, replace = site_of(serve), [], os.replace
+    """The attempt ends, and the previous checkpoint stays valid."""
+    site, _ = serve(ranges_of(CONTENT))
+    renames, replace = [], os.replace
 
     def failing(source: Path, target: Path) -> None:
         renames.append(target)
@@ -92,7 +92,7 @@ def test_failed_rename_of_a_checkpoint(
 
     with monkeypatch.context() as broken:
         broken.setattr(os, "replace", failing)
-        assert ended(site) == outcome
+        assert fetch_disk_fault(site) == outcome
     target = site.target("f", CONTENT)
     held = site.resumable(target)
     assert held >= CHECKPOINT
@@ -103,7 +103,7 @@ def test_failed_rename_of_a_checkpoint(
 
 def test_short_writes_are_continued(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel may take less than it was given; the rest is written too."""
-    site = site_of(serve)
+    site, _ = serve(ranges_of(CONTENT))
     write = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda fd, data, at: write(fd, data[:1000], at))
     site.fetch(site.target("f", CONTENT))
@@ -111,35 +111,36 @@ def test_short_writes_are_continued(serve: Serve, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize(("number", "outcome"), [(errno.ENOSPC, FULL), (errno.EIO, BROKEN)])
-def test_failed_reservation_of_blocks(
+def test_failed_fallocate(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, number: int, outcome: tuple[FailureReason, str]
 ) -> None:
-    """A disk without room for the file is known before anything is asked for."""
-    site, origin = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
+    """The attempt ends before the first request."""
+    site, origin = serve(ranges_of(CONTENT))
 
     def failing(descriptor: int, offset: int, size: int) -> None:
         raise OSError(number, os.strerror(number))
 
     monkeypatch.setattr(kernel, "allocate", failing)
-    assert ended(site) == outcome
+    assert fetch_disk_fault(site) == outcome
     assert origin.seen == []
 
 
 def test_disk_that_fills_up_midway(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Blocks are reserved stretch by stretch; when one is refused, nothing before it is lost."""
-    site, stretches = site_of(serve), set[tuple[int, int]]()
+    """Blocks are allocated extent by extent; a failure keeps the bytes before it."""
+    site, _ = serve(ranges_of(CONTENT))
+    extents = set[tuple[int, int]]()
     monkeypatch.setattr(writing, "RESERVED_BYTES", 2 * SEGMENT)
     reserve = kernel.allocate
 
     def filling(descriptor: int, offset: int, size: int) -> None:
-        stretches.add((offset, size))
+        extents.add((offset, size))
         if offset >= 2 * CHECKPOINT:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         reserve(descriptor, offset, size)
 
     monkeypatch.setattr(kernel, "allocate", filling)
-    assert ended(site) == FULL
-    assert stretches == {(at, 2 * SEGMENT) for at in range(0, 2 * CHECKPOINT + 1, 2 * SEGMENT)}
+    assert fetch_disk_fault(site) == FULL
+    assert extents == {(at, 2 * SEGMENT) for at in range(0, 2 * CHECKPOINT + 1, 2 * SEGMENT)}
     target = site.target("f", CONTENT)
     assert 0 < site.resumable(target) == target.destination.stat().st_size <= 2 * CHECKPOINT
     monkeypatch.setattr(kernel, "allocate", reserve)
@@ -148,11 +149,11 @@ def test_disk_that_fills_up_midway(serve: Serve, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("number", [errno.EOPNOTSUPP, errno.EINVAL])
-def test_filesystem_without_reservations(
+def test_filesystem_without_fallocate(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    """A filesystem that cannot reserve blocks is written to all the same."""
-    site = site_of(serve)
+    """The download works without preallocation."""
+    site, _ = serve(ranges_of(CONTENT))
 
     def refusing(descriptor: int, offset: int, size: int) -> None:
         raise OSError(number, os.strerror(number))
@@ -167,11 +168,11 @@ def test_filesystem_without_reservations(
 def test_failed_sync(
     serve: Serve, number: int, outcome: tuple[FailureReason, str], what: str
 ) -> None:
-    """A sync that fails ends the attempt; of content it did not secure nothing more is believed.
+    """A failed fsync ends the attempt, and bytes after the last good one are not trusted.
 
     The kernel reports a lost page once: a later sync that succeeds proves nothing.
     """
-    site = site_of(serve)
+    site, _ = serve(ranges_of(CONTENT))
     target = site.target("f", CONTENT)
     syncs: list[Path] = []
 
@@ -189,7 +190,7 @@ def test_failed_sync(
                 return path.name == "finished"
 
     site.use(FailingDisk(number, fails))
-    assert ended(site) == outcome
+    assert fetch_disk_fault(site) == outcome
     held = site.resumable(target)
     if what == "content":
         assert held == CHECKPOINT
@@ -204,7 +205,7 @@ def test_failed_sync(
 def test_failed_sync_of_small_files(serve: Serve) -> None:
     """Small files whose sync failed are not noted as finished."""
     content = pattern(100)
-    site, _ = serve(lambda seen, wire: wire.respond_range(seen, content))
+    site, _ = serve(ranges_of(content))
     targets = [site.target(f"f{i}", content) for i in range(5)]
     site.use(FailingDisk(errno.EIO, lambda path: path.name == "f3"))
     with pytest.raises(AttemptFault, match="EIO"):
@@ -216,26 +217,26 @@ def test_failed_sync_of_small_files(serve: Serve) -> None:
 
 
 PLANTED: dict[str, Callable[[Path, Path], None]] = {
-    "a link": lambda path, outside: path.symlink_to(outside),
-    "a link to nothing": lambda path, outside: path.symlink_to(outside.with_name("nothing")),
-    "a second name": lambda path, outside: path.hardlink_to(outside),
-    "a pipe": lambda path, _: os.mkfifo(path),
+    "a symlink": lambda path, outside: path.symlink_to(outside),
+    "a dangling symlink": lambda path, outside: path.symlink_to(outside.with_name("nothing")),
+    "a hard link": lambda path, outside: path.hardlink_to(outside),
+    "a FIFO": lambda path, _: os.mkfifo(path),
 }
 
 
-@pytest.mark.parametrize("note", ["checkpoint", "finished"])
+@pytest.mark.parametrize("record", ["checkpoint", "finished"])
 @pytest.mark.parametrize("what", PLANTED)
-def test_what_is_planted_where_a_note_is_written_is_replaced(
-    serve: Serve, tmp_path: Path, what: str, note: str
+def test_a_special_file_at_a_temporary_path_is_replaced(
+    serve: Serve, tmp_path: Path, what: str, record: str
 ) -> None:
-    """Nothing outside is written or made, nobody waits at a pipe, and the file comes whole."""
-    site, _ = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
+    """Nothing outside is written, a FIFO does not block, and the download succeeds."""
+    site, _ = serve(ranges_of(CONTENT))
     outside = tmp_path / "outside"
     outside.write_text("precious")
     target = site.target("f", CONTENT)
     site.fetch(target, site.target("g", CONTENT))
-    target.destination.unlink()  # so that what was noted of it is withdrawn
-    name = hashlib.sha256(b"f").hexdigest() if note == "checkpoint" else note
+    target.destination.unlink()  # so that its entry in `finished` is removed
+    name = hashlib.sha256(b"f").hexdigest() if record == "checkpoint" else record
     PLANTED[what](site.state / f"{name}.tmp", outside)
     site.fetch(target)
     assert site.content("f") == CONTENT
@@ -244,28 +245,45 @@ def test_what_is_planted_where_a_note_is_written_is_replaced(
     assert not outside.with_name("nothing").exists()
 
 
-def test_a_link_in_place_of_the_list_of_finished_files_ends_the_attempt(
-    serve: Serve, tmp_path: Path
-) -> None:
-    """It is neither believed nor added to."""
-    site = site_of(serve)
+def test_a_symlink_as_the_finished_list_ends_the_attempt(serve: Serve, tmp_path: Path) -> None:
+    """Its target is neither read nor appended to."""
+    site, _ = serve(ranges_of(CONTENT))
     target = site.target("f", CONTENT)
     site.fetch(target)
     finished, outside = site.state / "finished", tmp_path / "outside"
     finished.rename(outside)
-    noted = outside.read_bytes()
+    before = outside.read_bytes()
     finished.symlink_to(outside)
     assert site.resumable(target) == 0
-    assert ended(site) == (FailureReason.SOURCE_UNAVAILABLE, "the node's disk failed: ELOOP")
-    assert outside.read_bytes() == noted
+    assert fetch_disk_fault(site) == (
+        FailureReason.SOURCE_UNAVAILABLE,
+        "the node's disk failed: ELOOP",
+    )
+    assert outside.read_bytes() == before
 
 
-def test_place_that_cannot_be_written(serve: Serve) -> None:
-    """A file in the way of a directory is the disk's refusal, told by its error."""
-    site = site_of(serve)
-    (site.tree / "d").write_text("in the way")
-    with pytest.raises(AttemptFault, match=r"the node's disk failed: (ENOTDIR|EEXIST)"):
-        site.fetch(site.target("d/f", CONTENT))
+@pytest.mark.parametrize(
+    ("path", "create", "error"),
+    [
+        ("d/f", lambda path, outside: path.symlink_to(outside / "f"), "ELOOP"),
+        ("d/f", lambda path, _: os.mkfifo(path), "ENXIO"),
+        ("d", lambda path, outside: path.symlink_to(outside), "ENOTDIR|ELOOP"),
+        ("d", lambda path, _: path.touch(), "ENOTDIR|EEXIST"),
+    ],
+    ids=["symlink", "FIFO", "symlink as directory", "file as directory"],
+)
+def test_an_obstacle_in_the_tree_ends_the_attempt(
+    serve: Serve, tmp_path: Path, path: str, create: Callable[[Path, Path], None], error: str
+) -> None:
+    """No symlink is followed, and a FIFO does not block."""
+    site, _ = serve(ranges_of(b"content"))
+    outside = tmp_path / "outside"
+    outside.mkdir()
+    (site.tree / path).parent.mkdir(exist_ok=True)
+    create(site.tree / path, outside)
+    with pytest.raises(AttemptFault, match=f"the node's disk failed: ({error})"):
+        site.fetch(site.target("d/f", b"content"))
+    assert list(outside.iterdir()) == []
 
 
 _ON_A_SMALL_DISK = """

@@ -9,7 +9,6 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -21,15 +20,18 @@ from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading import TargetFile
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import CHECKPOINT, SEGMENT, Site, pattern
-from tests.unit.origin import HANG_UP, Handler, Origin, Seen, Wire
+from tests.unit.node.downloading.site import (
+    CHECKPOINT,
+    SEGMENT,
+    Serve,
+    Site,
+    pattern,
+)
+from tests.unit.origin import HANG_UP, Origin, Seen, Wire
 
-Serve = Callable[[Handler], tuple[Site, Origin]]
-CONTENT = pattern(CHECKPOINT * 4 + 1000)
 
-
-def test_sixty_gigabytes_in(serve: Serve, tmp_path: Path) -> None:
-    """Offsets beyond 32 bits reach the request, the disk and the hash unharmed."""
+def test_resume_at_sixty_gigabytes(serve: Serve) -> None:
+    """Offsets beyond 32 bits work in the request, the write and the hash."""
     size, tail = 60_000_000_000, pattern(SEGMENT * 2 + 3)
     offset = size - len(tail)
     state = HashState("sha256", tuple(range(8)), offset, bytes(offset % 64))
@@ -99,8 +101,8 @@ def test_killed_process_loses_at_most_a_checkpoint(serve: Serve, tmp_path: Path)
 @given(seed=st.integers(min_value=0, max_value=2**32))
 def test_any_sequence_of_faults_ends_with_the_right_bytes(seed: int) -> None:
     """Under random failures, cancellations and restarts, files are right or not there at all."""
-    chance = random.Random(seed)  # noqa: S311 - repeats a failure by its seed
-    files = {f"f{i}": pattern(chance.choice([0, 9, SEGMENT, SEGMENT * 7 + 1]), i) for i in range(4)}
+    rng = random.Random(seed)  # noqa: S311 - repeats a failure by its seed
+    files = {f"f{i}": pattern(rng.choice([0, 9, SEGMENT, SEGMENT * 7 + 1]), i) for i in range(4)}
 
     def handler(seen: Seen, wire: Wire) -> object:
         content = files[seen.target[1:]]
@@ -110,9 +112,9 @@ def test_any_sequence_of_faults_ends_with_the_right_bytes(seed: int) -> None:
         first, last = seen.byte_range
         part = content[first : last + 1]
         span = f"bytes {first}-{last}/{len(content)}"
-        match chance.randrange(8):
+        match rng.randrange(8):
             case 0:
-                wire.respond(chance.choice([429, 500, 503, 416]), Retry_After="1")
+                wire.respond(rng.choice([429, 500, 503, 416]), Retry_After="1")
             case 1:
                 wire.respond(206, part[: len(part) // 2], Content_Range=span)
             case 2:
@@ -137,7 +139,7 @@ def test_any_sequence_of_faults_ends_with_the_right_bytes(seed: int) -> None:
             held = site.resumable(*targets)
             site.received = 0
             running = site.start(*targets)
-            if chance.random() < 0.3:
+            if rng.random() < 0.3:
                 running.cancellation.cancel()
             fault = running.outcome()
             if fault is None:

@@ -1,28 +1,25 @@
-"""What arrives when nothing goes wrong: files of every kind, in ranges, over few connections."""
+"""Successful downloads: all sizes, the read-ahead window, and connection reuse."""
 
 from __future__ import annotations
 
-import itertools
 import threading
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from gpustack_delivery.adapters.host import KernelDisk
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.node.downloading.limits import WINDOW_SEGMENTS
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import CHECKPOINT, SEGMENT, Site, entry, pattern
-from tests.unit.origin import Handler, Origin, Seen, Wire
-
-Serve = Callable[[Handler], tuple[Site, Origin]]
-
-
-def library(files: dict[str, bytes]) -> Handler:
-    """Return a handler that serves files by name and ranges."""
-    return lambda seen, wire: wire.respond_range(seen, files[seen.target[1:]])
+from tests.unit.node.downloading.site import (
+    CHECKPOINT,
+    SEGMENT,
+    Serve,
+    files_of,
+    pattern,
+)
+from tests.unit.origin import Seen, Wire
 
 
 @pytest.mark.parametrize("algorithm", ["sha256", "gitsha1"])
@@ -32,7 +29,7 @@ def library(files: dict[str, bytes]) -> Handler:
 def test_file_of_any_size_arrives(serve: Serve, algorithm: str, size: int) -> None:
     """Both digests, from nothing to several checkpoints; an empty file makes no request."""
     content = pattern(size)
-    site, origin = serve(library({"x": content}))
+    site, origin = serve(files_of({"x": content}))
     named = site.target("a/b c.bin", content, algorithm)
     site.fetch(replace(named, url=f"{origin.url}/x"))
     assert site.content("a/b c.bin") == content
@@ -40,27 +37,8 @@ def test_file_of_any_size_arrives(serve: Serve, algorithm: str, size: int) -> No
     assert len(origin.seen) == -(-size // SEGMENT)
 
 
-def test_large_file_is_fetched_in_disjoint_ranges(serve: Serve) -> None:
-    """The ranges cover the file exactly once, and several are under way at once."""
-    content = pattern(SEGMENT * 12 + 5)
-    together = threading.Barrier(4)
-
-    def handler(seen: Seen, wire: Wire) -> None:
-        if 0 < seen.byte_range[0] < SEGMENT * 5:
-            together.wait(timeout=20)  # the second to fifth segment meet here, or the test fails
-        wire.respond_range(seen, content)
-
-    site, origin = serve(handler)
-    site.fetch(site.target("big", content))
-    assert site.content("big") == content
-    ranges = sorted(seen.byte_range for seen in origin.seen)
-    assert ranges[0][0] == 0
-    assert ranges[-1][1] == len(content) - 1
-    assert all(one[1] + 1 == two[0] for one, two in itertools.pairwise(ranges))
-
-
-def test_first_segment_goes_alone(serve: Serve) -> None:
-    """Nothing more of a file is asked for before its source has answered once."""
+def test_first_segment_is_requested_alone(serve: Serve) -> None:
+    """No other range of a file is requested before the first response."""
     content = pattern(SEGMENT * 8)
     asked: list[int] = []
 
@@ -102,9 +80,9 @@ def test_window_bounds_what_is_fetched_ahead(serve: Serve) -> None:
 
 
 def test_small_files_share_few_connections(serve: Serve) -> None:
-    """Hundreds of small files come over as many connections as may be open at once."""
+    """Hundreds of small files need no more connections than the concurrency limit."""
     files = {f"d{i % 7}/f{i}": pattern(i * 3, i) for i in range(1, 300)}
-    site, origin = serve(library(files))
+    site, origin = serve(files_of(files))
     site.fetch(*(site.target(path, content, "gitsha1") for path, content in files.items()))
     assert {path: site.content(path) for path in files} == files
     assert len(origin.seen) == len(files)
@@ -114,7 +92,7 @@ def test_small_files_share_few_connections(serve: Serve) -> None:
 def test_many_large_files_arrive_together(serve: Serve) -> None:
     """More large files than may be open at once all arrive, each asked for exactly once."""
     files = {f"shard-{i}": pattern(SEGMENT * 3 + i + 1, i) for i in range(20)}
-    site, origin = serve(library(files))
+    site, origin = serve(files_of(files))
     site.fetch(*(site.target(path, content) for path, content in files.items()))
     assert {path: site.content(path) for path in files} == files
     assert len(origin.seen) == 20 * 4
@@ -125,37 +103,24 @@ def test_everything_is_synced_before_the_end(serve: Serve) -> None:
     files = {"large": pattern(CHECKPOINT * 2), "small": pattern(100), "empty": b""}
     synced: dict[str, int] = {}
 
-    class Watching(KernelDisk):
+    class RecordingDisk(KernelDisk):
         def sync_file(self, path: Path) -> None:
             synced[path.name] = path.stat().st_size
             super().sync_file(path)
 
-    site, _ = serve(library(files))
-    site.use(Watching())
+    site, _ = serve(files_of(files))
+    site.use(RecordingDisk())
     site.fetch(*(site.target(path, content) for path, content in files.items()))
     assert {name: synced[name] for name in files} == {n: len(c) for n, c in files.items()}
-
-
-def test_files_are_not_followed_out_of_the_tree(serve: Serve, tmp_path: Path) -> None:
-    """A link where a file belongs is not written through."""
-    content = pattern(100)
-    outside = tmp_path / "outside"
-    outside.write_bytes(b"precious")
-    site, _ = serve(library({"f": content}))
-    (site.tree / "f").symlink_to(outside)
-    with pytest.raises(AttemptFault, match="ELOOP"):
-        site.fetch(site.target("f", content))
-    assert outside.read_bytes() == b"precious"
 
 
 def test_threads_and_files_are_gone_afterwards(serve: Serve) -> None:
     """A fetch leaves no thread and no open file behind, whether it succeeds or fails."""
     content = pattern(SEGMENT * 6)
-    site, _ = serve(library({"big": content, "wrong": content[::-1]}))
+    site, _ = serve(files_of({"big": content, "wrong": content[::-1]}))
     site.fetch(site.target("big", content))
-    with pytest.raises(AttemptFault) as caught:
-        site.fetch(site.target("wrong", content))
-    assert caught.value.reason is FailureReason.INTEGRITY_MISMATCH
+    fault = site.fetch_fault(site.target("wrong", content))
+    assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert not [t.name for t in threading.enumerate() if t.name.startswith("download:")]
     links = [link for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
     assert not [link for link in links if str(site.tree) in str(link.readlink())]
@@ -164,7 +129,7 @@ def test_threads_and_files_are_gone_afterwards(serve: Serve) -> None:
 def test_nothing_to_fetch_returns_at_once(serve: Serve) -> None:
     """No targets, or only finished ones, make no request."""
     content = pattern(SEGMENT * 3)
-    site, origin = serve(library({"big": content}))
+    site, origin = serve(files_of({"big": content}))
     site.fetch()
     site.fetch(site.target("big", content))
     before = len(origin.seen)
@@ -172,8 +137,3 @@ def test_nothing_to_fetch_returns_at_once(serve: Serve) -> None:
     assert len(origin.seen) == before
     assert site.received == 0
     assert site.resumable(site.target("big", content)) == len(content)
-
-
-def test_entry_helper_agrees_with_git() -> None:
-    """The tests' own oracle gives git's known id of a known blob."""
-    assert entry("x", b"hello\n", "gitsha1").hex == "ce013625030ba8dba906f756967f9e9ca394464a"

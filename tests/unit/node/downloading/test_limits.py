@@ -1,4 +1,4 @@
-"""The node's limits, pauses between tries and the stall rule, on a clock that the tests move."""
+"""Concurrency, bandwidth and memory limits, retry delays and stalls, on a manual clock."""
 
 from __future__ import annotations
 
@@ -19,76 +19,81 @@ from gpustack_delivery.node.downloading.limits import (
     DownloadEnded,
 )
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import SEGMENT, Site, pattern
-from tests.unit.origin import HANG_UP, Handler, Origin, Seen, Wire
+from tests.unit.node.downloading.site import (
+    SEGMENT,
+    Serve,
+    Site,
+    pattern,
+    ranges_of,
+)
+from tests.unit.origin import HANG_UP, Seen, Wire
 
-Serve = Callable[[Handler], tuple[Site, Origin]]
 CONTENT = pattern(SEGMENT * 10)
 
 
-class Doorman:
-    """Counts the requests inside a handler, and holds them there until `open` is called."""
+class BlockingHandler:
+    """Counts concurrent requests, and blocks all but a file's first range until `open`."""
 
     def __init__(self) -> None:
         self._condition = threading.Condition()
         self._open = False
-        self.inside = 0
-        self.most = 0
+        self.active = 0
+        self.peak = 0
 
     def open(self) -> None:
-        """Let everyone pass, now and later."""
+        """Release all requests, now and later."""
         with self._condition:
             self._open = True
             self._condition.notify_all()
 
     def __call__(self, seen: Seen, wire: Wire) -> None:
         with self._condition:
-            self.inside += 1
-            self.most = max(self.most, self.inside)
+            self.active += 1
+            self.peak = max(self.peak, self.active)
             if seen.byte_range[0]:
                 self._condition.wait_for(lambda: self._open, timeout=20)
-            self.inside -= 1
+            self.active -= 1
         wire.respond_range(seen, CONTENT)
 
 
 @pytest.mark.parametrize("concurrency", [1, 3])
-def test_gate_holds_across_downloads(serve: Serve, concurrency: int) -> None:
+def test_concurrency_limit_holds_across_downloads(serve: Serve, concurrency: int) -> None:
     """However many downloads run, no more requests than allowed are under way at once."""
-    doorman = Doorman()
-    site, _ = serve(doorman)
+    handler = BlockingHandler()
+    site, _ = serve(handler)
     site.limits.change(concurrency=concurrency, bytes_per_second=0)
     runs = [site.start(site.target(name, CONTENT)) for name in ("a", "b", "c")]
     site.clock.advance(5)
-    assert doorman.inside == concurrency
-    doorman.open()
+    assert handler.active == concurrency
+    handler.open()
     for running in runs:
         running.finish()
-    assert doorman.most == concurrency
+    assert handler.peak == concurrency
 
 
 def test_concurrency_changes_while_a_download_runs(serve: Serve) -> None:
     """A higher limit starts more requests at once; a lower one starts none until enough ended."""
-    doorman = Doorman()
-    site, _ = serve(doorman)
+    handler = BlockingHandler()
+    site, _ = serve(handler)
     site.limits.change(concurrency=2, bytes_per_second=0)
     running = site.start(site.target("f", CONTENT))
     site.clock.advance(1)
-    assert doorman.inside == 2
+    assert handler.active == 2
     site.limits.change(concurrency=6, bytes_per_second=0)
     site.clock.advance(1)
-    assert doorman.inside == 6
+    assert handler.active == 6
     site.limits.change(concurrency=1, bytes_per_second=0)
     site.clock.advance(1)
-    assert doorman.inside == 6
-    doorman.open()
+    assert handler.active == 6
+    handler.open()
     running.finish()
-    assert doorman.most == 6
+    assert handler.peak == 6
 
 
 def test_bandwidth_holds_across_downloads(serve: Serve) -> None:
-    """Two downloads together get one second's burst and then the rate; no limit means no limit."""
+    """Two downloads together get one second's burst and then the rate."""
     rate = 64 << 10
-    site, _ = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
+    site, _ = serve(ranges_of(CONTENT))
     site.limits = NodeDownloadLimits(site.clock, concurrency=4, bytes_per_second=rate)
     site.rebuild()
     runs = [site.start(site.target(name, CONTENT)) for name in ("a", "b")]
@@ -108,14 +113,14 @@ def test_bandwidth_holds_across_downloads(serve: Serve) -> None:
     ("rate", "at_once"), [(1 << 10, 32 << 10), (1 << 20, 32 << 10), (200 << 20, 1 << 20)]
 )
 def test_a_high_bandwidth_is_used_in_large_reads(rate: int, at_once: int) -> None:
-    """Some hundred a second are steady enough; thousands would keep the interpreter from mounts."""
+    """Thousands of small reads per second would hold the GIL and delay mount calls."""
     limits = NodeDownloadLimits(ManualClock(), bytes_per_second=rate)
     assert limits.take(4 << 20, lambda: True) == at_once
 
 
 def test_bandwidth_changes_while_a_download_runs(serve: Serve) -> None:
     """Lifting the limit lets a waiting download finish without the clock."""
-    site, _ = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
+    site, _ = serve(ranges_of(CONTENT))
     site.limits = NodeDownloadLimits(site.clock, concurrency=2, bytes_per_second=1024)
     site.rebuild()
     running = site.start(site.target("f", CONTENT))
@@ -127,9 +132,9 @@ def test_bandwidth_changes_while_a_download_runs(serve: Serve) -> None:
 
 
 def test_waiting_for_bandwidth_is_no_stall(serve: Serve) -> None:
-    """A download slowed to a crawl by its own node is not taken for a silent source."""
+    """A download that its own node throttles does not time out."""
     content = pattern(SEGMENT * 4)
-    site, origin = serve(lambda seen, wire: wire.respond_range(seen, content))
+    site, origin = serve(ranges_of(content))
     site.limits = NodeDownloadLimits(site.clock, concurrency=1, bytes_per_second=256)
     site.rebuild()
     running = site.start(site.target("f", content))
@@ -137,10 +142,10 @@ def test_waiting_for_bandwidth_is_no_stall(serve: Serve) -> None:
     assert len(origin.seen) == 4
 
 
-def test_cancelled_while_it_waits_for_its_turn(serve: Serve) -> None:
+def test_cancellation_ends_a_wait_for_a_limit(serve: Serve) -> None:
     """Cancellation reaches downloads that wait for bandwidth and for a request's slot."""
-    doorman = Doorman()
-    site, _ = serve(doorman)
+    handler = BlockingHandler()
+    site, _ = serve(handler)
     site.limits.change(concurrency=1, bytes_per_second=0)
     holding = site.start(site.target("a", CONTENT))
     site.clock.advance(1)
@@ -150,7 +155,7 @@ def test_cancelled_while_it_waits_for_its_turn(serve: Serve) -> None:
     eventually(lambda: waiting.done, "the end of the waiting download")
     assert isinstance(waiting.fault, AttemptFault)
     assert waiting.fault.reason is FailureReason.CANCELED
-    doorman.open()
+    handler.open()
     holding.finish()
     site.limits.change(concurrency=1, bytes_per_second=1)
     slow = site.start(site.target("c", CONTENT))
@@ -159,8 +164,8 @@ def test_cancelled_while_it_waits_for_its_turn(serve: Serve) -> None:
     eventually(lambda: slow.done, "the end of the slow download")
 
 
-def test_limits_let_the_abandoned_go() -> None:
-    """Whoever no longer wants its turn gets an exception in its place."""
+def test_limits_raise_for_an_ended_download() -> None:
+    """It gets DownloadEnded instead of waiting for bandwidth or a slot."""
     clock = ManualClock()
     limits = NodeDownloadLimits(clock, concurrency=1, bytes_per_second=1)
     assert limits.take(1 << 15, lambda: False) == 1 << 15
@@ -171,7 +176,7 @@ def test_limits_let_the_abandoned_go() -> None:
 
 
 def test_unused_bandwidth_is_given_back() -> None:
-    """What was taken and not read can be taken again, but never piles up past the burst."""
+    """Unused tokens return to the bucket, up to its burst size."""
     limits = NodeDownloadLimits(ManualClock(), bytes_per_second=1 << 15)
     assert limits.take(1 << 20, lambda: False) == 1 << 15
     limits.give_back(1 << 15)
@@ -182,7 +187,7 @@ def test_unused_bandwidth_is_given_back() -> None:
 
 
 def test_memory_is_shared_between_downloads() -> None:
-    """Each download's share shrinks with their number, and never below what it needs to go on."""
+    """Each download's share shrinks with their number, down to a minimum."""
     limits = NodeDownloadLimits(ManualClock())
     woken: list[str] = []
     assert limits.share_segments == WINDOW_SEGMENTS
@@ -199,7 +204,7 @@ def test_memory_is_shared_between_downloads() -> None:
 
 def test_many_downloads_with_little_memory_all_end(serve: Serve) -> None:
     """Twelve downloads of several files, two segments each, finish whatever their order."""
-    site, _ = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
+    site, _ = serve(ranges_of(CONTENT))
     runs = [
         site.start(*(site.target(f"{n}-{part}", CONTENT) for part in range(3))) for n in range(12)
     ]
@@ -209,7 +214,7 @@ def test_many_downloads_with_little_memory_all_end(serve: Serve) -> None:
 
 
 @pytest.mark.parametrize("sent", [0, 512])
-def test_silent_range_goes_on_from_its_last_byte(serve: Serve, sent: int) -> None:
+def test_stalled_range_is_resumed_at_its_last_byte(serve: Serve, sent: int) -> None:
     """After 30 seconds without a byte the range is asked again from where it stopped."""
     content = pattern(1024)
 
@@ -266,42 +271,43 @@ def test_source_that_stays_silent_is_given_up(serve: Serve) -> None:
         return HANG_UP
 
     site, origin = serve(handler)
-    with pytest.raises(AttemptFault) as caught:
-        site.fetch(site.target("f", CONTENT))
-    assert (caught.value.reason, str(caught.value)) == (
+    fault = site.fetch_fault(site.target("f", CONTENT))
+    assert (fault.reason, str(fault)) == (
         FailureReason.SOURCE_UNAVAILABLE,
         "a timeout",
     )
     assert len(origin.seen) == 6
 
 
-def moments(serve: Serve, retry_after: Callable[[Site], str], answers: int) -> list[float]:
-    """Return the pauses before the second and later requests under failing answers."""
+def retry_delays(
+    serve: Serve, retry_after: Callable[[Site], str], failures: int, step_seconds: float = 0.05
+) -> list[float]:
+    """Return the delays between the requests to a source that first answers 429."""
     times: list[float] = []
 
     def handler(seen: Seen, wire: Wire) -> None:
         times.append(site.clock.monotonic())
-        if len(times) <= answers:
+        if len(times) <= failures:
             wire.respond(429, b"", Retry_After=retry_after(site))
         else:
             wire.respond_range(seen, b"x")
 
     site, _ = serve(handler)
     running = site.start(site.target("f", b"x"))
-    assert running.outcome(step_seconds=0.05) is None
+    assert running.outcome(step_seconds=step_seconds) is None
     return [later - earlier for earlier, later in itertools.pairwise(times)]
 
 
-def test_pauses_grow_and_are_spread(serve: Serve) -> None:
-    """Without a wish the n-th retry comes after half to all of n seconds."""
-    pauses = moments(serve, lambda site: "", 5)
+def test_retry_delays_grow_with_jitter(serve: Serve) -> None:
+    """Without Retry-After the n-th retry waits between n/2 and n seconds."""
+    pauses = retry_delays(serve, lambda site: "", 5)
     assert len(pauses) == 5
     for number, pause in enumerate(pauses, start=1):
         assert number * 0.5 <= pause <= number + 0.1
 
 
 @pytest.mark.parametrize(
-    ("wish", "least", "most"),
+    ("retry_after", "least", "most"),
     [
         (lambda site: "7", 7, 7.1),
         (lambda site: formatdate(site.clock.now() + 20, usegmt=True), 19, 20.1),
@@ -314,15 +320,15 @@ def test_pauses_grow_and_are_spread(serve: Serve) -> None:
     ],
     ids=["seconds", "date", "past date", "a day", "words", "negative", "absurd", "zero"],
 )
-def test_wish_to_wait_is_honoured_within_bounds(
-    serve: Serve, wish: Callable[[Site], str], least: float, most: float
+def test_retry_after_is_honoured_within_bounds(
+    serve: Serve, retry_after: Callable[[Site], str], least: float, most: float
 ) -> None:
-    """Retry-After counts in both forms, up to ten minutes; what makes no sense is ignored."""
-    (pause,) = moments(serve, wish, 1)
+    """Seconds and dates count, up to ten minutes; invalid values are ignored."""
+    (pause,) = retry_delays(serve, retry_after, 1, step_seconds=max(0.05, least / 100))
     assert least <= pause <= most
 
 
-def test_progress_gives_a_source_new_chances(serve: Serve) -> None:
+def test_progress_resets_the_retry_count(serve: Serve) -> None:
     """A source that gets a little further each time is never given up."""
     content = pattern(40)
 

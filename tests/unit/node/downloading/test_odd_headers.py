@@ -1,4 +1,4 @@
-"""Headers that hold anything: a source is believed, asked again or given up, and nothing breaks."""
+"""Malformed response headers never cause an unexpected exception."""
 
 from __future__ import annotations
 
@@ -43,23 +43,23 @@ NAMES = (
 )
 
 
-def judged(status: int, headers: dict[str, str]) -> ContentRange | RetryableFailure | AttemptFault:
-    """Return what an answer comes to."""
-    question = RangeRequest(start=0, size=10, redirected=False, now=0.0)
+def check(status: int, headers: dict[str, str]) -> ContentRange | RetryableFailure | AttemptFault:
+    """Return the result of `check_response`, or its exception."""
+    request = RangeRequest(start=0, size=10, redirected=False, now=0.0)
     try:
-        return check_response(status, headers, question)
-    except (RetryableFailure, AttemptFault) as verdict:
-        return verdict
+        return check_response(status, headers, request)
+    except (RetryableFailure, AttemptFault) as result:
+        return result
 
 
 @pytest.mark.parametrize("status", [200, 206, 404, 429, 503, 599, 999])
-def test_any_header_is_judged(status: int) -> None:
-    """One header may hold anything, with or without a second one beside it."""
+def test_any_header_value_is_handled(status: int) -> None:
+    """Each malformed value is tried in each header, beside each well-formed header."""
     for name, value, other, beside in product(NAMES, ODD, NAMES, ("10", "bytes 0-9/10")):
-        verdict = judged(status, {other: beside, name: value})
-        if isinstance(verdict, RetryableFailure):
-            assert 0 <= verdict.retry_after_seconds <= LONGEST_RETRY_AFTER_SECONDS
-        elif isinstance(verdict, ContentRange):
-            assert verdict.start == 0
+        result = check(status, {other: beside, name: value})
+        if isinstance(result, RetryableFailure):
+            assert 0 <= result.retry_after_seconds <= LONGEST_RETRY_AFTER_SECONDS
+        elif isinstance(result, ContentRange):
+            assert result.start == 0
         else:
-            assert len(str(verdict)) < 200
+            assert len(str(result)) < 200

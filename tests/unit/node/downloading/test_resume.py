@@ -1,10 +1,9 @@
-"""Going on where a download stopped, however it stopped, without asking for a byte too many."""
+"""Resuming: only missing bytes are requested, and damaged state is never trusted."""
 
 from __future__ import annotations
 
 import errno
 import json
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -14,69 +13,51 @@ from gpustack_delivery.adapters.host import KernelDisk
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.downloading import TargetFile
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import CHECKPOINT, SEGMENT, Site, pattern
-from tests.unit.origin import HANG_UP, Handler, Origin, Seen, Wire
+from tests.unit.node.downloading.site import (
+    CHECKPOINT,
+    SEGMENT,
+    Serve,
+    Site,
+    TruncatingHandler,
+    files_of,
+    pattern,
+    ranges_of,
+)
+from tests.unit.origin import HANG_UP, Seen, Wire
 
-Serve = Callable[[Handler], tuple[Site, Origin]]
 CONTENT = pattern(CHECKPOINT * 4 + 1000)
 
 
-class Source:
-    """An origin's handler that serves one file up to a byte, and then fails until it is mended."""
-
-    def __init__(self, content: bytes, until: int) -> None:
-        self.content = content
-        self.until = until
-        self.asked: list[tuple[int, int]] = []
-
-    def mend(self) -> None:
-        """Serve everything, and forget what was asked."""
-        self.until = len(self.content)
-        self.asked = []
-
-    def __call__(self, seen: Seen, wire: Wire) -> object:
-        first, last = seen.byte_range
-        self.asked.append((first, last))
-        if last < self.until:
-            wire.respond_range(seen, self.content)
-            return None
-        span = f"bytes {first}-{last}/{len(self.content)}"
-        part = self.content[first : self.until]
-        wire.respond(206, part, Content_Range=span, Content_Length=str(last - first + 1))
-        return HANG_UP
-
-
-def interrupted(serve: Serve, until: int) -> tuple[Site, Source, TargetFile]:
-    """Return a site whose download broke off at a byte, and its source, mended."""
-    source = Source(CONTENT, until)
+def interrupted(serve: Serve, until: int) -> tuple[Site, TruncatingHandler, TargetFile]:
+    """Return an engine whose download failed at an offset, its recovered handler and the target."""
+    source = TruncatingHandler(CONTENT, until)
     site, _ = serve(source)
     target = site.target("f", CONTENT)
-    with pytest.raises(AttemptFault) as caught:
-        site.fetch(target)
-    assert caught.value.reason is FailureReason.SOURCE_UNAVAILABLE
-    source.mend()
+    fault = site.fetch_fault(target)
+    assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
+    source.recover()
     return site, source, target
 
 
 @pytest.mark.parametrize("until", [1, SEGMENT, SEGMENT * 3 + 5, CHECKPOINT * 2 + SEGMENT + 1])
-def test_stopped_file_goes_on_at_its_last_byte(serve: Serve, until: int) -> None:
+def test_failed_download_resumes_at_its_last_byte(serve: Serve, until: int) -> None:
     """A stop saves a checkpoint at the last byte in order; the resume asks for what follows it."""
     site, source, target = interrupted(serve, until)
     assert site.resumable(target) == until
     site.fetch(target)
     assert site.content("f") == CONTENT
-    assert min(first for first, _ in source.asked) == until
+    assert min(first for first, _ in source.ranges) == until
     assert site.received == len(CONTENT) - until
 
 
-def test_cancelled_file_goes_on(serve: Serve) -> None:
-    """A cancellation ends blocked reads at once, keeps what came, and the next fetch goes on."""
+def test_cancelled_download_resumes(serve: Serve) -> None:
+    """Cancellation ends blocked reads at once and keeps the received bytes."""
     half = SEGMENT * 3 + 100
-    held: list[Seen] = []
+    recovered = False
 
     def handler(seen: Seen, wire: Wire) -> object:
         first, last = seen.byte_range
-        if held or last < half:
+        if recovered or last < half:
             wire.respond_range(seen, CONTENT)
             return None
         span = f"bytes {first}-{last}/{len(CONTENT)}"
@@ -93,7 +74,7 @@ def test_cancelled_file_goes_on(serve: Serve) -> None:
         running.finish()
     assert caught.value.reason is FailureReason.CANCELED
     assert site.resumable(target) == half
-    held.append(Seen("", "", {}))
+    recovered = True
     site.fetch(target)
     assert site.content("f") == CONTENT
     assert site.received == len(CONTENT) - half
@@ -101,7 +82,7 @@ def test_cancelled_file_goes_on(serve: Serve) -> None:
 
 def test_cancelled_before_it_began(serve: Serve) -> None:
     """A fetch under a cancelled attempt makes no request."""
-    site, origin = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
+    site, origin = serve(ranges_of(CONTENT))
     running = site.start()
     running.finish()
     running.cancellation.cancel()
@@ -117,12 +98,12 @@ def test_cancelled_before_it_began(serve: Serve) -> None:
     assert origin.seen == []
 
 
-def test_checkpoints_come_along_the_way_and_never_run_ahead(serve: Serve) -> None:
-    """Each checkpoint is written after a sync, and speaks of bytes that were there at that sync."""
+def test_checkpoints_cover_only_synced_bytes(serve: Serve) -> None:
+    """Checkpoints are written at regular offsets, each after an fsync of the file."""
     synced: list[bytes] = []
     seen_offsets: list[int] = []
 
-    class Watching(KernelDisk):
+    class CheckingDisk(KernelDisk):
         def sync_file(self, path: Path) -> None:
             if path.suffix == ".tmp":
                 record = json.loads(path.read_text())
@@ -132,8 +113,8 @@ def test_checkpoints_come_along_the_way_and_never_run_ahead(serve: Serve) -> Non
                 synced.append(path.read_bytes())
             super().sync_file(path)
 
-    site, _ = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
-    site.use(Watching())
+    site, _ = serve(ranges_of(CONTENT))
+    site.use(CheckingDisk())
     site.fetch(site.target("f", CONTENT))
     assert seen_offsets == [CHECKPOINT, CHECKPOINT * 2, CHECKPOINT * 3, CHECKPOINT * 4]
 
@@ -162,7 +143,7 @@ def test_checkpoints_come_along_the_way_and_never_run_ahead(serve: Serve) -> Non
 def test_damaged_checkpoint_starts_the_file_over(
     serve: Serve, damage: str | dict[str, object]
 ) -> None:
-    """A checkpoint that cannot be believed costs a download, never a crash or a wrong file."""
+    """An invalid checkpoint is ignored, and the file is downloaded from its start."""
     site, source, target = interrupted(serve, CHECKPOINT * 2)
     (record,) = site.state.glob("*.json")
     if isinstance(damage, str):
@@ -171,22 +152,21 @@ def test_damaged_checkpoint_starts_the_file_over(
         record.write_text(json.dumps({**json.loads(record.read_text()), **damage}))
     site.fetch(target)
     assert site.content("f") == CONTENT
-    assert min(first for first, _ in source.asked) == 0
+    assert min(first for first, _ in source.ranges) == 0
     assert site.received == len(CONTENT)
 
 
-def test_state_of_other_bytes_is_found_at_the_end(serve: Serve) -> None:
-    """A well-formed checkpoint that lies about its hash ends in a mismatch, and is removed."""
+def test_wrong_hash_state_is_a_mismatch(serve: Serve) -> None:
+    """A well-formed checkpoint with a wrong hash state fails the attempt and is removed."""
     site, source, target = interrupted(serve, CHECKPOINT * 2)
     (path,) = site.state.glob("*.json")
     record = json.loads(path.read_text())
     record["state"]["words"] = "00" * 32
     path.write_text(json.dumps(record))
-    with pytest.raises(AttemptFault) as caught:
-        site.fetch(target)
-    assert caught.value.reason is FailureReason.INTEGRITY_MISMATCH
+    fault = site.fetch_fault(target)
+    assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert site.resumable(target) == 0
-    source.mend()
+    source.recover()
     site.fetch(target)
     assert site.content("f") == CONTENT
 
@@ -208,14 +188,14 @@ def test_content_lost_under_its_checkpoint_starts_over(serve: Serve, loss: str) 
 
 
 def test_bytes_past_the_checkpoint_are_not_trusted(serve: Serve) -> None:
-    """What lies on disk behind the checkpoint is cut off and asked for again."""
+    """Bytes after the checkpoint are truncated and downloaded again."""
     site, source, target = interrupted(serve, CHECKPOINT * 2)
     with target.destination.open("r+b") as file:
         file.seek(CHECKPOINT * 2)
         file.write(b"rubbish" * 1000)
     site.fetch(target)
     assert site.content("f") == CONTENT
-    assert min(first for first, _ in source.asked) == CHECKPOINT * 2
+    assert min(first for first, _ in source.ranges) == CHECKPOINT * 2
 
 
 @pytest.mark.parametrize(
@@ -230,9 +210,9 @@ def test_bytes_past_the_checkpoint_are_not_trusted(serve: Serve) -> None:
     ],
 )
 def test_torn_list_of_finished_files(serve: Serve, torn: str) -> None:
-    """A list torn or damaged by a crash forgets files, but invents none and loses no later line."""
+    """Damaged lines are ignored, and lines appended after them are read."""
     files = {f"f{i}": pattern(50, i) for i in range(3)}
-    site, origin = serve(lambda seen, wire: wire.respond_range(seen, files[seen.target[1:]]))
+    site, origin = serve(files_of(files))
     targets = [site.target(path, content) for path, content in files.items()]
     site.state.mkdir()
     (site.state / "finished").write_bytes(torn.encode("latin-1"))
@@ -244,9 +224,9 @@ def test_torn_list_of_finished_files(serve: Serve, torn: str) -> None:
 
 
 def test_finished_file_that_changed_size_is_fetched_again(serve: Serve) -> None:
-    """A finished file must still be there with its size to be passed over."""
+    """A finished file is skipped only if it still has its size."""
     content = pattern(500)
-    site, origin = serve(lambda seen, wire: wire.respond_range(seen, content))
+    site, origin = serve(ranges_of(content))
     target = site.target("f", content)
     site.fetch(target)
     target.destination.write_bytes(content[:-1])
@@ -257,13 +237,15 @@ def test_finished_file_that_changed_size_is_fetched_again(serve: Serve) -> None:
 
 
 @pytest.mark.parametrize("sizes", [(CHECKPOINT * 4,), (50, 60), (CHECKPOINT * 4, 50)])
-def test_note_about_lost_content_is_not_believed_after_a_second_crash(
+def test_finished_entry_of_a_lost_file_is_removed_first(
     serve: Serve, sizes: tuple[int, ...]
 ) -> None:
-    """A file that starts over soon has its full size again; what was noted of the one before it is
-    withdrawn first, or a kill in this very moment would pass holes for content."""
+    """A lost file's entry is removed before its download restarts.
+
+    The new file soon has its full size, so after a kill its holes would pass for content.
+    """
     files = {f"f{n}": pattern(size, n) for n, size in enumerate(sizes)}
-    broken: list[int] = []
+    broken = False
 
     def handler(seen: Seen, wire: Wire) -> object:
         if broken:
@@ -275,33 +257,33 @@ def test_note_about_lost_content_is_not_believed_after_a_second_crash(
     targets = [site.target(path, content) for path, content in files.items()]
     site.fetch(*targets)
     targets[0].destination.unlink()
-    broken.append(1)
-    with pytest.raises(AttemptFault):
-        site.fetch(*targets)
+    broken = True
+    site.fetch_fault(*targets)
     targets[0].destination.write_bytes(bytes(sizes[0]))  # what a kill leaves of a file just begun
     assert site.resumable(*targets) == sum(sizes[1:])
-    broken.clear()
+    broken = False
     site.fetch(*targets)
     assert {path: site.content(path) for path in files} == files
 
 
-def test_checkpoint_of_lost_content_is_not_believed_after_a_second_crash(serve: Serve) -> None:
-    """The same for a file that was begun."""
+def test_checkpoint_of_a_lost_file_is_removed_first(serve: Serve) -> None:
+    """Otherwise it would vouch for the new file's holes after a kill."""
     site, source, target = interrupted(serve, CHECKPOINT * 2)
     target.destination.unlink()
     source.until = 0
-    with pytest.raises(AttemptFault):
-        site.fetch(target)
+    site.fetch_fault(target)
     target.destination.write_bytes(bytes(len(CONTENT)))
     assert site.resumable(target) == 0
-    source.mend()
+    source.recover()
     site.fetch(target)
     assert site.content("f") == CONTENT
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
-def test_note_that_cannot_be_withdrawn_ends_the_attempt(serve: Serve, number: int) -> None:
-    """Nothing is begun under a note that would speak of it."""
+def test_stale_checkpoint_that_cannot_be_removed_ends_the_attempt(
+    serve: Serve, number: int
+) -> None:
+    """The file is not created while the old checkpoint may survive a crash."""
     site, source, target = interrupted(serve, CHECKPOINT * 2)
     target.destination.unlink()
 
@@ -313,7 +295,7 @@ def test_note_that_cannot_be_withdrawn_ends_the_attempt(serve: Serve, number: in
     with pytest.raises(AttemptFault, match=errno.errorcode[number]):
         site.fetch(target)
     assert not target.destination.exists()
-    assert not source.asked
+    assert not source.ranges
 
 
 def test_other_manifest_does_not_take_over_a_finished_file(serve: Serve) -> None:
@@ -332,14 +314,13 @@ def test_without_saved_states_a_file_starts_over(serve: Serve) -> None:
     def no_library(name: str) -> object:
         raise OSError(name)
 
-    source = Source(CONTENT, CHECKPOINT * 2)
+    source = TruncatingHandler(CONTENT, CHECKPOINT * 2)
     site, _ = serve(source)
     site.use(KernelDisk(), hashing=Hashing(open_library=no_library))  # type: ignore[arg-type]  # never returns
     target = site.target("f", CONTENT)
-    with pytest.raises(AttemptFault):
-        site.fetch(target)
+    site.fetch_fault(target)
     assert site.resumable(target) == 0
-    source.mend()
+    source.recover()
     site.fetch(target)
     assert site.content("f") == CONTENT
-    assert min(first for first, _ in source.asked) == 0
+    assert min(first for first, _ in source.ranges) == 0

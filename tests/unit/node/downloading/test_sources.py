@@ -1,40 +1,38 @@
-"""Where files come from: signed URLs that a hub redirects to, and the credential left behind."""
+"""Redirects to signed URLs, credentials, and the size of range requests."""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 
 from gpustack_delivery.adapters.host import KernelDisk
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.node.downloading import Downloader
 from gpustack_delivery.node.downloading.fetching import FetchContext, Fetcher, FileSource, Segment
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 from tests.unit.fakes import ManualClock
-from tests.unit.node.downloading.site import SEGMENT, Site, pattern
-from tests.unit.origin import Handler, Origin, Seen, Wire
+from tests.unit.node.downloading.site import (
+    SEGMENT,
+    Serve,
+    Site,
+    pattern,
+    ranges_of,
+)
+from tests.unit.origin import Origin, Seen, Wire
 
-Serve = Callable[[Handler], tuple[Site, Origin]]
 CONTENT = pattern(SEGMENT * 5 + 100)
 MIB = 1 << 20
-PAGE = b"<html>sign in</html>"
-
-
-def ended(site: Site, content: bytes = CONTENT) -> AttemptFault:
-    """Fetch a file that cannot be had and return why."""
-    with pytest.raises(AttemptFault) as caught:
-        site.fetch(site.target("f", content))
-    return caught.value
 
 
 def hub_and_cdn(
-    serve: Serve, cdn_answer: Callable[[Seen, Wire], object]
+    serve: Serve, cdn_handler: Callable[[Seen, Wire], object]
 ) -> tuple[Site, Origin, Origin]:
-    """Return a site whose hub redirects to signed URLs of another server."""
-    _, cdn = serve(cdn_answer)
+    """Return an engine, its hub, and the CDN to whose signed URLs the hub redirects."""
+    _, cdn = serve(cdn_handler)
     signatures: list[str] = []
 
     def hub(seen: Seen, wire: Wire) -> None:
@@ -46,37 +44,41 @@ def hub_and_cdn(
     return site, origin, cdn
 
 
-def test_signed_url_is_asked_for_once(serve: Serve) -> None:
-    """Where a hub redirects to serves the file's other ranges and never sees the credential."""
-    site, hub, cdn = hub_and_cdn(serve, lambda seen, wire: wire.respond_range(seen, CONTENT))
+def test_signed_url_is_reused(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
+    """It serves all ranges without the credential, and neither is logged or stored."""
+    caplog.set_level(logging.DEBUG, "gpustack_delivery")
+    site, hub, cdn = hub_and_cdn(serve, ranges_of(CONTENT))
     site.fetch(site.target("f", CONTENT))
     assert site.content("f") == CONTENT
     assert len(hub.seen) == 1
     assert hub.seen[0].headers["authorization"] == "Bearer canary"
     assert all("authorization" not in seen.headers for seen in cdn.seen)
+    written = caplog.text + "".join(path.read_text() for path in site.state.iterdir())
+    assert "canary" not in written
+    assert "signature" not in written
 
 
 @pytest.mark.parametrize("status", [400, 401, 403, 404, 410, 429, 500, 503])
 def test_expired_signed_url_is_resolved_again(serve: Serve, status: int) -> None:
     """A signed URL that no longer works is not a refusal: the hub is asked for a new one.
 
-    Nor is a server behind the hub that stays ill for longer than a source is tried.
+    The same holds for a CDN server that keeps failing.
     """
 
-    def cdn_answer(seen: Seen, wire: Wire) -> None:
+    def cdn_handler(seen: Seen, wire: Wire) -> None:
         if seen.target.endswith("=0") and seen.byte_range[0] > 0:
             wire.respond(status)
         else:
             wire.respond_range(seen, CONTENT)
 
-    site, hub, _ = hub_and_cdn(serve, cdn_answer)
+    site, hub, _ = hub_and_cdn(serve, cdn_handler)
     site.fetch(site.target("f", CONTENT))
     assert site.content("f") == CONTENT
     assert len(hub.seen) >= 2
 
 
-class Forgotten(FileSource):
-    """A source whose signed URL another fetcher forgets as soon as this one has looked at it."""
+class RacingSource(FileSource):
+    """A source whose signed URL is cleared, as by another fetcher, right after it is read."""
 
     def __init__(self, url: str, signed_url: str) -> None:
         self._signed = [signed_url]
@@ -92,8 +94,8 @@ class Forgotten(FileSource):
         pass
 
 
-def alone(site: Site, clock: Clock) -> FetchContext:
-    """Return what a single fetcher needs."""
+def fetch_context(site: Site, clock: Clock) -> FetchContext:
+    """Return the context for one fetcher outside a download."""
     return FetchContext(
         http=site.http,
         limits=site.limits,
@@ -105,11 +107,11 @@ def alone(site: Site, clock: Clock) -> FetchContext:
     )
 
 
-def test_a_signed_url_that_is_forgotten_meanwhile_is_used_or_not(serve: Serve) -> None:
-    """The fetchers of a file share it, and each may find that it no longer works."""
-    site, origin = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
-    context = alone(site, site.clock)
-    source = Forgotten(f"{origin.url}/f", f"{origin.url}/blob?signature=0")
+def test_a_signed_url_is_read_once_per_request(serve: Serve) -> None:
+    """The fetchers of a file share it, and any of them may clear it."""
+    site, origin = serve(ranges_of(CONTENT))
+    context = fetch_context(site, site.clock)
+    source = RacingSource(f"{origin.url}/f", f"{origin.url}/blob?signature=0")
     segment = Segment(source, 0, memoryview(bytearray(SEGMENT)))
     Fetcher(context).fetch(segment, lambda body: None)
     assert segment.view == CONTENT[:SEGMENT]
@@ -120,12 +122,12 @@ def test_a_signed_url_that_is_forgotten_meanwhile_is_used_or_not(serve: Serve) -
     ("answer_seconds", "body_seconds", "next_mib"),
     [(0, 0, 4), (0, 0.25, 2), (0, 60, 1), (0.25, 0.25, 4), (0.25, 60, 1)],
 )
-def test_a_slow_source_is_asked_for_less_at_once(
+def test_a_slow_source_gets_smaller_ranges(
     serve: Serve, answer_seconds: float, body_seconds: float, next_mib: int
 ) -> None:
-    """So the beginning of a file is there long before its end, and other nodes can read it.
+    """The beginning of a file then arrives early, and peers can read it.
 
-    One that is only far away is not: its requests would spend the time on their way.
+    High latency alone does not shrink segments: that would only add round trips.
     """
     clock = ManualClock()
 
@@ -137,7 +139,7 @@ def test_a_slow_source_is_asked_for_less_at_once(
         clock.advance(body_seconds * count / MIB)
 
     site, origin = serve(handler)
-    fetcher = Fetcher(replace(alone(site, clock), received=received))
+    fetcher = Fetcher(replace(fetch_context(site, clock), received=received))
     assert fetcher.segment_bytes(4 * MIB) == MIB
     fetcher.fetch(
         Segment(FileSource(origin.url, MIB), 0, memoryview(bytearray(MIB))), lambda body: None
@@ -149,7 +151,7 @@ def test_a_slow_source_is_asked_for_less_at_once(
 def test_a_file_of_one_segment_is_asked_for_whole(serve: Serve) -> None:
     """It has one request, however slow its source may be."""
     content = pattern(3 * MIB)
-    site, origin = serve(lambda seen, wire: wire.respond_range(seen, content))
+    site, origin = serve(ranges_of(content))
     site.downloader = Downloader(site.http, site.limits, site.clock, KernelDisk(), site.hashing)
     site.fetch(site.target("f", content))
     assert site.content("f") == content
@@ -159,14 +161,14 @@ def test_a_file_of_one_segment_is_asked_for_whole(serve: Serve) -> None:
 def test_fresh_signed_url_that_is_refused_is_a_refusal(serve: Serve) -> None:
     """When every new URL of the hub's is refused too, the attempt ends as denied."""
     site, hub, cdn = hub_and_cdn(serve, lambda seen, wire: wire.respond(403))
-    fault = ended(site)
+    fault = site.fetch_fault(site.target("f", CONTENT))
     assert (fault.reason, str(fault)) == (FailureReason.ACCESS_DENIED, "HTTP 403")
     assert (len(hub.seen), len(cdn.seen)) == (6, 6)
 
 
 def test_credential_is_asked_for_before_each_request(serve: Serve) -> None:
     """A rotated credential reaches the next range."""
-    site, origin = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
+    site, origin = serve(ranges_of(CONTENT))
     tokens = iter(range(100))
     site.credential = lambda: Token(f"t{next(tokens)}")
     site.fetch(site.target("f", CONTENT))
@@ -176,9 +178,9 @@ def test_credential_is_asked_for_before_each_request(serve: Serve) -> None:
 
 def test_credential_that_cannot_be_sent_is_a_refusal(serve: Serve) -> None:
     """A token with a line end in it is AccessDenied without a request, and is not repeated."""
-    site, origin = serve(lambda seen, wire: wire.respond_range(seen, CONTENT))
+    site, origin = serve(ranges_of(CONTENT))
     site.credential = lambda: Token("can\nary")
-    fault = ended(site)
+    fault = site.fetch_fault(site.target("f", CONTENT))
     assert fault.reason is FailureReason.ACCESS_DENIED
     assert "ary" not in f"{fault}{fault.detail}".replace("carry", "")
     assert origin.seen == []

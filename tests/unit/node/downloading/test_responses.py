@@ -1,28 +1,27 @@
-"""Every answer a source may give, and what becomes of the attempt and of the file."""
+"""How the engine treats each kind of HTTP response."""
 
 from __future__ import annotations
 
 import gzip
-from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault, FailureReason
-from tests.unit.node.downloading.site import SEGMENT, Site, pattern
-from tests.unit.origin import HANG_UP, Handler, Origin, Seen, Wire
+from gpustack_delivery.errors import FailureReason
+from tests.unit.node.downloading.site import (
+    SEGMENT,
+    Serve,
+    pattern,
+    ranges_of,
+)
+from tests.unit.origin import HANG_UP, Seen, Wire
 
-Serve = Callable[[Handler], tuple[Site, Origin]]
 CONTENT = pattern(SEGMENT * 5 + 100)
 PAGE = b"<html>sign in</html>"
 
 
-def whole(wire: Wire, content: bytes = CONTENT) -> None:
-    """Answer with everything, as a server does that knows no ranges."""
-    wire.respond(200, content)
-
-
 def chunked(wire: Wire, content: bytes, status: int = 200, **headers: str) -> None:
-    """Answer without a length."""
+    """Respond with chunked transfer encoding."""
     wire.respond(status, b"", Content_Length="", Transfer_Encoding="chunked", **headers)
     for at in range(0, len(content), 10_000):
         piece = content[at : at + 10_000]
@@ -30,18 +29,11 @@ def chunked(wire: Wire, content: bytes, status: int = 200, **headers: str) -> No
     wire.send(b"0\r\n\r\n")
 
 
-def ended(site: Site, content: bytes = CONTENT) -> AttemptFault:
-    """Fetch a file that cannot be had and return why."""
-    with pytest.raises(AttemptFault) as caught:
-        site.fetch(site.target("f", content))
-    return caught.value
-
-
 @pytest.mark.parametrize("status", [401, 403, 404])
-def test_refusal_is_not_repeated(serve: Serve, status: int) -> None:
+def test_refusal_is_not_retried(serve: Serve, status: int) -> None:
     """One request, then AccessDenied with the status as its detail."""
     site, origin = serve(lambda seen, wire: wire.respond(status, b"no"))
-    fault = ended(site)
+    fault = site.fetch_fault(site.target("f", CONTENT))
     assert (fault.reason, str(fault)) == (FailureReason.ACCESS_DENIED, f"HTTP {status}")
     assert len(origin.seen) == 1
 
@@ -50,7 +42,7 @@ def test_refusal_is_not_repeated(serve: Serve, status: int) -> None:
 def test_failing_source_is_asked_six_times(serve: Serve, status: int) -> None:
     """A first request and five retries, then SourceUnavailable."""
     site, origin = serve(lambda seen, wire: wire.respond(status))
-    fault = ended(site)
+    fault = site.fetch_fault(site.target("f", CONTENT))
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
     assert str(fault).endswith(f"HTTP {status}")
     assert len(origin.seen) == 6
@@ -58,7 +50,7 @@ def test_failing_source_is_asked_six_times(serve: Serve, status: int) -> None:
 
 @pytest.mark.parametrize("status", [400, 416, 501])
 def test_a_server_without_ranges_is_asked_for_the_whole_file(serve: Serve, status: int) -> None:
-    """Some mirrors refuse a range, and serve the file to whoever asks for all of it."""
+    """Some mirrors reject a Range header but serve the whole file."""
 
     def handler(seen: Seen, wire: Wire) -> None:
         if "range" in seen.headers:
@@ -93,21 +85,11 @@ def test_one_failure_is_survived(serve: Serve, status: int) -> None:
     "span", ["", "bytes 1-9/*", "bytes */*", "items 0-9/10", "bytes 0-9", "bytes -0-9/100"]
 )
 def test_wrong_range_is_not_used(serve: Serve, span: str) -> None:
-    """A 206 that does not begin where it should, or does not say where, brings nothing."""
+    """A 206 with a wrong or missing Content-Range, as in a multipart response, is discarded."""
     site, _ = serve(lambda seen, wire: wire.respond(206, CONTENT, Content_Range=span))
-    fault = ended(site)
+    fault = site.fetch_fault(site.target("f", CONTENT))
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
     assert str(fault) == "another range than asked for"
-
-
-def test_multipart_ranges_are_not_used(serve: Serve) -> None:
-    """A 206 of several parts has no range of its own; its framing is never taken for content."""
-    site, _ = serve(
-        lambda seen, wire: wire.respond(
-            206, CONTENT, Content_Type="multipart/byteranges; boundary=x"
-        )
-    )
-    assert ended(site).reason is FailureReason.SOURCE_UNAVAILABLE
 
 
 @pytest.mark.parametrize("total", [len(CONTENT) - 1, len(CONTENT) + 1, 0])
@@ -119,19 +101,27 @@ def test_another_total_is_a_mismatch(serve: Serve, total: int) -> None:
         wire.respond(206, CONTENT[first : last + 1], Content_Range=f"bytes {first}-{last}/{total}")
 
     site, origin = serve(handler)
-    fault = ended(site)
+    fault = site.fetch_fault(site.target("f", CONTENT))
     assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert str(total) in str(fault)
     assert len(origin.seen) == 1
     assert not (site.tree / "f").exists()
 
 
-def test_unknown_total_is_accepted(serve: Serve) -> None:
-    """A total of `*` says nothing, and the range is used."""
+@pytest.mark.parametrize("way", ["unknown total", "chunked", "too long"])
+def test_unusual_206_is_accepted(serve: Serve, way: str) -> None:
+    """The total may be `*`, the length may be missing, and bytes past the range are dropped."""
 
     def handler(seen: Seen, wire: Wire) -> None:
         first, last = seen.byte_range
-        wire.respond(206, CONTENT[first : last + 1], Content_Range=f"bytes {first}-{last}/*")
+        total = "*" if way == "unknown total" else len(CONTENT)
+        part, span = CONTENT[first : last + 1], f"bytes {first}-{last}/{total}"
+        if way == "too long":
+            part += b"more" * 100
+        if way == "chunked":
+            chunked(wire, part, 206, Content_Range=span)
+        else:
+            wire.respond(206, part, Content_Range=span)
 
     site, _ = serve(handler)
     site.fetch(site.target("f", CONTENT))
@@ -144,7 +134,7 @@ def test_source_without_ranges_is_used_in_one_request(serve: Serve, way: str) ->
 
     def handler(seen: Seen, wire: Wire) -> object:
         if way == "declared":
-            whole(wire)
+            wire.respond(200, CONTENT)
         elif way == "chunked":
             chunked(wire, CONTENT)
         else:
@@ -160,13 +150,13 @@ def test_source_without_ranges_is_used_in_one_request(serve: Serve, way: str) ->
 
 
 def test_source_that_stops_honouring_ranges(serve: Serve) -> None:
-    """Once ranges are ignored, what lies before is skipped, never appended, and the rest used."""
+    """The part of a 200 body that was already received is skipped, not appended."""
 
     def handler(seen: Seen, wire: Wire) -> None:
         if seen.byte_range[0] < SEGMENT * 2:
             wire.respond_range(seen, CONTENT)
         else:
-            whole(wire)
+            wire.respond(200, CONTENT)
 
     site, _ = serve(handler)
     site.fetch(site.target("f", CONTENT))
@@ -174,8 +164,8 @@ def test_source_that_stops_honouring_ranges(serve: Serve) -> None:
     assert site.received == len(CONTENT)
 
 
-def test_whole_answer_that_breaks_is_taken_up_by_skipping(serve: Serve) -> None:
-    """A 200 that breaks in the middle is followed by another whose beginning is passed over."""
+def test_broken_200_is_resumed_by_skipping(serve: Serve) -> None:
+    """After a 200 breaks off, the beginning of the next 200 is skipped."""
     broken: list[Seen] = []
 
     def handler(seen: Seen, wire: Wire) -> object:
@@ -183,7 +173,7 @@ def test_whole_answer_that_breaks_is_taken_up_by_skipping(serve: Serve) -> None:
             broken.append(seen)
             wire.respond(200, CONTENT[: SEGMENT * 2 + 50], Content_Length=str(len(CONTENT)))
             return HANG_UP
-        whole(wire)
+        wire.respond(200, CONTENT)
         return None
 
     site, origin = serve(handler)
@@ -207,7 +197,7 @@ def test_page_in_place_of_a_file(serve: Serve, size: int, way: str) -> None:
             chunked(wire, PAGE if way == "chunked" else PAGE * 10_000, Content_Type=kind)
 
     site, _ = serve(handler)
-    fault = ended(site, content)
+    fault = site.fetch_fault(site.target("f", content))
     assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert "bytes" in str(fault) or "digest" in str(fault)
     if way == "declared":
@@ -217,33 +207,20 @@ def test_page_in_place_of_a_file(serve: Serve, size: int, way: str) -> None:
 
 @pytest.mark.parametrize("status", [200, 206])
 def test_compressed_body_is_not_taken_for_content(serve: Serve, status: int) -> None:
-    """A body compressed on the way, though nobody asked for it, is of no use."""
+    """A gzip body is rejected, as the request asks for the identity encoding."""
     packed = gzip.compress(CONTENT)
     span = f"bytes 0-{SEGMENT - 1}/{len(CONTENT)}"
     site, origin = serve(
         lambda seen, wire: wire.respond(status, packed, Content_Encoding="gzip", Content_Range=span)
     )
-    fault = ended(site)
+    fault = site.fetch_fault(site.target("f", CONTENT))
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
     assert "compressed" in str(fault)
     assert all(seen.headers["accept-encoding"] == "identity" for seen in origin.seen)
 
 
-def test_chunked_ranges_are_used(serve: Serve) -> None:
-    """A 206 without a length is read to the range's end."""
-
-    def handler(seen: Seen, wire: Wire) -> None:
-        first, last = seen.byte_range
-        part = CONTENT[first : last + 1]
-        chunked(wire, part, 206, Content_Range=f"bytes {first}-{last}/{len(CONTENT)}")
-
-    site, _ = serve(handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
-
-
 @pytest.mark.parametrize("way", ["declared", "chunked", "hang up"])
-def test_short_body_goes_on_from_its_last_byte(serve: Serve, way: str) -> None:
+def test_short_body_is_resumed_at_its_last_byte(serve: Serve, way: str) -> None:
     """A range that ends early is continued with the first missing byte."""
     cut: set[int] = set()
 
@@ -272,19 +249,6 @@ def test_short_body_goes_on_from_its_last_byte(serve: Serve, way: str) -> None:
     assert {0, 77, SEGMENT, SEGMENT + 77} <= starts
 
 
-def test_long_body_is_cut(serve: Serve) -> None:
-    """Bytes past the range are not content of this range, and not of the next one either."""
-
-    def handler(seen: Seen, wire: Wire) -> None:
-        first, last = seen.byte_range
-        span = f"bytes {first}-{last}/{len(CONTENT)}"
-        wire.respond(206, CONTENT[first : last + 1] + b"more" * 100, Content_Range=span)
-
-    site, _ = serve(handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
-
-
 @pytest.mark.parametrize("at", [0, SEGMENT * 3 + 1, len(CONTENT) - 1])
 def test_flipped_byte_is_found(serve: Serve, at: int) -> None:
     """Content of the right size with one wrong bit fails, and only its own file is discarded."""
@@ -297,10 +261,9 @@ def test_flipped_byte_is_found(serve: Serve, at: int) -> None:
 
     site, _ = serve(handler)
     site.fetch(site.target("other", other))
-    with pytest.raises(AttemptFault) as caught:
-        site.fetch(site.target("other", other), site.target("f", CONTENT))
-    assert caught.value.reason is FailureReason.INTEGRITY_MISMATCH
-    assert "sha256 digest" in str(caught.value)
+    fault = site.fetch_fault(site.target("other", other), site.target("f", CONTENT))
+    assert fault.reason is FailureReason.INTEGRITY_MISMATCH
+    assert "sha256 digest" in str(fault)
     assert not (site.tree / "f").exists()
     assert site.content("other") == other
     assert site.resumable(site.target("f", CONTENT), site.target("other", other)) == len(other)
@@ -309,33 +272,18 @@ def test_flipped_byte_is_found(serve: Serve, at: int) -> None:
 def test_flipped_byte_of_a_small_file_never_reaches_the_disk(serve: Serve) -> None:
     """A small file is written only when it is right."""
     content = pattern(100)
-    site, _ = serve(lambda seen, wire: wire.respond_range(seen, content[::-1]))
-    assert ended(site, content).reason is FailureReason.INTEGRITY_MISMATCH
+    site, _ = serve(ranges_of(content[::-1]))
+    assert site.fetch_fault(site.target("f", content)).reason is FailureReason.INTEGRITY_MISMATCH
     assert not (site.tree / "f").exists()
 
 
 @pytest.mark.parametrize("digest", ["sha256", "gitsha1"])
 def test_empty_file_is_verified_too(serve: Serve, digest: str) -> None:
-    """A manifest that gives an empty file another digest does not get one."""
+    """An empty file with a wrong digest fails without a request."""
     site, origin = serve(lambda seen, wire: wire.respond(200))
     right = site.target("f", b"", digest)
     wrong = site.target("f", b"x", digest).entry.digest
-    entry = type(right.entry)("f", 0, wrong)
-    with pytest.raises(AttemptFault) as caught:
-        site.fetch(type(right)(entry, right.url, right.destination))
-    assert caught.value.reason is FailureReason.INTEGRITY_MISMATCH
+    entry = replace(right.entry, digest=wrong)
+    fault = site.fetch_fault(replace(right, entry=entry))
+    assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert origin.seen == []
-
-
-def test_hub_that_refuses_everything_over_a_size_serves_ranges(serve: Serve) -> None:
-    """Every request names a range, so a hub that serves large files by range alone serves us."""
-
-    def handler(seen: Seen, wire: Wire) -> None:
-        if "range" in seen.headers:
-            wire.respond_range(seen, CONTENT)
-        else:
-            wire.respond(400)
-
-    site, _ = serve(handler)
-    site.fetch(site.target("f", CONTENT), site.target("f2", CONTENT))
-    assert site.content("f2") == CONTENT

@@ -1,4 +1,4 @@
-"""Who fetches what: as many are woken as there are pieces, and no two wait for each other."""
+"""The download queue wakes one fetcher per piece, and fetchers never deadlock."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ WAITING = 5
 
 
 class CountingClock(ManualClock):
-    """Counts how often somebody came back from waiting."""
+    """Counts waiting threads and wake-ups."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -39,7 +39,7 @@ class CountingClock(ManualClock):
 
 
 class IdleFetcher(Fetcher):
-    """A fetcher without an open answer, which never asks."""
+    """A fetcher that sends no request and has no open response."""
 
     def __init__(self) -> None:
         self._open = None
@@ -47,41 +47,41 @@ class IdleFetcher(Fetcher):
 
 
 class StreamingFetcher(IdleFetcher):
-    """A fetcher whose answer stays open after each segment, until it lets go of it."""
+    """A fetcher whose response stays open between segments, until `close`."""
 
     source: FileSource | None = None
 
     @property
     def streaming(self) -> FileSource | None:
-        """Return the source of the open answer."""
+        """Return the source of the open response."""
         return self.source
 
     def close(self) -> None:
-        """Let go."""
+        """Close the response."""
         self.source = None
 
 
-def test_a_buffer_that_is_free_again_wakes_one_fetcher(tmp_path: Path) -> None:
-    """And each of them is used: nobody sleeps while there is a piece to fetch and room for it."""
+def test_a_freed_buffer_wakes_one_fetcher(tmp_path: Path) -> None:
+    """Exactly one fetcher wakes for each buffer, and takes a piece."""
     clock = CountingClock()
-    work, file = _work_on_a_file(tmp_path, clock, WINDOW_SEGMENTS + WAITING)
-    held = [work.take(IdleFetcher())]
-    work.accepted(file, ContentRange(start=0, whole=False))
-    held += [work.take(IdleFetcher()) for _ in range(WINDOW_SEGMENTS - 1)]
+    queue, file = _make_queue(tmp_path, clock, WINDOW_SEGMENTS + WAITING)
+    held = [queue.take(IdleFetcher())]
+    queue.accepted(file, ContentRange(start=0, whole=False))
+    held += [queue.take(IdleFetcher()) for _ in range(WINDOW_SEGMENTS - 1)]
     taken: list[Piece | None] = []
     threads = [
-        threading.Thread(target=lambda: taken.append(work.take(IdleFetcher())), daemon=True)
+        threading.Thread(target=lambda: taken.append(queue.take(IdleFetcher())), daemon=True)
         for _ in range(WAITING)
     ]
     for thread in threads:
         thread.start()
     eventually(lambda: clock.waiting == WAITING)
     for number in range(1, WAITING):
-        _hash_next(work, held)
+        _hash_next(queue, held)
         eventually(lambda expected=number: len(taken) == expected)  # type: ignore[misc]
         eventually(lambda expected=number: clock.waiting == WAITING - expected)  # type: ignore[misc]
         assert clock.woken == number
-    _hash_next(work, held)
+    _hash_next(queue, held)
     for thread in threads:
         thread.join(20)
     assert len(taken) == WAITING
@@ -91,34 +91,34 @@ def test_a_buffer_that_is_free_again_wakes_one_fetcher(tmp_path: Path) -> None:
 def test_a_source_that_still_downloads_is_asked_in_order(tmp_path: Path) -> None:
     """A request for its next file would wait until it gets there, and hold a stream meanwhile."""
     clock = CountingClock()
-    work, file = _work_on_a_file(tmp_path, clock, 2, more=True, in_order=True)
-    taken = [work.take(IdleFetcher())]
-    threading.Thread(target=lambda: taken.append(work.take(IdleFetcher())), daemon=True).start()
+    queue, file = _make_queue(tmp_path, clock, 2, more=True, in_order=True)
+    taken = [queue.take(IdleFetcher())]
+    threading.Thread(target=lambda: taken.append(queue.take(IdleFetcher())), daemon=True).start()
     eventually(lambda: clock.waiting or len(taken) == 2)
-    work.accepted(file, ContentRange(start=0, whole=False))
+    queue.accepted(file, ContentRange(start=0, whole=False))
     eventually(lambda: len(taken) == 2)
-    taken.append(work.take(IdleFetcher()))
+    taken.append(queue.take(IdleFetcher()))
     assert [piece.file.target.entry.path for piece in taken if piece] == ["f", "f", "g"]
 
 
-def test_an_open_answer_goes_on_by_itself(tmp_path: Path) -> None:
-    """What a whole answer is about to bring is asked for by nobody else."""
+def test_an_open_200_response_gets_the_following_segments(tmp_path: Path) -> None:
+    """No other fetcher requests the bytes that it will deliver."""
     clock = CountingClock()
-    work, file = _work_on_a_file(tmp_path, clock, 3)
+    queue, file = _make_queue(tmp_path, clock, 3)
     streaming = StreamingFetcher()
-    first = work.take(streaming)
-    _answer_whole(work, file, streaming, first)
+    first = queue.take(streaming)
+    _respond_200(queue, file, streaming, first)
     taken: list[Piece | None] = []
-    other = threading.Thread(target=lambda: taken.append(work.take(IdleFetcher())), daemon=True)
+    other = threading.Thread(target=lambda: taken.append(queue.take(IdleFetcher())), daemon=True)
     other.start()
     eventually(lambda: clock.waiting == 1)
     for number in (1, 2):
         before = clock.woken
-        _hash_next(work, [first])
+        _hash_next(queue, [first])
         eventually(lambda seen=before: taken or clock.woken > seen)  # type: ignore[misc]
         eventually(lambda: taken or clock.waiting == 1)
         assert taken == []
-        first = work.take(streaming)
+        first = queue.take(streaming)
         assert first is not None
         assert first.segment.start == SEGMENT * number
     other.join(20)
@@ -126,29 +126,31 @@ def test_an_open_answer_goes_on_by_itself(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("left", [1, 0])
-def test_an_open_answer_waits_for_no_other_request(tmp_path: Path, left: int) -> None:
-    """That one may wait for the request that the open answer counts as: it is let go."""
+def test_an_open_response_is_closed_before_waiting_for_another_request(
+    tmp_path: Path, left: int
+) -> None:
+    """The other request may need the concurrency slot that the response holds."""
     clock = CountingClock()
-    work, file = _work_on_a_file(tmp_path, clock, WINDOW_SEGMENTS + left, more=left == 0)
-    early = work.take(IdleFetcher())
-    work.accepted(file, ContentRange(start=0, whole=False))
+    queue, file = _make_queue(tmp_path, clock, WINDOW_SEGMENTS + left, more=left == 0)
+    early = queue.take(IdleFetcher())
+    queue.accepted(file, ContentRange(start=0, whole=False))
     streaming = StreamingFetcher()
-    late = work.take(streaming)
-    _answer_whole(work, file, streaming, late)
+    late = queue.take(streaming)
+    _respond_200(queue, file, streaming, late)
     for _ in range(WINDOW_SEGMENTS - 2):
-        _arrive(work, late)
-        late = work.take(streaming)
-    _arrive(work, late)
+        _arrive(queue, late)
+        late = queue.take(streaming)
+    _arrive(queue, late)
     taken: list[Piece | None] = []
-    thread = threading.Thread(target=lambda: taken.append(work.take(streaming)), daemon=True)
+    thread = threading.Thread(target=lambda: taken.append(queue.take(streaming)), daemon=True)
     thread.start()
-    eventually(lambda: streaming.source is None, "the end of the open answer")
-    _hash_next(work, [early])
+    eventually(lambda: streaming.source is None, "the response to be closed")
+    _hash_next(queue, [early])
     thread.join(20)
     assert taken[0] is not None
 
 
-def _work_on_a_file(
+def _make_queue(
     root: Path, clock: CountingClock, segments: int, *, more: bool = False, in_order: bool = False
 ) -> tuple[DownloadQueue, IncomingFile]:
     options, files = DownloadOptions(segment_bytes=SEGMENT, in_order=in_order), []
@@ -160,22 +162,22 @@ def _work_on_a_file(
     return DownloadQueue(files, NodeDownloadLimits(clock), clock, options), files[0]
 
 
-def _answer_whole(
-    work: DownloadQueue, file: IncomingFile, fetcher: StreamingFetcher, piece: Piece | None
+def _respond_200(
+    queue: DownloadQueue, file: IncomingFile, fetcher: StreamingFetcher, piece: Piece | None
 ) -> None:
     assert piece is not None
     fetcher.source = piece.segment.source
-    work.accepted(file, ContentRange(start=0, whole=True))
+    queue.accepted(file, ContentRange(start=0, whole=True))
 
 
-def _arrive(work: DownloadQueue, piece: Piece | None) -> Piece:
+def _arrive(queue: DownloadQueue, piece: Piece | None) -> Piece:
     assert piece is not None
     piece.segment.received = piece.segment.length
-    work.arrived(piece)
+    queue.arrived(piece)
     return piece
 
 
-def _hash_next(work: DownloadQueue, held: list[Piece | None]) -> None:
-    piece = _arrive(work, held.pop(0))
-    assert work.next_to_hash() is piece
-    work.hashed(piece)
+def _hash_next(queue: DownloadQueue, held: list[Piece | None]) -> None:
+    piece = _arrive(queue, held.pop(0))
+    assert queue.next_to_hash() is piece
+    queue.hashed(piece)
