@@ -12,7 +12,7 @@
     ledger/waiting/                   volumes whose Pods wait for a download
 
 `<hex>` is the digest without its algorithm. A root that holds anything else is refused and left
-unchanged. An flock keeps a second plugin from using the same root.
+unchanged. A lock keeps a second plugin from using the same root.
 """
 
 from __future__ import annotations
@@ -179,7 +179,7 @@ class CacheRoot:
                 if self._lock and not os.path.samestat(os.fstat(self._lock), self.path.stat()):
                     self.close()
                     self._acquire_lock()
-            if all(directory.exists() for directory in (*self._directories(), layout)):
+            if all(path.exists() for path in (*self._directories(), layout)):
                 return
             for directory in self._directories():
                 mode = 0o700 if directory.is_relative_to(private) else 0o755

@@ -29,7 +29,7 @@ class SoakMutant:
     """A fault, and the run that exposes it.
 
     Args:
-        attack: `crash`, `power` or `race`.
+        mode: `crash`, `power` or `race`.
         message: a substring of the expected assertion message.
         plans: where the plugin dies.
     """

@@ -109,10 +109,8 @@ class StepExplorer:
         for kills, steps in enumerate(self._node.steps_by_process()):
             if kills <= len(plans):
                 for step in set(steps) - self._node.killed_at:
-                    chain, known = (
-                        [*plans[:kills], KillPlan(step)],
-                        self._chains.setdefault(step, []),
-                    )
+                    chain = [*plans[:kills], KillPlan(step)]
+                    known = self._chains.setdefault(step, [])
                     if chain not in known and len(known) < _TRIES:
                         known.append(chain)
 

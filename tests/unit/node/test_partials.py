@@ -21,6 +21,7 @@ from tests.unit.fakes import FakeDisk
 from tests.unit.node.stage import FILES, Stage, read_files
 
 PRECIOUS = b"precious"
+DEPTH = 1100  # the recursion limit is 1000
 
 
 def replace(path: Path, make: Callable[[Path], None]) -> None:
@@ -153,7 +154,7 @@ def deep(workspace: Workspace) -> Iterator[Path]:
     """Yield a directory that is deeper than Python's recursion limit."""
     here = Path.cwd()
     os.chdir(workspace.tree)
-    for _ in range(1800):
+    for _ in range(DEPTH):
         Path("d").mkdir()
         os.chdir("d")
     Path("f").touch()
@@ -165,10 +166,10 @@ def deep(workspace: Workspace) -> Iterator[Path]:
 
 def test_a_tree_of_any_depth_is_seen_measured_and_deleted(workspace: Workspace, deep: Path) -> None:
     """A repository's author chooses the depth, so no recursion limit may apply."""
-    assert sum(1 for _ in walk(deep)) == 1801
+    assert sum(1 for _ in walk(deep)) == DEPTH + 1
     assert workspace.size_bytes() == 0
-    workspace.keep(entries("d/" * 1800 + "f"))
-    assert sum(1 for _ in walk(deep)) == 1801
+    workspace.keep(entries("d/" * DEPTH + "f"))
+    assert sum(1 for _ in walk(deep)) == DEPTH + 1
     delete_tree(deep)
     assert not deep.exists()
 
