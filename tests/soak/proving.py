@@ -13,8 +13,8 @@ from tests.soak.power import PowerCut
 from tests.soak.races import race
 from tests.soak.scenario import run_scenario, scenario_cluster
 
-_RUNS: Final = {"crash": 2, "power": 30}
-"""Scenario runs per mutant; a power cut loses data at random, so it needs many."""
+_RUNS: Final = {"crash": 2, "power": 120}
+"""The most runs per mutant; a power cut loses a given unsynced name only once in twelve."""
 
 _RACE_ITERATIONS: Final = 400
 
