@@ -19,25 +19,17 @@ from typing import Final, NoReturn
 from gpustack_delivery.adapters.threads import start
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.backoff import Backoff, backoff_after, holds_back
-from gpustack_delivery.decisions.reporting import (
-    backoff_message,
-    failure_message,
-    progress_message,
-)
-from gpustack_delivery.errors import (
-    AttemptFault,
-    FailureReason,
-    HostFault,
-    NotReady,
-    Pending,
-)
+from gpustack_delivery.decisions.reporting import backoff_message, failure_message, progress_message
+from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
 from gpustack_delivery.node.attempt import Attempt, AttemptProgress
 from gpustack_delivery.node.cache import hex_of
-from gpustack_delivery.node.collector import Collector, NodeCache
+from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.delivery import Delivery, deliver
 from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.peers.syncing import PeerSync
+from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.node.untried import UntriedCredentials
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token, describe_defect
@@ -61,7 +53,7 @@ class Attempts:
 
     Args:
         peers: None when peer sync is off.
-        changed: called after every beginning, listing and end; must be quick.
+        changed: called when an attempt starts, is listed or ends; must not block.
     """
 
     def __init__(
@@ -100,7 +92,7 @@ class Attempts:
         self._watcher = threading.Thread(target=self._watch, name="attempts", daemon=True)
 
     def start(self) -> None:
-        """Begin to watch for attempts that nobody asks for any more."""
+        """Start the thread that cancels abandoned attempts."""
         self._watcher.start()
 
     def stop(self) -> None:
@@ -117,7 +109,7 @@ class Attempts:
             self._watcher.join()
 
     def running(self) -> tuple[AttemptProgress, ...]:
-        """Return how far each attempt is, by digest."""
+        """Return the progress of each attempt, sorted by digest."""
         with self._condition:
             attempts = list(self._running.values())
         return tuple(sorted((a.progress() for a in attempts), key=lambda found: found.digest))
@@ -126,7 +118,7 @@ class Attempts:
         """Start or join the attempt for a digest; return only if it is published by now.
 
         Raises:
-            Pending: an attempt runs, perhaps from this call on; the message says how far it is.
+            Pending: an attempt runs, perhaps started by this call; the message has its progress.
             NotReady: none runs, and none begins now; the message says why.
             HostFault: an invalid configuration's record cannot be written.
         """
@@ -139,7 +131,8 @@ class Attempts:
                 return
             if attempt is None:
                 self._check_can_start(digest, grant, token)
-            self._mark_requested(digest)
+            with log_host_fault(f"request for {digest} not recorded"):  # the attempt reports it
+                self._cache.digest_records.mark_requested(digest, self._clock.now())
             attempt = attempt or self._new_attempt(digest)[0]
             attempt.join(grant, token, self._clock.monotonic())
             if digest not in self._running:
@@ -151,7 +144,6 @@ class Attempts:
         """Wait until no attempt for a digest runs, or until it is time to answer.
 
         Args:
-            digest: what is waited for.
             seconds_left: returns how much longer to wait, given how long the download still needs.
         """
         clock = self._clock
@@ -173,17 +165,8 @@ class Attempts:
         records, now = self._cache.digest_records, self._clock.now()
         for digest, record in records.all().items():
             if record.reason in _RETRIED_WITH_ANOTHER_HUB_CLIENT and (record.retry_at or 0.0) > now:
-                try:
+                with log_host_fault("end of a backoff not recorded"):
                     records.update(digest, retry_at=now)
-                except HostFault as fault:
-                    _log.error("end of a pause not recorded: %s detail=%s", fault, fault.detail)
-
-    def _mark_requested(self, digest: str) -> None:
-        """Record the request time; a failed write is only logged, as the attempt reports it too."""
-        try:
-            self._cache.digest_records.mark_requested(digest, self._clock.now())
-        except HostFault as fault:
-            _log.error("request not recorded: digest=%s detail=%s", digest, fault.detail)
 
     def _check_can_start(
         self, digest: str, grant: MountGrant | None = None, token: Token | None = None
@@ -321,7 +304,7 @@ class Attempts:
         )
 
     def _watch(self) -> None:
-        """Cancel attempts that no mount has asked for in five minutes."""
+        """Cancel attempts without a mount call for five minutes, and retry untried credentials."""
         clock = self._clock
         with self._condition:
             while not self._stopping:

@@ -1,19 +1,18 @@
 """The cache root: one directory that belongs to one plugin, and how it is laid out.
 
     layout                            names the format; any other content and the root is left alone
-    published/<hex>/marker            what makes a tree a published one
+    published/<hex>/marker            marks the tree as published
     published/<hex>/manifest.json     the listing it was checked against
     published/<hex>/tree/             what Pods mount: files 0444, directories 0555
     published/<hex>/views/            links to the same files in other layouts
     partial/<hex>/<attempt>/          a download: tree/ and the engine's state/
     trash/<hex>-<nanoseconds>/        being deleted
-    imported/<hex>/                   a sealed tree that `import` brought, until the plugin takes it
+    imported/<hex>/                   a sealed tree from `import`, until the plugin publishes it
     ledger/refs/, ledger/digests/     references, and a record per digest
     ledger/waiting/                   volumes whose Pods wait for a download
 
-`<hex>` is the digest without its algorithm. A root that holds anything else is refused before a
-byte of it is touched, and a second plugin on the same root is refused by a lock that the kernel
-releases with the process.
+`<hex>` is the digest without its algorithm. A root that holds anything else is refused and left
+unchanged. A lock keeps a second plugin from using the same root.
 """
 
 from __future__ import annotations
@@ -22,7 +21,6 @@ import errno
 import fcntl
 import os
 import threading
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -33,8 +31,8 @@ from gpustack_delivery.ports import Disk
 from gpustack_delivery.vocabulary.manifest import is_digest
 
 LAYOUT: Final = b"gpustack-model-store v1\n"
-# What a fresh filesystem, or a start that was cut short, may have left in an otherwise empty root.
-_HARMLESS: Final = frozenset({"lost+found", "layout.tmp"})
+# A new filesystem or an interrupted first start leaves these in an otherwise empty root.
+_IGNORED_NAMES: Final = frozenset({"lost+found", "layout.tmp"})
 # Errors of a filesystem that is broken or has lost its disk or server; it may recover.
 _UNAVAILABLE_ERRNOS: Final = frozenset(
     {
@@ -144,7 +142,7 @@ class CacheRoot:
                 )
             self._check_directories()
             return
-        foreign = sorted({entry.name for entry in self.path.iterdir()} - _HARMLESS)
+        foreign = sorted({entry.name for entry in self.path.iterdir()} - _IGNORED_NAMES)
         if foreign:
             raise ConfigurationFault(
                 f"the cache root {self.path} is not empty and is no model cache (it holds "
@@ -157,15 +155,15 @@ class CacheRoot:
 
         Publishing is also a rename, which cannot cross filesystems.
         """
-        for place in (*self._directories(), self.waiting):
-            elsewhere = place.exists() and (
-                self._disk.device(place) != self._disk.device(self.path)
-                or place.stat().st_dev != self.path.stat().st_dev  # a subvolume of its own
+        for directory in (*self._directories(), self.waiting):
+            other_device = directory.exists() and (
+                self._disk.device(directory) != self._disk.device(self.path)
+                or directory.stat().st_dev != self.path.stat().st_dev  # a subvolume of its own
             )
-            if place.is_symlink() or elsewhere:
+            if directory.is_symlink() or other_device:
                 raise ConfigurationFault(
-                    f"{place} must be a plain directory on the filesystem of the cache root; it is "
-                    "left untouched: to keep models on another disk, move the whole root"
+                    f"{directory} must be a plain directory on the filesystem of the cache root; "
+                    "it is left untouched: to keep models on another disk, move the whole root"
                 )
 
     def ensure_layout(self) -> None:
@@ -181,11 +179,11 @@ class CacheRoot:
                 if self._lock and not os.path.samestat(os.fstat(self._lock), self.path.stat()):
                     self.close()
                     self._acquire_lock()
-            if all(place.exists() for place in (*self._directories(), layout)):
+            if all(path.exists() for path in (*self._directories(), layout)):
                 return
-            for place in self._directories():
-                mode = 0o700 if place.is_relative_to(private) else 0o755
-                place.mkdir(mode=mode, exist_ok=True)
+            for directory in self._directories():
+                mode = 0o700 if directory.is_relative_to(private) else 0o755
+                directory.mkdir(mode=mode, exist_ok=True)
             if not layout.exists():
                 write_durably(layout, LAYOUT, self._disk, mode=0o644)
         except OSError as error:
@@ -209,9 +207,9 @@ class CacheRoot:
     def _remove_temporary_files(self) -> None:
         """Remove records that a kill left half written."""
         for directory in (self.references, self.digests, self.waiting):
-            for scratch in directory.glob("*.tmp"):
+            for temporary in directory.glob("*.tmp"):
                 with suppress(OSError):  # on a filesystem that is read-only now, Pods still unmount
-                    scratch.unlink()
+                    temporary.unlink()
 
     def _acquire_lock(self) -> None:
         # The root itself carries the lock: it is there before the first start has written anything.
@@ -245,44 +243,3 @@ def digest_of(name: str) -> str | None:
 def hex_of(digest: str) -> str:
     """Return a digest's directory name: its hex digits."""
     return digest.removeprefix("sha256:")
-
-
-def walk(top: Path) -> Iterator[os.DirEntry[str]]:
-    """Yield what is below a directory, however deep, each directory before what is in it.
-
-    Symlinks are not followed. What has been yielded may be deleted, and made accessible.
-
-    Raises:
-        OSError: a directory cannot be read.
-    """
-    pending = [str(top)]
-    while pending:
-        with os.scandir(pending.pop()) as listing:
-            found = list(listing)
-        for entry in found:
-            yield entry
-            if entry.is_dir(follow_symlinks=False):
-                pending.append(entry.path)
-
-
-def delete_tree(path: Path) -> None:
-    """Delete a directory and everything below it, write-protected directories included.
-
-    Symlinks are removed, never followed.
-
-    Raises:
-        OSError: something could not be deleted; the rest stays for another try.
-    """
-    if path.is_symlink() or not path.is_dir():
-        path.unlink()
-        return
-    path.chmod(0o700)
-    folders = [path]
-    for found in walk(path):
-        if found.is_dir(follow_symlinks=False):
-            folders.append(Path(found.path))
-            folders[-1].chmod(0o700)
-        else:
-            Path(found.path).unlink()
-    for folder in reversed(folders):
-        folder.rmdir()

@@ -17,11 +17,7 @@ from typing import Final, Protocol
 
 from gpustack_delivery.decisions import capacity
 from gpustack_delivery.decisions.configuration import check
-from gpustack_delivery.errors import (
-    AttemptFault,
-    ConfigurationFault,
-    FailureReason,
-)
+from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import FilesystemUsage, Hub
@@ -64,7 +60,7 @@ class HubClient(Protocol):
         """Return a piece of a file, as `sampling.Sampler.sample` does."""
 
     def close(self) -> None:
-        """Start nothing new; what runs may finish."""
+        """Refuse new requests; running ones may finish."""
 
 
 Connect = Callable[[HubAccess, str], HubClient]
@@ -179,7 +175,7 @@ def _hub_changed(before: _State, spec: NodeStoreSpec, bundle: str) -> bool:
 
 
 def _bundle(name: str, bundle_of: Callable[[str], str | None]) -> tuple[str, str]:
-    """Return the bundle of a CA ConfigMap and what is wrong with it, one of them empty."""
+    """Return a CA ConfigMap's bundle and an error message, one of them empty."""
     if not name:
         return "", ""
     text = bundle_of(name)

@@ -14,13 +14,14 @@ import logging
 
 from gpustack_delivery.errors import ConfigurationFault, HostFault, as_host_fault
 from gpustack_delivery.node.cache import is_unavailable
-from gpustack_delivery.node.collector import NodeCache
+from gpustack_delivery.node.node_cache import NodeCache
+from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.ports import Clock, Mounts
 
 _log = logging.getLogger(__name__)
 
 
-class Health:
+class CacheHealth:
     """The state of one cache. `start` comes first, then one thread calls `check`."""
 
     def __init__(self, cache: NodeCache, mounts: Mounts, clock: Clock) -> None:
@@ -32,7 +33,7 @@ class Health:
 
     @property
     def problem(self) -> str:
-        """Return what is wrong with the cache or with what is known of it, "" if nothing is."""
+        """Return why the cache cannot be used, "" if it can."""
         return self._problem
 
     def start(self) -> None:
@@ -71,20 +72,7 @@ class Health:
         self._problem = str(fault)
 
     def _open(self) -> None:
-        """Open the root, load the records, and delete orphaned partial downloads."""
-        cache = self._cache
-        cache.root.open()
-        try:
-            with as_host_fault("the cache cannot be read"):
-                cache.digest_records.load()
-                cache.trees.load()
-                cache.waiting.load()
-                cache.partials.discard_orphans(cache.digest_records.all().keys())
-            # Unreadable markers count as missing, so rule out that the filesystem has failed.
-            cache.root.probe(writable=False)
-        except BaseException:
-            cache.root.close()
-            raise
+        self._cache.open()
         self._opened = True
 
     def _rebuild(self) -> None:
@@ -98,13 +86,7 @@ class Health:
         with as_host_fault("the cache cannot be read"):
             for digest in cache.references.rebuild(table):
                 if cache.trees.has(digest):
-                    self._record_last_use(digest)
+                    with log_host_fault(f"last use of {digest} not recorded"):
+                        cache.digest_records.update(digest, used_at=self._clock.now())
             cache.trees.discard_unmarked(cache.references.digests())
             cache.trees.empty_trash(mount.root for mount in table)
-
-    def _record_last_use(self, digest: str) -> None:
-        """Record now as the last use of a tree whose mount vanished; a failed write is logged."""
-        try:
-            self._cache.digest_records.update(digest, used_at=self._clock.now())
-        except HostFault as fault:
-            _log.error("last use not recorded: digest=%s detail=%s", digest, fault.detail)

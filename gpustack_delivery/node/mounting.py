@@ -45,9 +45,10 @@ from gpustack_delivery.errors import (
 )
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
-from gpustack_delivery.node.collector import NodeCache
-from gpustack_delivery.node.health import Health
+from gpustack_delivery.node.health import CacheHealth
 from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.node_cache import NodeCache
+from gpustack_delivery.node.records import log_host_fault
 from gpustack_delivery.node.references import Reference
 from gpustack_delivery.node.views import HubCacheViews
 from gpustack_delivery.ports import Clock, Mount, Mounts
@@ -108,11 +109,11 @@ class Mounting:
 
     Args:
         kubelet: the directory that every target lies in.
-        changed: called after a reference is added or removed; must be quick.
+        changed: called after a reference is added or removed; must not block.
     """
 
     cache: NodeCache
-    health: Health
+    health: CacheHealth
     artifacts: Informer[ModelArtifact]
     attempts: Attempts
     mounts: Mounts
@@ -124,12 +125,7 @@ class Mounting:
     _views: HubCacheViews = field(default_factory=HubCacheViews, init=False)
 
     def publish(self, request: MountRequest, token: Token | None, caller: Caller) -> None:
-        """Mount what a request may have, or say why not yet.
-
-        Args:
-            request: the call.
-            token: the credential that came with it, if any.
-            caller: the RPC's context.
+        """Authorize a request and mount its tree, or start the download with `token`.
 
         Raises:
             Malformed, Refused: this request can never succeed.
@@ -157,7 +153,7 @@ class Mounting:
     def _publish(
         self, request: MountRequest, token: Token | None, caller: Caller, *, waited: bool = False
     ) -> Pending | None:
-        """Mount, or return how far the download is."""
+        """Mount, or return the download's progress."""
         with self._targets.locked(request.resolved_target):
             if self._is_mounted(Path(request.resolved_target), request.manifest_digest):
                 # The record remains if the plugin was killed right after the mount.
@@ -185,16 +181,16 @@ class Mounting:
         return None
 
     def _wait(self, request: MountRequest, caller: Caller, last_pending_at: float) -> bool:
-        """Wait for a digest's download as long as that helps; say whether that was possible."""
+        """Wait for the download as `decisions.waiting` allows; say whether the call waited."""
         began = self.clock.monotonic()
-        patience = WaitingCall(caller.deadline_seconds, began - last_pending_at)
-        if not patience.waits:
+        policy = WaitingCall(caller.deadline_seconds, began - last_pending_at)
+        if not policy.waits:
             return False
 
         def seconds_left(needed: float | None) -> float:
             if caller.cancelled or not self._is_waiting(request):
                 return 0.0
-            return patience.seconds_left(self.clock.monotonic() - began, needed)
+            return policy.seconds_left(self.clock.monotonic() - began, needed)
 
         try:
             with caller.waiting():
@@ -272,7 +268,8 @@ class Mounting:
             )
         )
         try:
-            _make_target(target)
+            with as_host_fault("the target directory cannot be made"):
+                target.mkdir(mode=0o750, parents=True, exist_ok=True)
             self.mounts.bind_read_only(tree, target)
         except HostFault:
             references.drop(str(target))
@@ -288,13 +285,11 @@ class Mounting:
     def _record_use(self, digest: str) -> None:
         """Record the last use; a failed write is logged and does not fail the call."""
         cache, now = self.cache, self.clock.now()
-        try:
+        with log_host_fault(f"last use of {digest} not recorded"):
             if cache.references.is_referenced(digest):
                 cache.digest_records.mark_used(digest, now)
             else:  # the last reference: the grace period starts now and must survive a restart
                 cache.digest_records.update(digest, used_at=now)
-        except HostFault as fault:
-            _log.error("last use not recorded: digest=%s detail=%s", digest, fault.detail)
 
     def _mounts_at(self, target: Path) -> list[Mount]:
         return [mount for mount in self.mounts.table() if mount.target == target]
@@ -323,8 +318,3 @@ def follow(target: str) -> str:
         return target
     parent, name = os.path.split(os.path.normpath(target))
     return str(Path(os.path.realpath(parent)) / name)
-
-
-def _make_target(target: Path) -> None:
-    with as_host_fault("the target directory cannot be made"):
-        target.mkdir(mode=0o750, parents=True, exist_ok=True)

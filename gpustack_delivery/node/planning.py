@@ -25,12 +25,12 @@ from gpustack_delivery.decisions.collection import (
 )
 from gpustack_delivery.node.cache import CacheRoot, digest_of
 from gpustack_delivery.node.digest_records import DigestRecord, DigestRecords
+from gpustack_delivery.node.directories import subdirectories
 from gpustack_delivery.node.markers import Marker, read_marker
-from gpustack_delivery.node.occupancy import Occupancy
+from gpustack_delivery.node.occupancy import TreeSizes
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.records import read_record
 from gpustack_delivery.node.references import digest_of_mount
-from gpustack_delivery.node.trees import directories
 from gpustack_delivery.ports import Disk, FilesystemUsage, Mount
 from gpustack_delivery.vocabulary.node_store import NodeStoreSpec, Watermarks
 
@@ -40,7 +40,7 @@ PARTIAL: Final = "partial download"
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What would become of a tree or a partial download, and what that would free."""
+    """Whether a tree or partial download would be removed, why, and the bytes freed."""
 
     digest: str
     kind: str
@@ -118,7 +118,7 @@ def _trees(
     recently_pinned = {digest for digest, record in records.items() if record.is_pinned(inputs.now)}
     pinned = inputs.pinned | recently_pinned
     protected = {"referenced": referenced, "pinned": pinned, "downloading": frozenset[str]()}
-    usage, occupancy, left = inputs.usage, Occupancy(root.published), dict(markers)
+    usage, sizes, left = inputs.usage, TreeSizes(root.published), dict(markers)
     collects = not fits(usage, -freed_bytes, inputs.watermarks.high_percent)
     for tree in choose_trees(trees, **protected, now=inputs.now):
         if not collects:
@@ -126,7 +126,7 @@ def _trees(
         elif fits(usage, -freed_bytes, inputs.watermarks.low_percent):
             reason = "usage is down to the low watermark without it"
         else:
-            own_bytes = occupancy.own_bytes(left.pop(tree.digest), left.values())
+            own_bytes = sizes.own_bytes(left.pop(tree.digest), left.values())
             freed_bytes += own_bytes
             reason = "usage is above the watermark, and nothing unused is older"
             yield Verdict(
@@ -140,7 +140,7 @@ def _trees(
 
 
 def _markers(root: CacheRoot) -> Iterator[Marker]:
-    for directory in directories(root.published):
+    for directory in subdirectories(root.published):
         digest = digest_of(directory.name)
         marker = read_marker(directory, digest) if digest else None
         if marker is not None:

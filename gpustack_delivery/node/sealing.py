@@ -11,7 +11,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from gpustack_delivery.errors import HostFault
-from gpustack_delivery.node.cache import walk
+from gpustack_delivery.node.directories import walk
 from gpustack_delivery.node.inspection import DIRECTORY_MODE, FILE_MODE
 from gpustack_delivery.node.markers import Marker, write_listing, write_marker
 from gpustack_delivery.ports import Disk
@@ -45,7 +45,7 @@ def seal_tree(tree: Path, manifest: Manifest, disk: Disk) -> None:
     if missing:  # a case-insensitive filesystem, or another process deleted them
         message = f"{len(missing)} of the download's files are not on the disk"
         raise HostFault(message, detail=min(missing))
-    # All modes first: the first sync then carries them all, and the others have little to do.
+    # All modes first: the first fsync commits them together, which makes the others cheap.
     for file in files:
         file.chmod(FILE_MODE)
     for file in files:

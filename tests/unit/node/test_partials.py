@@ -11,48 +11,50 @@ from types import SimpleNamespace
 import pytest
 
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
-from gpustack_delivery.node.cache import CacheRoot, delete_tree, walk
+from gpustack_delivery.node.cache import CacheRoot
+from gpustack_delivery.node.directories import delete_tree, walk
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
-from tests.unit.node.stage import Stage
+from tests.unit.node.stage import FILES, Stage, read_files
 
 PRECIOUS = b"precious"
+DEPTH = 1100  # the recursion limit is 1000
 
 
-def replaced(path: Path, make: Callable[[Path], None]) -> None:
-    """Put something else in the place of what a download has made."""
+def replace(path: Path, make: Callable[[Path], None]) -> None:
+    """Move a file or directory aside and create something else at its path."""
     path.rename(path.with_name("aside"))
     make(path)
 
 
 PLANTED: dict[str, Callable[[Path, Path], None]] = {
-    "a link for a file": lambda attempt, outside: replaced(
+    "a symlink for a file": lambda attempt, outside: replace(
         attempt / "tree/config.json", lambda path: path.symlink_to(outside / "config.json")
     ),
-    "a link for a folder": lambda attempt, outside: replaced(
+    "a symlink for a folder": lambda attempt, outside: replace(
         attempt / "tree/weights", lambda path: path.symlink_to(outside)
     ),
-    "a link for the tree": lambda attempt, outside: replaced(
+    "a symlink for the tree": lambda attempt, outside: replace(
         attempt / "tree", lambda path: path.symlink_to(outside)
     ),
-    "a link for the engine's state": lambda attempt, outside: replaced(
+    "a symlink for the engine's state": lambda attempt, outside: replace(
         attempt / "state", lambda path: path.symlink_to(outside)
     ),
-    "a link for the next attempt": lambda attempt, outside: attempt.with_name(
+    "a symlink for the next attempt": lambda attempt, outside: attempt.with_name(
         str(int(attempt.name) + 1)
     ).symlink_to(outside),
-    "a link for the digest": lambda attempt, outside: replaced(
+    "a symlink for the digest": lambda attempt, outside: replace(
         attempt.parent, lambda path: path.symlink_to(outside)
     ),
-    "a second name of a foreign file": lambda attempt, outside: replaced(
+    "a hard link of a foreign file": lambda attempt, outside: replace(
         attempt / "tree/config.json", lambda path: path.hardlink_to(outside / "config.json")
     ),
-    "a pipe": lambda attempt, _: replaced(attempt / "tree/config.json", os.mkfifo),
-    "a folder for a file": lambda attempt, _: replaced(attempt / "tree/config.json", Path.mkdir),
-    "a file for a folder": lambda attempt, _: replaced(attempt / "tree/weights", Path.touch),
+    "a FIFO": lambda attempt, _: replace(attempt / "tree/config.json", os.mkfifo),
+    "a folder for a file": lambda attempt, _: replace(attempt / "tree/config.json", Path.mkdir),
+    "a file for a folder": lambda attempt, _: replace(attempt / "tree/weights", Path.touch),
     "a foreign file": lambda attempt, _: (attempt / "tree/weights/more").touch(),
     "a foreign folder": lambda attempt, _: (attempt / "tree/a/b").mkdir(parents=True),
 }
@@ -60,34 +62,29 @@ PLANTED: dict[str, Callable[[Path, Path], None]] = {
 
 @pytest.mark.parametrize("what", PLANTED)
 def test_files_planted_between_attempts_are_deleted_and_not_followed(
-    stage: Stage, what: str
+    node: Stage, what: str
 ) -> None:
     """The next attempt publishes exactly the listing, and nothing outside was touched."""
-    digest = stage.artifact()
-    outside = stage.root / "outside"
+    digest = node.add_artifact()
+    outside = node.root / "outside"
     outside.mkdir()
     for name in ("config.json", "model.bin"):
         (outside / name).write_bytes(PRECIOUS)
-    stage.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
-    stage.start()
-    eventually(lambda: stage.publish(digest)[0] == "UNAVAILABLE", "the failure")
-    (attempt,) = stage.cache.glob("partial/*/*")
+    node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.start()
+    eventually(lambda: node.publish(digest)[0] == "UNAVAILABLE", "the failure")
+    (attempt,) = node.cache.glob("partial/*/*")
     (attempt / "tree/weights").mkdir(exist_ok=True)
     PLANTED[what](attempt, outside)
-    stage.hub.fetch_fault = None
-    stage.clock.advance(61)
-    stage.mounted(digest)
-    tree = stage.tree(digest)
-    names = {str(path.relative_to(tree)) for path in tree.rglob("*") if not path.is_dir()}
-    assert names == {"config.json", "weights/model.bin", "empty"}
-    assert {path.name: path.read_bytes() for path in outside.iterdir()} == {
-        "config.json": PRECIOUS,
-        "model.bin": PRECIOUS,
-    }
+    node.hub.fetch_fault = None
+    node.clock.advance(61)
+    node.mount(digest)
+    assert read_files(node.tree(digest)) == FILES
+    assert read_files(outside) == {"config.json": PRECIOUS, "model.bin": PRECIOUS}
 
 
 def test_special_files_in_the_state_directory_are_deleted(tmp_path: Path) -> None:
-    """A link or a pipe in place of a checkpoint would end one attempt after the other."""
+    """A symlink or FIFO at a checkpoint's path would fail every attempt."""
     partials, outside = Partials(CacheRoot(tmp_path, FakeDisk())), tmp_path / "outside"
     outside.mkdir()
     (outside / "note").write_bytes(PRECIOUS)
@@ -104,34 +101,34 @@ def test_special_files_in_the_state_directory_are_deleted(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("change", "words"),
+    ("change", "message"),
     [
-        (lambda tree: (tree / "link").symlink_to("/etc"), "holds something foreign"),
+        (lambda tree: (tree / "link").symlink_to(tree.parent), "holds something foreign"),
         (lambda tree: (tree / "more").touch(), "holds something foreign"),
         (lambda tree: (tree / "empty").unlink(), "1 of the download's files are not on the disk"),
     ],
-    ids=["a link", "a foreign file", "two names for one file"],
+    ids=["a symlink", "a foreign file", "a missing file"],
 )
-def test_a_download_that_is_not_its_listing_is_not_published(
-    stage: Stage, change: Callable[[Path], None], words: str
+def test_a_download_that_differs_from_its_listing_is_not_published(
+    node: Stage, change: Callable[[Path], None], message: str
 ) -> None:
-    """It fails and backs off: published, it would be found damaged and come again without end."""
-    digest = stage.artifact()
-    fetch = stage.hub.fetch
+    """It backs off; if published, it would be found damaged and downloaded again for ever."""
+    digest = node.add_artifact()
+    fetch = node.hub.fetch
 
-    def changing(*args: object, **named: object) -> None:
-        fetch(*args, **named)  # type: ignore[arg-type]
-        change(next(stage.cache.glob("partial/*/*/tree")))
+    def changing(*args: object, **kwargs: object) -> None:
+        fetch(*args, **kwargs)  # type: ignore[arg-type]
+        change(next(node.cache.glob("partial/*/*/tree")))
 
-    stage.hub.fetch = changing  # type: ignore[method-assign]
-    stage.start()
-    eventually(lambda: words in stage.publish(digest)[1], "the failure")
-    assert not stage.tree(digest).exists()
+    node.hub.fetch = changing  # type: ignore[method-assign]
+    node.start()
+    eventually(lambda: message in node.publish(digest)[1], "the failure")
+    assert not node.tree(digest).exists()
 
 
 @pytest.fixture
 def workspace(tmp_path: Path) -> Workspace:
-    """Give an attempt's directory with an empty tree."""
+    """Return an attempt's directory with an empty tree."""
     workspace = Workspace(tmp_path / "1", 1)
     workspace.tree.mkdir(parents=True)
     return workspace
@@ -143,7 +140,7 @@ def entries(*paths: str) -> list[ManifestEntry]:
 
 
 @pytest.mark.parametrize("path", ["a" * 256, "d/" + "é" * 128, "d" * 200 + "/e" * 1950])
-def test_a_name_that_the_filesystem_does_not_take_is_refused_before_a_byte_moves(
+def test_a_path_that_is_too_long_is_refused_before_the_download(
     workspace: Workspace, path: str
 ) -> None:
     """The message does not blame the disk."""
@@ -154,10 +151,10 @@ def test_a_name_that_the_filesystem_does_not_take_is_refused_before_a_byte_moves
 
 @pytest.fixture
 def deep(workspace: Workspace) -> Iterator[Path]:
-    """Give a folder of as many levels as a path can have, deeper than Python recurses."""
+    """Yield a directory that is deeper than Python's recursion limit."""
     here = Path.cwd()
     os.chdir(workspace.tree)
-    for _ in range(1800):
+    for _ in range(DEPTH):
         Path("d").mkdir()
         os.chdir("d")
     Path("f").touch()
@@ -169,10 +166,10 @@ def deep(workspace: Workspace) -> Iterator[Path]:
 
 def test_a_tree_of_any_depth_is_seen_measured_and_deleted(workspace: Workspace, deep: Path) -> None:
     """A repository's author chooses the depth, so no recursion limit may apply."""
-    assert sum(1 for _ in walk(deep)) == 1801
+    assert sum(1 for _ in walk(deep)) == DEPTH + 1
     assert workspace.size_bytes() == 0
-    workspace.keep(entries("d/" * 1800 + "f"))
-    assert sum(1 for _ in walk(deep)) == 1801
+    workspace.keep(entries("d/" * DEPTH + "f"))
+    assert sum(1 for _ in walk(deep)) == DEPTH + 1
     delete_tree(deep)
     assert not deep.exists()
 
@@ -180,7 +177,7 @@ def test_a_tree_of_any_depth_is_seen_measured_and_deleted(workspace: Workspace, 
 def test_a_partial_is_scanned_only_once(
     workspace: Workspace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Others wait while a reservation asks for its size, however many files it has."""
+    """Its size is read under the collector's lock, so that must not touch the disk."""
     (workspace.tree / "f").write_bytes(bytes(5000))
     workspace.keep(entries("f"))
     monkeypatch.delattr(os, "scandir")
@@ -190,22 +187,22 @@ def test_a_partial_is_scanned_only_once(
     assert workspace.size_bytes() == 5500
 
 
-def test_a_hostile_depth_costs_no_memory(workspace: Workspace) -> None:
-    """Paths that share no folder have thousands each; only the paths themselves are kept."""
+def test_memory_is_linear_in_the_length_of_paths(workspace: Workspace) -> None:
+    """The thousands of parent directories of each path are not kept as strings."""
     hostile = entries(*(f"{number}/{'d/' * 1700}f" for number in range(20)))
     tracemalloc.start()
     try:
         workspace.keep(hostile)
-        _, most_bytes = tracemalloc.get_traced_memory()
+        _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert most_bytes < 10 * sum(len(entry.path) for entry in hostile)
+    assert peak_bytes < 10 * sum(len(entry.path) for entry in hostile)
 
 
 @pytest.mark.parametrize(
     ("all_inodes", "free", "fits"), [(0, 0, True), (100, 4, True), (100, 3, False)]
 )
-def test_more_names_than_inodes_are_refused_before_a_byte_moves(
+def test_too_few_inodes_are_refused_before_the_download(
     workspace: Workspace,
     monkeypatch: pytest.MonkeyPatch,
     *,
@@ -213,12 +210,12 @@ def test_more_names_than_inodes_are_refused_before_a_byte_moves(
     free: int,
     fits: bool,
 ) -> None:
-    """What is there needs none, folders need one each, and some filesystems count none at all."""
+    """Each new file and directory needs one; a total of 0 means no limit."""
     (workspace.tree / "old").mkdir()
     (workspace.tree / "old/f").touch()
     wanted = entries("old/f", "old/g", "new/folder/f")
-    facts = SimpleNamespace(f_files=all_inodes, f_favail=free)
-    monkeypatch.setattr(os, "statvfs", lambda path: facts)
+    statvfs = SimpleNamespace(f_files=all_inodes, f_favail=free)
+    monkeypatch.setattr(os, "statvfs", lambda path: statvfs)
     if fits:
         workspace.keep(wanted)
         return

@@ -17,58 +17,58 @@ from gpustack_delivery.node.socket_server import driver_name
 from spec_tests.waiting import eventually
 from tests.unit.node.stage import Stage
 
-ENDING = {signal.SIGTERM, signal.SIGINT}
+STOP_SIGNALS = {signal.SIGTERM, signal.SIGINT}
 
 
 @pytest.fixture(scope="module")
 def kubeconfig() -> Iterator[Path]:
-    """Yield a kubeconfig of an API server that knows the chart's kinds, and holds none."""
+    """Yield the kubeconfig of an empty API server with the chart's CRDs."""
     with Cluster() as cluster:
         cluster.apply(CHART / "crds")
         yield cluster.kubeconfig()
 
 
 @contextmanager
-def plugin(stage: Stage, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a plugin on the stage that may write core files, until it serves and to its end."""
+def plugin(node: Stage, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a plugin process with an unlimited core size; yield it once it serves."""
     flags = {
         "node-name": "node-a",
         "namespace": "ns",
-        "kubelet-dir": stage.kubelet,
-        "cache-root": stage.cache,
-        "csi-socket": stage.socket,
+        "kubelet-dir": node.kubelet,
+        "cache-root": node.cache,
+        "csi-socket": node.socket,
         "host": "127.0.0.1",
         "secure-port": 0,
         "kubeconfig": kubeconfig,
     }
     pairs = [f"--{name}={value}" for name, value in flags.items()]
-    line = [sys.executable, "-m", "gpustack_delivery", "model-manager", *pairs]
+    argv = [sys.executable, "-m", "gpustack_delivery", "model-manager", *pairs]
     unlimited = ["sh", "-c", 'ulimit -c unlimited && exec "$@"', "sh"]
-    process = subprocess.Popen([*unlimited, *line], stderr=subprocess.PIPE)  # noqa: S603 - ours
+    process = subprocess.Popen([*unlimited, *argv], stderr=subprocess.PIPE)  # noqa: S603 - ours
     try:
-        eventually(stage.socket.exists, "the socket")
-        assert driver_name(stage.socket, timeout_seconds=20) == "model.csi.gpustack.ai"
+        eventually(node.socket.exists, "the socket")
+        assert driver_name(node.socket, timeout_seconds=20) == "model.csi.gpustack.ai"
         yield process
     finally:
         process.kill()
         process.communicate()
 
 
-def test_a_process_serves_and_ends_on_a_signal(stage: Stage, kubeconfig: Path) -> None:
+def test_a_process_serves_and_ends_on_a_signal(node: Stage, kubeconfig: Path) -> None:
     """Its socket answers; SIGTERM ends it with 0, SIGKILL is followed by a good start."""
     for number, status in ((signal.SIGKILL, -9), (signal.SIGTERM, 0)):
-        with plugin(stage, kubeconfig) as process:
+        with plugin(node, kubeconfig) as process:
             process.send_signal(number)
             process.communicate(timeout=30)
             assert process.returncode == status
 
 
-def test_signals_and_core_files_of_a_process(stage: Stage, kubeconfig: Path) -> None:
+def test_signals_and_core_files_of_a_process(node: Stage, kubeconfig: Path) -> None:
     """Only one thread receives the stop signals, and no core file can leak credentials."""
-    with plugin(stage, kubeconfig) as process:
+    with plugin(node, kubeconfig) as process:
         tasks = list(Path(f"/proc/{process.pid}/task").iterdir())
         assert len(tasks) > 5
-        assert len([task for task in tasks if ENDING - blocked_signals(task)]) == 1
+        assert len([task for task in tasks if STOP_SIGNALS - blocked_signals(task)]) == 1
         limits = Path(f"/proc/{process.pid}/limits").read_text().splitlines()
         (cores,) = (one.split()[4:6] for one in limits if one.startswith("Max core file size"))
         assert cores == ["0", "unlimited"]
