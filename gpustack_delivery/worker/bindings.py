@@ -5,7 +5,7 @@ Rules: MP-BUD-01, MP-BUD-02, MP-BUD-03, MP-BUD-04.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container
 from typing import Final
 
 from gpustack_delivery.decisions.budget import account, measure
@@ -14,11 +14,12 @@ from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
-from gpustack_delivery.vocabulary.resources import MODEL_STORE_BINDINGS, Json
+from gpustack_delivery.vocabulary.resources import MODEL_STORE_BINDINGS
 from gpustack_delivery.vocabulary.stores import ModelStore, ModelStoreBinding
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.digest_index import DigestIndex
 from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.objects import apply_status
 
 FIELD_MANAGER: Final = "gpustack-delivery-bindings"
 REPORT_SECONDS: Final = 1.0
@@ -51,18 +52,15 @@ class Bindings:
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
-        self._controller.start()
-        for key in self._informers.bindings.items():
-            self._controller.enqueue(key)
+        self._controller.start(self._informers.bindings.items())
 
     def stop(self) -> None:
         """Stop, and wait for running reconciles."""
         self._controller.stop()
 
-    def _enqueue_in(self, namespaces: Iterable[str], delay_seconds: float = 0.0) -> None:
-        spaces = frozenset(namespaces)
+    def _enqueue_in(self, namespaces: Container[str], delay_seconds: float = 0.0) -> None:
         for key in self._informers.bindings.items():
-            if key[0] in spaces:
+            if key[0] in namespaces:
                 self._controller.enqueue(key, delay_seconds)
 
     def _binding_changed(
@@ -128,12 +126,8 @@ class Bindings:
         ]
         status = account(binding, missing, footprint, self._clock.now())
         if status != binding.status:
-            body: Json = {
-                "metadata": {"name": name, "namespace": namespace, "uid": binding.metadata.uid},
-                "status": status.to_wire(),
-            }
-            self._kube.apply(
-                MODEL_STORE_BINDINGS, body, field_manager=FIELD_MANAGER, subresource="status"
+            apply_status(
+                self._kube, MODEL_STORE_BINDINGS, binding.metadata, status.to_wire(), FIELD_MANAGER
             )
 
 

@@ -14,7 +14,7 @@ import heapq
 import logging
 import random
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeAlias
 
 from gpustack_delivery.errors import ApiFault, Conflict, DeliveryError, NotFound
@@ -59,8 +59,9 @@ class Controller:
             for number in range(threads)
         ]
 
-    def start(self) -> None:
-        """Start the threads."""
+    def start(self, keys: Iterable[Key] = ()) -> None:
+        """Enqueue the initial keys and start the threads."""
+        self.enqueue_all(keys)
         for thread in self._threads:
             thread.start()
 
@@ -77,6 +78,11 @@ class Controller:
         """Schedule a reconcile; if the key is queued already, the earlier time wins."""
         with self._changed:
             self._schedule(key, self._clock.monotonic() + delay_seconds)
+
+    def enqueue_all(self, keys: Iterable[Key]) -> None:
+        """Schedule an immediate reconcile of each key."""
+        for key in keys:
+            self.enqueue(key)
 
     def _schedule(self, key: Key, due: float) -> None:
         if due >= self._due.get(key, float("inf")):

@@ -22,8 +22,8 @@ from gpustack_delivery.vocabulary.consumers import (
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME, PODS, Resource
-from gpustack_delivery.worker.informers import list_all
 from gpustack_delivery.worker.lookups import LookupGroup, PendingResult
+from gpustack_delivery.worker.objects import list_all
 
 _MAX_NAMES_SHOWN: Final = 5
 _CONSUMERS: Final[Mapping[Resource, type[ModelDeployment | Instance]]] = {

@@ -17,7 +17,7 @@ from gpustack_delivery.terminal import say
 from gpustack_delivery.vocabulary.artifact import FINALIZER
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
-from gpustack_delivery.worker.informers import list_all
+from gpustack_delivery.worker.objects import list_all
 
 EXAMPLES: Final = """\
   gpustack-delivery free-artifacts              # everywhere, after an uninstall

@@ -11,13 +11,13 @@ from __future__ import annotations
 import base64
 import binascii
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
 from gpustack_delivery.decisions.consuming import CONSUMER_LABEL
 from gpustack_delivery.decisions.pods import Taint, WarmUpPod
-from gpustack_delivery.informer import Informer
+from gpustack_delivery.informer import Informer, ListWatcher, Record
 from gpustack_delivery.ports import Clock, Kube, ListSelection
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.artifact import TOKEN_KEY, ModelArtifact
@@ -142,97 +142,54 @@ def mounts_model(pod: Mapping[str, Any]) -> bool:
     return any((volume.get("csi") or {}).get("driver") == DRIVER_NAME for volume in volumes)
 
 
-def list_all(
-    kube: Kube, resource: Resource, namespace: str = "", *, field_selector: str = ""
-) -> Iterator[Json]:
-    """Yield every object of a collection, page by page, straight from the API server."""
-    selection, token = ListSelection(resource, namespace, field_selector=field_selector), ""
-    while True:
-        page = kube.list_page(selection, token)
-        yield from page.items
-        token = page.continue_token
-        if not token:
-            return
-
-
 class Informers:
     """The informers of one term of leadership."""
 
     def __init__(self, kube: Kube, clock: Clock) -> None:
-        self.artifacts = Informer(
-            kube, clock, ListSelection(MODEL_ARTIFACTS), ModelArtifact.from_wire
+        self._all: list[Informer[Any]] = []
+
+        def add(
+            resource: Resource,
+            decode: Callable[[Json], Record],
+            client: ListWatcher = kube,
+            *,
+            labels: str = "",
+            fields: str = "",
+        ) -> Informer[Record]:
+            selection = ListSelection(resource, label_selector=labels, field_selector=fields)
+            informer = Informer(client, clock, selection, decode)
+            self._all.append(informer)
+            return informer
+
+        self.artifacts = add(MODEL_ARTIFACTS, ModelArtifact.from_wire)
+        self.node_stores = add(NODE_MODEL_STORES, NodeModelStore.from_wire)
+        self.stores = add(MODEL_STORES, ModelStore.from_wire)
+        self.nodes = add(NODES, NodeFacts.from_wire)
+        self.csi_nodes = add(CSI_NODES, lists_driver)
+        self.csi_drivers = add(
+            CSI_DRIVERS, Metadata.from_wire, fields=f"metadata.name={DRIVER_NAME}"
         )
-        self.node_stores = Informer(
-            kube, clock, ListSelection(NODE_MODEL_STORES), NodeModelStore.from_wire
-        )
-        self.stores = Informer(kube, clock, ListSelection(MODEL_STORES), ModelStore.from_wire)
-        self.nodes = Informer(kube, clock, ListSelection(NODES), NodeFacts.from_wire)
-        self.csi_nodes = Informer(kube, clock, ListSelection(CSI_NODES), lists_driver)
-        self.csi_drivers = Informer(
-            kube,
-            clock,
-            ListSelection(CSI_DRIVERS, field_selector=f"metadata.name={DRIVER_NAME}"),
-            Metadata.from_wire,
-        )
-        self.secrets = Informer(
-            kube,
-            clock,
-            ListSelection(SECRETS, field_selector=_CREDENTIAL_TYPES),
-            SecretFacts.from_wire,
-        )
-        self.claims = Informer(
-            kube, clock, ListSelection(CLAIMS), lambda body: Metadata.from_wire(body).uid
-        )
-        self.bindings = Informer(
-            kube, clock, ListSelection(MODEL_STORE_BINDINGS), ModelStoreBinding.from_wire
-        )
-        self.prefetches = Informer(
-            kube, clock, ListSelection(MODEL_PREFETCHES), ModelPrefetch.from_wire
-        )
-        self.warm_ups = Informer(
-            kube, clock, ListSelection(PODS, label_selector=LABEL_PREFETCH), WarmUpPod.from_wire
-        )
-        others = OptionalKinds(kube, clock)
-        self.deployments = Informer(
-            others, clock, ListSelection(MODEL_DEPLOYMENTS), ModelDeployment.from_wire
-        )
-        self.instances = Informer(others, clock, ListSelection(INSTANCES), Instance.from_wire)
-        self.consumer_pods = Informer(
-            kube, clock, ListSelection(PODS, label_selector=CONSUMER_LABEL), ConsumerPod.from_wire
-        )
-        self.instance_types = Informer(
-            others, clock, ListSelection(INSTANCE_TYPES), InstanceType.from_wire
-        )
+        self.secrets = add(SECRETS, SecretFacts.from_wire, fields=_CREDENTIAL_TYPES)
+        self.claims = add(CLAIMS, lambda body: Metadata.from_wire(body).uid)
+        self.bindings = add(MODEL_STORE_BINDINGS, ModelStoreBinding.from_wire)
+        self.prefetches = add(MODEL_PREFETCHES, ModelPrefetch.from_wire)
+        self.warm_ups = add(PODS, WarmUpPod.from_wire, labels=LABEL_PREFETCH)
+        self.consumer_pods = add(PODS, ConsumerPod.from_wire, labels=CONSUMER_LABEL)
+        optional = OptionalKinds(kube, clock)
+        self.deployments = add(MODEL_DEPLOYMENTS, ModelDeployment.from_wire, optional)
+        self.instances = add(INSTANCES, Instance.from_wire, optional)
+        self.instance_types = add(INSTANCE_TYPES, InstanceType.from_wire, optional)
 
     def start(self) -> None:
         """Begin to list and watch; subscribe before."""
-        for informer in self._all():
+        for informer in self._all:
             informer.start()
 
     def stop(self) -> None:
         """End every watch."""
-        for informer in self._all():
+        for informer in self._all:
             informer.stop()
 
     def wait_synced(self, seconds: float) -> bool:
         """Wait until every kind was read once; False if one was not in time."""
-        return all(informer.wait_synced(seconds) for informer in self._all())
-
-    def _all(self) -> tuple[Informer[Any], ...]:
-        return (
-            self.artifacts,
-            self.node_stores,
-            self.stores,
-            self.nodes,
-            self.csi_nodes,
-            self.csi_drivers,
-            self.secrets,
-            self.claims,
-            self.bindings,
-            self.prefetches,
-            self.warm_ups,
-            self.deployments,
-            self.instances,
-            self.consumer_pods,
-            self.instance_types,
-        )
+        return all(informer.wait_synced(seconds) for informer in self._all)

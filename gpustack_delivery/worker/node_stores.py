@@ -98,8 +98,9 @@ class NodeStores:
 
     def _enqueue_all(self) -> None:
         informers = self._informers
-        for key in informers.nodes.items().keys() | informers.node_stores.items().keys():
-            self._controller.enqueue(key)
+        self._controller.enqueue_all(
+            informers.nodes.items().keys() | informers.node_stores.items().keys()
+        )
 
     def _has_store(self, node: str) -> bool:
         informers = self._informers

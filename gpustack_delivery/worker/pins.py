@@ -37,9 +37,7 @@ class Pins:
 
     def start(self) -> None:
         """Start reconciling; the pins of every prefetch must be registered first."""
-        self._controller.start()
-        for key in self._informers.node_stores.items():
-            self._controller.enqueue(key)
+        self._controller.start(self._informers.node_stores.items())
 
     def stop(self) -> None:
         """Stop, and wait for running reconciles."""

@@ -15,7 +15,8 @@ from gpustack_delivery.vocabulary.resources import PODS
 from gpustack_delivery.vocabulary.wire import optional_time
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.events import WARNING, EventRecorder
-from gpustack_delivery.worker.informers import Informers, list_all, mounts_model
+from gpustack_delivery.worker.informers import Informers, mounts_model
+from gpustack_delivery.worker.objects import list_all
 
 ABSENT_SECONDS: Final = 60.0
 AGAIN_SECONDS: Final = 300.0

@@ -46,8 +46,9 @@ from gpustack_delivery.vocabulary.resources import (
     Resource,
 )
 from gpustack_delivery.vocabulary.stores import BindingSpec, ModelStoreBinding, StoreSpec
-from gpustack_delivery.worker.informers import NodeFacts, list_all
+from gpustack_delivery.worker.informers import NodeFacts
 from gpustack_delivery.worker.lookups import LookupGroup
+from gpustack_delivery.worker.objects import list_all
 from gpustack_delivery.worker.recent_admissions import (
     CandidatePrefetch,
     PrefetchListing,

@@ -37,13 +37,14 @@ from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
-from gpustack_delivery.vocabulary.resources import MODEL_PREFETCHES, PODS, Json
+from gpustack_delivery.vocabulary.resources import MODEL_PREFETCHES, PODS
 from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
 from gpustack_delivery.vocabulary.stores import ModelStoreBinding
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.digest_index import DigestIndex
 from gpustack_delivery.worker.events import WARNING, EventRecorder
 from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.objects import apply_status
 from gpustack_delivery.worker.pins import FIELD_MANAGER, Pins
 from gpustack_delivery.worker.settings import Settings
 from gpustack_delivery.worker.targets import Targets
@@ -112,8 +113,7 @@ class Prefetches:
         self._settings.subscribe(self._enqueue_all)
 
     def _enqueue_all(self) -> None:
-        for key in self._informers.prefetches.items():
-            self._controller.enqueue(key)
+        self._controller.enqueue_all(self._informers.prefetches.items())
 
     def _prefetch_changed(
         self, key: Key, old: ModelPrefetch | None, new: ModelPrefetch | None
@@ -167,14 +167,8 @@ class Prefetches:
         self._pins.wish(key, facts.digest, planned.pinned)
         waits = [planned.requeue_seconds, self._apply_plan(facts, planned)]
         if planned.status != prefetch.status:
-            metadata = prefetch.metadata
-            body: Json = {
-                "metadata": {"name": name, "namespace": namespace, "uid": metadata.uid},
-                "status": planned.status.to_wire(),
-            }
-            self._kube.apply(
-                MODEL_PREFETCHES, body, field_manager=FIELD_MANAGER, subresource="status"
-            )
+            status = planned.status.to_wire()
+            apply_status(self._kube, MODEL_PREFETCHES, prefetch.metadata, status, FIELD_MANAGER)
         return min((wait for wait in waits if wait is not None), default=None)
 
     def _gather(self, prefetch: ModelPrefetch) -> PrefetchFacts:

@@ -34,9 +34,7 @@ class StartupTaint:
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
-        self._controller.start()
-        for key in self._informers.nodes.items():
-            self._controller.enqueue(key)
+        self._controller.start(self._informers.nodes.items())
 
     def stop(self) -> None:
         """Stop, and wait for running reconciles."""

@@ -15,10 +15,11 @@ from gpustack_delivery.decisions.pooling import PoolNode, describe, has_override
 from gpustack_delivery.informer import Key
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.node_store import NodeModelStore, NodeStoreSpec
-from gpustack_delivery.vocabulary.resources import MODEL_STORES, Json
+from gpustack_delivery.vocabulary.resources import MODEL_STORES
 from gpustack_delivery.vocabulary.stores import ModelStore
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.informers import Informers, NodeFacts
+from gpustack_delivery.worker.objects import apply_status
 from gpustack_delivery.worker.pools import Pools, affects_pools
 
 FIELD_MANAGER: Final = "gpustack-delivery-stores"
@@ -55,8 +56,7 @@ class Stores:
         self._controller.stop()
 
     def _enqueue_all(self) -> None:
-        for key in self._informers.stores.items():
-            self._controller.enqueue(key)
+        self._controller.enqueue_all(self._informers.stores.items())
 
     def _store_changed(self, _key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
         """Requeue all stores, since any of them may overlap with the changed one."""
@@ -116,11 +116,7 @@ class Stores:
             store, self._overlapping(name, members), self._nodes(members), self._clock.now()
         )
         if status != store.status:
-            body: Json = {
-                "metadata": {"name": name, "uid": store.metadata.uid},
-                "status": status.to_wire(),
-            }
-            self._kube.apply(MODEL_STORES, body, field_manager=FIELD_MANAGER, subresource="status")
+            apply_status(self._kube, MODEL_STORES, store.metadata, status.to_wire(), FIELD_MANAGER)
 
     def _overlapping(self, name: str, members: Iterable[str]) -> list[ModelStore]:
         """Return the other stores that select nodes of a pool."""

@@ -1,0 +1,40 @@
+"""Common reads and writes of Kubernetes objects; none of them uses an informer's cache."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from gpustack_delivery.errors import NotFound
+from gpustack_delivery.ports import Kube, ListSelection
+from gpustack_delivery.vocabulary.metadata import Metadata
+from gpustack_delivery.vocabulary.resources import Json, Resource
+from gpustack_delivery.vocabulary.wire import present
+
+
+def get_or_none(kube: Kube, resource: Resource, name: str, namespace: str = "") -> Json | None:
+    """Return an object, or None if it does not exist."""
+    try:
+        return kube.get(resource, name, namespace)
+    except NotFound:
+        return None
+
+
+def list_all(
+    kube: Kube, resource: Resource, namespace: str = "", *, field_selector: str = ""
+) -> Iterator[Json]:
+    """Yield the objects of every page of a collection."""
+    selection, token = ListSelection(resource, namespace, field_selector=field_selector), ""
+    while True:
+        page = kube.list_page(selection, token)
+        yield from page.items
+        if not (token := page.continue_token):
+            return
+
+
+def apply_status(
+    kube: Kube, resource: Resource, metadata: Metadata, status: Json, field_manager: str
+) -> None:
+    """Apply an object's status; the UID keeps the write from reaching a recreated object."""
+    identity = {"name": metadata.name, "namespace": metadata.namespace, "uid": metadata.uid}
+    body = {"metadata": present(identity), "status": status}
+    kube.apply(resource, body, field_manager=field_manager, subresource="status")
