@@ -1,7 +1,7 @@
-"""`gpustack-delivery doctor`: what keeps a cluster or a node from delivering, and what to do.
+"""`gpustack-delivery doctor`: diagnoses a cluster or a node and suggests remedies.
 
 Without a node it asks the cluster's API server. In a plugin's Pod, or with --node-name, it looks at
-the machine that it runs on. It changes nothing. Exit status 1 means that something was found.
+the machine that it runs on. It changes nothing. Exit status 1 means that a problem was found.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
-    """Print each finding as it is made; return 0 when all is well, 1 when something is not."""
+    """Print the findings; return 1 if any is a problem, else 0."""
     if args.node_name and (fault := object_name_fault(args.node_name)):
         raise ConfigurationFault(f"--node-name {fault}: {args.node_name!r}")
     findings = []

@@ -1,4 +1,4 @@
-"""Checks that ask the API server: its version and clock, what the chart installed, all nodes."""
+"""Cluster checks: the API server's version and clock, the chart's objects, and the nodes."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ _PUBLIC_APIS: Final = ("v1.worker.gpustack.ai", "v1.gpustack.ai")
 
 
 def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Finding]:
-    """Check an installation; `namespace` is where a ModelArtifact is tried, and not stored."""
+    """Check an installation; a ModelArtifact is created in `namespace` as a dry run."""
     server = check("API server", partial(_version, kube))
     yield server
     if not server.ok:
@@ -147,7 +147,7 @@ def _public_api(kube: Kube) -> str:
         conditions = (service.get("status") or {}).get("conditions") or ()
         available: Json = next((one for one in conditions if one["type"] == "Available"), {})
         if available.get("status") != "True":
-            details = available.get("message", "nobody has looked yet")
+            details = available.get("message", "the API server has not checked it yet")
             raise Problem(
                 f"{name} is not available: {details}",
                 unreachable_worker_remedy(kube, details, 9444, "publicApi.enabled=false")
@@ -177,7 +177,7 @@ def _nodes(kube: Kube) -> str:
 
 
 def store_problem(store: NodeModelStore) -> str:
-    """Return what a node's conditions say is wrong, "" if nothing is."""
+    """Return the problem in a NodeModelStore's conditions, "" if there is none."""
     ready = find(store.status.conditions, READY)
     full = find(store.status.conditions, CAPACITY_LOW)
     if ready is None:

@@ -28,20 +28,20 @@ _REMEDY: Final = "kubectl apply --server-side --force-conflicts -f chart/crds/"
 
 
 def check_definitions(kube: Kube) -> str:
-    """Compare the fields of each definition with those of this version's."""
+    """Compare the fields of each installed CRD with the chart's."""
     files = sorted((CHART / "crds").glob("*.yaml"))
     if not files:
         return "not compared: this installation has no chart"
     missing, older = [], []
     for file in files:
-        ours = yaml.safe_load(file.read_text(encoding="utf-8"))
-        kind = ours["spec"]["names"]["kind"]
+        expected = yaml.safe_load(file.read_text(encoding="utf-8"))
+        kind = expected["spec"]["names"]["kind"]
         try:
-            theirs = kube.get(_DEFINITIONS, ours["metadata"]["name"])
+            installed = kube.get(_DEFINITIONS, expected["metadata"]["name"])
         except NotFound:
             missing.append(kind)
         else:
-            lacking = set(_fields(ours)) - set(_fields(theirs))
+            lacking = set(_fields(expected)) - set(_fields(installed))
             older += [f"{kind} lacks {min(lacking)}"] if lacking else []
     if missing:
         raise Problem(f"not installed: {', '.join(missing)}", _REMEDY)
@@ -52,13 +52,13 @@ def check_definitions(kube: Kube) -> str:
 
 def _fields(definition: Json) -> Iterator[str]:
     for version in definition["spec"]["versions"]:
-        yield from _below((version.get("schema") or {}).get("openAPIV3Schema") or {}, "")
+        yield from _field_paths((version.get("schema") or {}).get("openAPIV3Schema") or {}, "")
 
 
-def _below(schema: Mapping[str, Any], path: str) -> Iterator[str]:
+def _field_paths(schema: Mapping[str, Any], path: str) -> Iterator[str]:
     for name, inner in (schema.get("properties") or {}).items():
         yield f"{path}{name}"
-        yield from _below(inner, f"{path}{name}.")
+        yield from _field_paths(inner, f"{path}{name}.")
     for key in ("items", "additionalProperties"):
         if isinstance(inner := schema.get(key), Mapping):
-            yield from _below(inner, path)
+            yield from _field_paths(inner, path)

@@ -1,4 +1,4 @@
-"""What a check found."""
+"""The result of a check, and the conversion of exceptions to results."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Finding:
 
 
 class Problem(Exception):
-    """Something is wrong: what, and what to do."""
+    """Raised by a check that fails, with a remedy."""
 
     def __init__(self, message: str, remedy: str) -> None:
         super().__init__(message)

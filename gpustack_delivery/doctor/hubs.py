@@ -1,6 +1,6 @@
-"""Whether this machine reaches the hubs, and the hosts that send their files.
+"""Checks that this machine reaches the hubs and their download hosts.
 
-Hubs answer at one host and send large files from another, which firewalls tend to forget.
+Hubs redirect large files to another host, which firewall rules often miss.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def _hub(
 
 
 def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifact]) -> str:
-    """Ask for the first byte of a public artifact's largest file; say which host has sent it."""
+    """Request the first byte of a public artifact's largest file, and describe the result."""
     for artifact in artifacts:
         source, resolved = artifact.spec.source, artifact.status.resolved
         if not (isinstance(source, HubSource) and resolved and resolved.revision):

@@ -41,7 +41,7 @@ _ACCESS_REVIEWS: Final = Resource(
 
 
 def check_machine(kubelet: Path, cache: Path) -> Iterator[Finding]:
-    """Check what needs no API server."""
+    """Run the checks that need no API server."""
     yield check("kubelet directory", partial(_kubelet, kubelet))
     plugin = kubelet / "plugins" / DRIVER_NAME / "csi.sock"
     yield check("plugin", partial(_socket, plugin, "main"))
@@ -78,7 +78,7 @@ def _kubelet(folder: Path) -> str:
 
 
 def _socket(path: Path, container: str) -> str:
-    """Connect to a unix socket, and hang up."""
+    """Check that a Unix socket accepts connections."""
     with socket.socket(socket.AF_UNIX) as client:
         client.settimeout(_SOCKET_SECONDS)
         try:

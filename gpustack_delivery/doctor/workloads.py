@@ -1,4 +1,4 @@
-"""Whether the Pods of the worker and of the model-manager run, and what keeps them from it."""
+"""Checks that the Pods of the worker and the model-manager exist and are ready."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WORKER: Final = Resource("apps", "v1", "deployments", "Deployment")
 MODEL_MANAGER: Final = Resource("apps", "v1", "daemonsets", "DaemonSet")
 _COMPONENTS: Final = {WORKER: "worker", MODEL_MANAGER: "model-manager"}
 # Parts of admission errors, and the command that gets such Pods admitted.
-_REFUSALS: Final = {
+_ADMISSION_REMEDIES: Final = {
     "violates PodSecurity": (
         "kubectl label namespace {namespace} pod-security.kubernetes.io/enforce=privileged"
     ),
@@ -39,7 +39,7 @@ def _labels(kind: Resource) -> str:
 
 
 def check_workload(kube: Kube, kind: Resource) -> str:
-    """Return how many Pods of the worker or the model-manager are ready; all have to be."""
+    """Check that all Pods of the worker or the model-manager are ready."""
     workload = find_workload(kube, kind)
     namespace = workload["metadata"]["namespace"]
     pods = _pods(kube, kind, namespace)
@@ -92,7 +92,7 @@ def _pods(kube: Kube, kind: Resource, namespace: str) -> list[Json]:
 
 
 def _is_observed(workload: Json) -> bool:
-    """Say whether the controller has observed the current generation."""
+    """Return whether the controller has observed the current generation."""
     observed = (workload.get("status") or {}).get("observedGeneration", 0)
     return bool(observed >= workload["metadata"].get("generation", 0))
 
@@ -108,7 +108,7 @@ def _check_count(kube: Kube, workload: Json, kind: Resource, count: int) -> None
 
 
 def _is_active(pod: Json) -> bool:
-    """Say whether a Pod is there to stay: it is not being deleted, and it was not evicted."""
+    """Return whether a Pod is neither terminating nor finished."""
     phase = (pod.get("status") or {}).get("phase")
     return not pod["metadata"].get("deletionTimestamp") and phase not in ("Failed", "Succeeded")
 
@@ -120,7 +120,7 @@ def _desired_count(workload: Json) -> int:
 
 
 def _missing(kube: Kube, workload: Json, count: int) -> Problem:
-    """Return why Pods cannot even be created, which only events say."""
+    """Return why Pods cannot be created, from the FailedCreate Events."""
     name, namespace = workload["metadata"]["name"], workload["metadata"]["namespace"]
     selection = ListSelection(EVENTS, namespace, field_selector="reason=FailedCreate")
     events = [
@@ -129,10 +129,10 @@ def _missing(kube: Kube, workload: Json, count: int) -> Problem:
         if event["involvedObject"].get("name", "").startswith(name)  # or that of its ReplicaSet
     ]
     failure = max(events, key=lambda event: event.get("lastTimestamp") or "", default={})
-    message = failure.get("message", "nobody says why")
+    message = failure.get("message", "no Event gives a reason")
     account = workload["spec"]["template"]["spec"].get("serviceAccountName", "default")
     remedy = next(
-        (command for words, command in _REFUSALS.items() if words in message),
+        (command for words, command in _ADMISSION_REMEDIES.items() if words in message),
         "see `What some clusters ask for` in docs/installing.md",
     )
     return Problem(
@@ -141,7 +141,7 @@ def _missing(kube: Kube, workload: Json, count: int) -> Problem:
 
 
 def _not_ready(pod: Json) -> str:
-    """Return what keeps a Pod from being ready, "" if it is."""
+    """Return why a Pod is not ready, "" if it is."""
     status = pod.get("status") or {}
     conditions = {one["type"]: one for one in status.get("conditions") or ()}
     if conditions.get("Ready", {}).get("status") == "True":

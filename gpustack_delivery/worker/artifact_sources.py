@@ -101,13 +101,13 @@ class ArtifactSources:
             credential, token = self._read_secret(source.secret_name, artifact.metadata.namespace)
             if credential.refusal is not None:
                 return credential.refusal
-        with self._timeouts.hub_call() as open_request:
+        with self._timeouts.hub_call() as call:
             outcome = self._query(artifact, source, action, token, renewed=renewed)
         unavailable = (
             isinstance(outcome, StepFailure)
             and outcome.reason is ResolutionReason.SOURCE_UNAVAILABLE
         )
-        if not open_request.aborted or not unavailable:
+        if not call.aborted or not unavailable:
             return outcome
         if self._timeouts.over:
             raise Unreachable("this replica stops; the next leader asks the hub again")

@@ -46,7 +46,7 @@ from gpustack_delivery.worker.key_index import KeyIndex
 from gpustack_delivery.worker.settings import Settings
 
 COUNTS_SECONDS: Final = 30.0
-REFERRER_SECONDS: Final = 10.0
+FINALIZER_RETRY_SECONDS: Final = 10.0
 _THREADS: Final = 4
 _HUB_ACTIONS: Final = frozenset(
     {ResolutionAction.RESOLVE, ResolutionAction.PROBE, ResolutionAction.RELIST}
@@ -110,8 +110,8 @@ class Artifacts:
         digest_index.subscribe(self._entry_changed)
         informers.secrets.subscribe(self._secret_changed)
         informers.claims.subscribe(self._claim_changed)
-        self._deployments = KeyIndex(_named_artifacts)
-        self._instances = KeyIndex(_named_artifacts)
+        self._deployments = KeyIndex(_referenced_artifacts)
+        self._instances = KeyIndex(_referenced_artifacts)
         informers.deployments.subscribe(self._deployment_changed)
         informers.instances.subscribe(self._instance_changed)
         self._access = self._hub_access()
@@ -162,10 +162,10 @@ class Artifacts:
             return None, keeps_refused(values)
 
     def _secret_changed(self, key: Key, _old: object, _new: object) -> None:
-        self._enqueue_users(key, self._sources.secret_of)
+        self._enqueue_referrers(key, self._sources.secret_of)
 
     def _claim_changed(self, key: Key, _old: object, _new: object) -> None:
-        self._enqueue_users(key, self._sources.claim_of)
+        self._enqueue_referrers(key, self._sources.claim_of)
 
     def _deployment_changed(
         self, key: Key, old: ModelDeployment | None, new: ModelDeployment | None
@@ -175,11 +175,11 @@ class Artifacts:
     def _instance_changed(self, key: Key, old: Instance | None, new: Instance | None) -> None:
         self._enqueue(self._instances.changed(key, old, new))
 
-    def _enqueue_users(self, key: Key, named: Callable[[ModelArtifact], str]) -> None:
+    def _enqueue_referrers(self, key: Key, reference: Callable[[ModelArtifact], str]) -> None:
         namespace, name = key
-        for user, artifact in self._informers.artifacts.items().items():
-            if user[0] == namespace and named(artifact) == name:
-                self._controller.enqueue(user)
+        for referrer, artifact in self._informers.artifacts.items().items():
+            if referrer[0] == namespace and reference(artifact) == name:
+                self._controller.enqueue(referrer)
 
     def _reconcile(self, key: Key) -> float | None:
         namespace, name = key
@@ -195,7 +195,7 @@ class Artifacts:
         if step.action not in _HUB_ACTIONS:
             progress = self._advance(cached, step, credential)
             if progress.status == cached.status:
-                self._remember(cached, progress)
+                self._save_record(cached, progress)
                 return progress.requeue_seconds
         return self._advance_stored(cached, credential)
 
@@ -211,7 +211,7 @@ class Artifacts:
             written = body | {"status": progress.status.to_wire(stored)}
             self._kube.update(MODEL_ARTIFACTS, written, subresource="status")
             self._record_events(artifact, progress.status)
-        self._remember(artifact, progress)
+        self._save_record(artifact, progress)
         return progress.requeue_seconds
 
     def _plan(self, artifact: ModelArtifact, credential: SecretLookup) -> Step:
@@ -245,7 +245,7 @@ class Artifacts:
             return ReconcileResult(status, 0.0, record.schedule)
         access = self._access
         outcome: Outcome = step.outcome or self._sources.run(
-            artifact, step.action, renewed=_renewed(record.schedule, credential)
+            artifact, step.action, renewed=_is_new_secret(record.schedule, credential)
         )
         if step.outcome is None and isinstance(artifact.spec.source, HubSource):
             result = outcome.reason if isinstance(outcome, StepFailure) else "Answered"
@@ -274,7 +274,7 @@ class Artifacts:
         requeue = progress.requeue_seconds
         return replace(progress, requeue_seconds=wait if requeue is None else min(requeue, wait))
 
-    def _remember(self, artifact: ModelArtifact, progress: ReconcileResult) -> None:
+    def _save_record(self, artifact: ModelArtifact, progress: ReconcileResult) -> None:
         uid = artifact.metadata.uid
         counted_at = self._records.get(uid, ArtifactRecord()).counted_at
         if progress.status.nodes != artifact.status.nodes:
@@ -300,11 +300,11 @@ class Artifacts:
         runs. Returns whether anything was written.
         """
         key, finalizers = artifact.metadata.key, artifact.metadata.finalizers
-        named = bool(self._deployments.keys(key) or self._instances.keys(key))
-        if named and FINALIZER not in finalizers:
+        referenced = bool(self._deployments.keys(key) or self._instances.keys(key))
+        if referenced and FINALIZER not in finalizers:
             self._write_finalizers(artifact, (*finalizers, FINALIZER))
             return True
-        return not named and self._remove_finalizer(artifact)
+        return not referenced and self._remove_finalizer(artifact)
 
     def _remove_finalizer(self, artifact: ModelArtifact) -> bool:
         """Remove the finalizer, unless an uncached list shows a consumer of the artifact."""
@@ -319,7 +319,7 @@ class Artifacts:
         self._records.pop(artifact.metadata.uid, None)
         if FINALIZER not in artifact.metadata.finalizers or self._remove_finalizer(artifact):
             return None
-        return REFERRER_SECONDS
+        return FINALIZER_RETRY_SECONDS
 
     def _write_finalizers(self, artifact: ModelArtifact, finalizers: tuple[str, ...]) -> None:
         # The resourceVersion turns a concurrent change of the list into a conflict.
@@ -336,11 +336,11 @@ def _digests(_key: Key, artifact: ModelArtifact) -> set[str]:
     return {resolved.manifest_digest} if resolved and resolved.manifest_digest else set()
 
 
-def _named_artifacts(key: Key, consumer: ModelDeployment | Instance) -> set[Key]:
+def _referenced_artifacts(key: Key, consumer: ModelDeployment | Instance) -> set[Key]:
     namespace, _ = key
     return {(namespace, name) for name in consumer.artifact_names}
 
 
-def _renewed(schedule: Schedule | None, credential: SecretLookup) -> bool:
+def _is_new_secret(schedule: Schedule | None, credential: SecretLookup) -> bool:
     """Return whether this version of the Secret has not been used yet."""
     return schedule is None or schedule.credential_version != credential.version

@@ -77,7 +77,7 @@ class Bindings:
     def _prefetch_changed(
         self, key: Key, old: ModelPrefetch | None, new: ModelPrefetch | None
     ) -> None:
-        if old is None or new is None or _named(old) != _named(new):
+        if old is None or new is None or _usage_inputs(old) != _usage_inputs(new):
             self._enqueue_in([key[0]])
 
     def _artifact_changed(
@@ -97,13 +97,13 @@ class Bindings:
         """Requeue the bindings whose usage changes with a node's entry."""
         if old is not None and new is not None and old.size_bytes == new.size_bytes:
             return
-        concerned = {
+        affected = {
             namespace
             for (namespace, _), prefetch in self._informers.prefetches.items().items()
             if _digest(self._informers.artifacts.get(prefetch.spec.artifact_name, namespace))
             == digest
         }
-        self._enqueue_in(concerned, REPORT_SECONDS)
+        self._enqueue_in(affected, REPORT_SECONDS)
 
     def _reconcile(self, key: Key) -> None:
         namespace, name = key
@@ -131,7 +131,7 @@ class Bindings:
             )
 
 
-def _named(prefetch: ModelPrefetch) -> tuple[str, bool]:
+def _usage_inputs(prefetch: ModelPrefetch) -> tuple[str, bool]:
     return prefetch.spec.artifact_name, prefetch.metadata.terminating
 
 

@@ -101,7 +101,7 @@ class CertificateDirectory:
 
 
 class SharedSecret:
-    """A Secret of the operator namespace: the first replica makes it, every replica serves it."""
+    """A Secret in the operator namespace, created by the first replica and shared by all."""
 
     def __init__(self, kube: Kube, namespace: str, name: str, hosts: Sequence[str]) -> None:
         self._kube = kube
@@ -138,7 +138,7 @@ class SharedSecret:
         if issuer != _AUTHORITY:
             _log.warning(
                 "the certificate in the Secret %s is not the worker's own and lacks %s: "
-                "issue it anew with these names",
+                "reissue it with these names",
                 self._name,
                 ", ".join(missing),
             )
@@ -149,7 +149,7 @@ class SharedSecret:
         try:
             # Keeps type and labels; the resourceVersion detects a concurrent replica.
             self._kube.update(SECRETS, {**secret, "data": self._encode(issued)["data"]})
-        except (Forbidden, Invalid):  # rights of an older chart, or a Secret that is immutable
+        except (Forbidden, Invalid):  # an older chart's RBAC rules, or an immutable Secret
             _log.warning(
                 "the Secret %s cannot be updated, and its certificate lacks %s: upgrade the chart "
                 "with the image, or delete the Secret",
@@ -157,7 +157,7 @@ class SharedSecret:
                 ", ".join(missing),
             )
             return current
-        _log.info("made the certificate in the Secret %s anew for %s", self._name, missing)
+        _log.info("reissued the certificate in the Secret %s for %s", self._name, missing)
         return issued
 
     def _hosts_and_issuer(self, current: ServingIdentity) -> tuple[frozenset[str], str]:
@@ -273,7 +273,7 @@ class ServingCertificate:
         trust(self._identity.ca_pem)
 
     def context(self) -> ssl.SSLContext:
-        """Return the TLS context that a new connection begins with."""
+        """Return the TLS context for a new connection."""
         return self._context
 
     @property
@@ -292,7 +292,7 @@ class ServingCertificate:
             self._trust(identity.ca_pem)
             before, self._trusted = self._trusted, identity
             if identity != before:
-                _log.info("a replaced certificate is trusted, and served from the next look on")
+                _log.info("a replaced certificate is trusted, and served from the next refresh on")
                 return
         except (DeliveryError, ssl.SSLError, OSError, ValueError) as error:
             detail = error.detail if isinstance(error, DeliveryError) else ""

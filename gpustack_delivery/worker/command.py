@@ -38,13 +38,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--startup-taint",
         default="",
         metavar="KEY",
-        help="take the taint of this key away from each node that can mount models",
+        help="remove the taint with this key from each node that can mount models",
     )
     add_pod_arguments(parser)
     add(
         "--complete-volumes",
         action="store_true",
-        help="complete Pods' inline volumes that name their artifact alone",
+        help="complete Pods' inline volumes that name only their artifact",
     )
     add(
         "--token-file",
@@ -57,13 +57,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=whole_number(MIN_LEASE_SECONDS, MAX_LEASE_SECONDS),
         default=LEASE_SECONDS,
         metavar="SECONDS",
-        help=f"how long a silent leader is waited for (default: {LEASE_SECONDS})",
+        help=f"duration of the leader's Lease (default: {LEASE_SECONDS})",
     )
     add_log_argument(parser)
 
 
 def _add_serving_arguments(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags of what the worker serves."""
+    """Declare the flags of the webhook and public API servers."""
     add = parser.add_argument
     add("--host", default=everywhere(), metavar="ADDRESS", help="listen here (default: everywhere)")
     add(

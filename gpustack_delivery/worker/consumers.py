@@ -1,8 +1,8 @@
 """Runs the Pods of ModelDeployments and Instances in clusters without the full operator.
 
-A deployment has so many Pods for each of its roles, and a Pod that ended is replaced; an instance
-has one Pod, which stays as it ended. A Pod is rendered once, when its artifacts are resolved:
-changed templates count for Pods made afterwards, as in a ReplicaSet. A role or an instance without
+A deployment has `replicas` Pods for each of its roles, and a finished Pod is replaced; an instance
+has one Pod, which is never replaced. A Pod is rendered once, when its artifacts are resolved:
+changed templates apply only to later Pods, as in a ReplicaSet. A role or an instance without
 containers runs nothing.
 
 Rules: NS-MNT-01, NS-MNT-02, NS-REQ-02, NS-REQ-04, SC-PRF-01, SC-PRF-02.
@@ -47,16 +47,16 @@ Consumer: TypeAlias = ModelDeployment | Instance
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """What one consumer wants to run: templates by Pod name, and the volumes of each."""
+    """A consumer's desired Pods: templates by Pod name, and their volumes."""
 
     owner: PodOwner
     templates: Mapping[str, Json]
     volumes: Sequence[ModelVolume]
-    replaces: bool
+    is_deployment: bool
 
 
 class Consumers:
-    """Keeps every consumer's Pods, from `start` to `stop`."""
+    """The controllers of ModelDeployments and Instances."""
 
     def __init__(
         self, kube: Kube, clock: Clock, observer: Observer, informers: Informers, settings: Settings
@@ -124,7 +124,7 @@ class Consumers:
         }
         model = ModelVolume(_VOLUME, found.mount_path, found.artifact_name)
         volumes = [model] if found.artifact_name else []
-        return self._run(_Plan(owner, templates, volumes, replaces=True))
+        return self._sync_pods(_Plan(owner, templates, volumes, is_deployment=True))
 
     def _reconcile_instance(self, key: Key) -> float | None:
         found = self._informers.instances.get(key[1], key[0])
@@ -134,7 +134,7 @@ class Consumers:
         if self._is_malformed(owner, [found.template]):
             return None
         templates = {found.metadata.name: found.template} if _has_containers(found.template) else {}
-        return self._run(_Plan(owner, templates, found.volumes, replaces=False))
+        return self._sync_pods(_Plan(owner, templates, found.volumes, is_deployment=False))
 
     def _is_malformed(self, owner: PodOwner, templates: Iterable[Json]) -> bool:
         """Record an Event if a template is invalid; existing Pods are then left alone."""
@@ -146,21 +146,21 @@ class Consumers:
             self._events.record(owner.resource, owner.metadata, WARNING, "InvalidTemplate", fault)
         return bool(fault)
 
-    def _run(self, plan: _Plan) -> float | None:
+    def _sync_pods(self, plan: _Plan) -> float | None:
         """Delete surplus and finished Pods, and create missing ones."""
         pods = {pod.metadata.name: pod for pod in self._pods_of(plan.owner.metadata)}
         for name, pod in pods.items():
-            ended = plan.replaces and pod.ended
+            ended = plan.is_deployment and pod.ended
             if (name not in plan.templates or ended) and not pod.metadata.terminating:
                 self._delete(pod.metadata)
         missing = plan.templates.keys() - pods.keys()
-        uses = self._uses(plan) if missing else []
-        if uses is None:
+        mounts = self._mounts(plan) if missing else []
+        if mounts is None:
             return None  # requeued when the artifact changes
-        hostnames = self._hostnames(uses) if missing else {}
+        hostnames = self._hostnames(mounts) if missing else {}
         requeue = None
         for name in sorted(missing):
-            body = render(plan.owner, name, plan.templates[name], uses, hostnames)
+            body = render(plan.owner, name, plan.templates[name], mounts, hostnames)
             try:
                 self._kube.create(PODS, body, plan.owner.metadata.namespace)
             except AlreadyExists:
@@ -177,8 +177,8 @@ class Consumers:
             if any(each.controller and each.uid == owner.uid for each in pod.metadata.owners):
                 yield pod
 
-    def _uses(self, plan: _Plan) -> list[MountedArtifact] | None:
-        """Return what a new Pod mounts, None while an artifact is not resolved.
+    def _mounts(self, plan: _Plan) -> list[MountedArtifact] | None:
+        """Return the artifacts that a new Pod mounts, None while one is not resolved.
 
         A deployment under Engine delivery leaves hub artifacts to the engine.
         """
@@ -197,25 +197,25 @@ class Consumers:
                     message = f"Pods wait for the ModelArtifact {name}: {resolved.message}"
                     self._events.record(*about, WARNING, "ArtifactNotResolved", message)
                 return None
-            by_engine = plan.replaces and not by_node
+            by_engine = plan.is_deployment and not by_node
             if not (by_engine and isinstance(artifact.spec.source, HubSource)):
                 found.append(MountedArtifact(each.name, each.mount_path, artifact))
         return found
 
-    def _hostnames(self, uses: Sequence[MountedArtifact]) -> dict[str, list[str]]:
+    def _hostnames(self, mounts: Sequence[MountedArtifact]) -> dict[str, list[str]]:
         """Return the hosts to prefer for every digest."""
         informers = self._informers
         stores = {key[1]: store for key, store in informers.node_stores.items().items()}
         with_driver = {key[1] for key, lists in informers.csi_nodes.items().items() if lists}
         labels = {key[1]: node.labels for key, node in informers.nodes.items().items()}
         return {
-            use.digest: [
+            mount.digest: [
                 labels[node][HOSTNAME]
-                for node in holders(use.digest, stores, with_driver)
+                for node in holders(mount.digest, stores, with_driver)
                 if HOSTNAME in labels.get(node, {})
             ]
-            for use in uses
-            if use.digest
+            for mount in mounts
+            if mount.digest
         }
 
     def _delete(self, pod: Metadata) -> None:

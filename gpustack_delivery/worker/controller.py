@@ -94,7 +94,7 @@ class Controller:
     def _work(self) -> None:
         while (key := self._take()) is not None:
             began = self._clock.monotonic()
-            requeue, failed = self._pass(key)
+            requeue, failed = self._try_reconcile(key)
             self._observer.reconciled(self._name, self._clock.monotonic() - began, failed=failed)
             with self._changed:
                 self._running.discard(key)
@@ -124,7 +124,7 @@ class Controller:
                 self._clock.wait(self._changed, wait)
             return None
 
-    def _pass(self, key: Key) -> tuple[float | None, bool]:
+    def _try_reconcile(self, key: Key) -> tuple[float | None, bool]:
         """Reconcile one key; return the requeue delay and whether it failed."""
         try:
             requeue = self._reconcile(key)

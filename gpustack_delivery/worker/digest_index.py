@@ -18,7 +18,7 @@ Listener: TypeAlias = Callable[[str, ModelEntry | None, ModelEntry | None], None
 
 
 class DigestIndex:
-    """The index; make it before the informers start, read it from any thread."""
+    """A thread-safe index; create it before the informers start."""
 
     def __init__(self, informers: Informers) -> None:
         self._lock = threading.Lock()
@@ -27,7 +27,7 @@ class DigestIndex:
         informers.node_stores.subscribe(self._changed)
 
     def entries(self, digest: str) -> dict[str, ModelEntry]:
-        """Return what nodes list of a digest, by node."""
+        """Return a digest's entries by node."""
         with self._lock:
             return dict(self._entries.get(digest, {}))
 

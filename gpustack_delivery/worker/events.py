@@ -48,17 +48,17 @@ class EventRecorder:
         self._recorded: OrderedDict[tuple[str, ...], _RecordedEvent] = OrderedDict()
 
     def record(
-        self, resource: Resource, about: Metadata, kind: str, reason: str, message: str
+        self, resource: Resource, involved: Metadata, kind: str, reason: str, message: str
     ) -> None:
         """Write an Event of a kind (`NORMAL`, `WARNING`) about an object."""
         message = message[:_MAX_MESSAGE]
-        key = (resource.plural, about.uid, *about.key, reason, message)
-        namespace = about.namespace or _CLUSTER_NAMESPACE
+        key = (resource.plural, involved.uid, *involved.key, reason, message)
+        namespace = involved.namespace or _CLUSTER_NAMESPACE
         with self._lock:
             event = self._recorded.pop(key, None)
             try:
                 if event is None or not self._repeat(event, namespace):
-                    event = self._write(resource, about, kind, reason, message)
+                    event = self._write(resource, involved, kind, reason, message)
             except ApiFault as fault:
                 _log.info("an Event %s cannot be written: %s %s", reason, fault, fault.detail)
                 return
@@ -77,11 +77,11 @@ class EventRecorder:
         return True
 
     def _write(
-        self, resource: Resource, about: Metadata, kind: str, reason: str, message: str
+        self, resource: Resource, involved: Metadata, kind: str, reason: str, message: str
     ) -> _RecordedEvent:
-        namespace = about.namespace or _CLUSTER_NAMESPACE
+        namespace = involved.namespace or _CLUSTER_NAMESPACE
         now = format_time(self._clock.now())
-        name = f"{about.name[:230]}.{secrets.token_hex(8)}"
+        name = f"{involved.name[:230]}.{secrets.token_hex(8)}"
         body: Json = {
             "apiVersion": EVENTS.api_version,
             "kind": EVENTS.kind,
@@ -89,9 +89,9 @@ class EventRecorder:
             "involvedObject": {
                 "apiVersion": resource.api_version,
                 "kind": resource.kind,
-                "namespace": about.namespace,
-                "name": about.name,
-                "uid": about.uid,
+                "namespace": involved.namespace,
+                "name": involved.name,
+                "uid": involved.uid,
             },
             "type": kind,
             "reason": reason,

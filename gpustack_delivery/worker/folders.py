@@ -29,13 +29,13 @@ from gpustack_delivery.vocabulary.patterns import Patterns
 ATTRIBUTES: Final = ".gitattributes"
 LARGE_BYTES: Final = 10 * 2**20
 _CHUNK_BYTES: Final = 2**20
-# What git leaves in the place of a large file where Git LFS is not installed.
+# A clone without Git LFS has such a pointer in place of each large file.
 _POINTER: Final = re.compile(
     rb"version https://git-lfs\.github\.com/spec/v1\n(?:ext-\S+ \S+\n)*"
     rb"oid sha256:([0-9a-f]{64})\nsize ([0-9]{1,18})\n"
 )
-_LONGEST_POINTER: Final = 1024
-_BOOKKEEPING: Final = {
+_MAX_POINTER_BYTES: Final = 1024
+_CLIENT_METADATA: Final = {
     HubKind.HUGGING_FACE: frozenset({".git", ".cache/huggingface"}),
     HubKind.MODEL_SCOPE: frozenset({".git", ".msc", ".mdl", ".mv", "._____temp"}),
 }
@@ -65,7 +65,7 @@ class LargeFiles:
 
     @classmethod
     def of_names(cls, patterns: Sequence[str]) -> Self:
-        """Take files by their names' patterns."""
+        """Treat the files that match these patterns as LFS files."""
         return cls(tuple((pattern, True) for pattern in patterns))
 
     def covers(self, path: str, size_bytes: int) -> bool:
@@ -99,7 +99,7 @@ def read_folder(
     A pointer of Git LFS counts as the file that it stands for.
 
     Args:
-        hub: by whose rules the files are hashed.
+        hub: selects the hash algorithms and the metadata files to skip.
         on_progress: called with the bytes read so far and the total.
 
     Raises:
@@ -109,12 +109,12 @@ def read_folder(
     try:
         if not folder.is_dir():
             what = "a file, not a folder" if folder.exists() else "not there"
-            raise ConfigurationFault(f"{_shown(str(folder))} is {what}")
+            raise ConfigurationFault(f"{_quoted(str(folder))} is {what}")
     except OSError as error:
         raise _unreadable(str(folder), error) from None
     large = EVERY_FILE if hub is HubKind.MODEL_SCOPE else _large_files(folder)
     hashing = Hashing()
-    paths = [path for path in _walk(folder, "", _BOOKKEEPING[hub]) if patterns.keeps(path)]
+    paths = [path for path in _walk(folder, "", _CLIENT_METADATA[hub]) if patterns.keeps(path)]
     total_bytes, done_bytes = sum(_size(folder / path) for path in paths), 0
 
     def read(count: int) -> None:
@@ -128,7 +128,7 @@ def read_folder(
 
 def list_folder(folder: Path, hub: HubKind) -> list[str]:
     """Return the paths that `read_folder` chooses from."""
-    return list(_walk(folder, "", _BOOKKEEPING[hub]))
+    return list(_walk(folder, "", _CLIENT_METADATA[hub]))
 
 
 def _large_files(folder: Path) -> LargeFiles:
@@ -141,18 +141,18 @@ def _large_files(folder: Path) -> LargeFiles:
         raise _unreadable(ATTRIBUTES, error) from None
 
 
-def _walk(folder: Path, below: str, bookkeeping: Set[str]) -> Iterator[str]:
+def _walk(folder: Path, prefix: str, skipped: Set[str]) -> Iterator[str]:
     try:
-        with os.scandir(folder / below) as found:
+        with os.scandir(folder / prefix) as found:
             entries = sorted(found, key=lambda entry: entry.name)
     except OSError as error:
-        raise _unreadable(below or str(folder), error) from None
+        raise _unreadable(prefix or str(folder), error) from None
     for entry in entries:
-        path = f"{below}/{entry.name}" if below else entry.name
-        if path in bookkeeping:
+        path = f"{prefix}/{entry.name}" if prefix else entry.name
+        if path in skipped:
             continue
         if entry.is_dir(follow_symlinks=False):
-            yield from _walk(folder, path, bookkeeping)
+            yield from _walk(folder, path, skipped)
         else:
             yield path
 
@@ -164,13 +164,13 @@ def _size(file: Path) -> int:
 
 
 def read_pointer(file: Path) -> tuple[int, str] | None:
-    """Return the size and the SHA-256 of what a pointer of Git LFS stands for, None for others.
+    """Return the size and SHA-256 in a Git LFS pointer, None for any other file.
 
     Raises:
         OSError: the file cannot be read.
     """
     with file.open("rb") as content:
-        found = _POINTER.fullmatch(content.read(_LONGEST_POINTER))
+        found = _POINTER.fullmatch(content.read(_MAX_POINTER_BYTES))
     return (int(found[2]), found[1].decode()) if found else None
 
 
@@ -180,9 +180,9 @@ def _entry(
     try:
         facts = file.stat()
         if stat.S_ISDIR(facts.st_mode):
-            raise ConfigurationFault(f"{_shown(path)} is a link to a folder: put the folder there")
+            raise ConfigurationFault(f"{_quoted(path)} is a link to a folder: put the folder there")
         if not stat.S_ISREG(facts.st_mode):
-            raise ConfigurationFault(f"{_shown(path)} is neither a file nor a folder")
+            raise ConfigurationFault(f"{_quoted(path)} is neither a file nor a folder")
         algorithm = "sha256" if large.covers(path, facts.st_size) else "gitsha1"
         if algorithm == "sha256" and (pointer := read_pointer(file)):
             return ManifestEntry(path, pointer[0], f"sha256:{pointer[1]}")
@@ -196,13 +196,13 @@ def _entry(
     except OSError as error:
         raise _unreadable(path, error) from None
     if size != facts.st_size:
-        raise HostFault(f"{_shown(path)} changed while it was read")
+        raise HostFault(f"{_quoted(path)} changed while it was read")
     return ManifestEntry(path, size, f"{algorithm}:{hasher.hexdigest()}")
 
 
 def _unreadable(path: str, error: OSError) -> HostFault:
-    return HostFault(f"{_shown(path)} cannot be read: {error.strerror}")
+    return HostFault(f"{_quoted(path)} cannot be read: {error.strerror}")
 
 
-def _shown(path: str) -> str:
+def _quoted(path: str) -> str:
     return repr(path)[:200]

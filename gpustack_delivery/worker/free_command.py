@@ -1,4 +1,4 @@
-"""`gpustack-delivery free-artifacts`: takes the worker's finalizer from every ModelArtifact.
+"""`gpustack-delivery free-artifacts`: removes the worker's finalizer from every ModelArtifact.
 
 After an uninstall no worker removes the finalizer, which would block the deletion of artifacts and
 their namespaces. Helm runs this command after deleting the release. A running worker would add the
@@ -20,7 +20,7 @@ from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from gpustack_delivery.worker.objects import list_all
 
 EXAMPLES: Final = """\
-  gpustack-delivery free-artifacts              # everywhere, after an uninstall
+  gpustack-delivery free-artifacts              # in all namespaces, after an uninstall
   gpustack-delivery free-artifacts -n team-a    # in one namespace
 """
 
@@ -42,7 +42,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def free(kube: Kube, namespace: str = "") -> int:
-    """Take the finalizer from the artifacts of a namespace, or of all; return how many had it.
+    """Remove the finalizer in one namespace or in all; return how many artifacts had it.
 
     Raises:
         ApiFault: the API server does not answer, or does not allow it.

@@ -1,7 +1,4 @@
-"""What the hubs' own clients take from the environment: the endpoint, the token, the stored login.
-
-Whoever uses `hf` or `modelscope` beside us has set these, and expects them to count here too.
-"""
+"""Reads endpoint, token and stored login as the `hf` and `modelscope` clients do."""
 
 from __future__ import annotations
 

@@ -54,12 +54,12 @@ class Hubs:
         kube: Kube,
         namespace: str,
         values: Callable[[], Mapping[str, str]],
-        opened: OpenHub = open_hub,
+        open_client: OpenHub = open_hub,
     ) -> None:
         self._kube = kube
         self._namespace = namespace
         self._values = values
-        self._open = opened
+        self._open = open_client
 
     def open(self, kind: HubKind) -> AbstractContextManager[Hub]:
         """Open a hub client for one query.

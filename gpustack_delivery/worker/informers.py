@@ -181,7 +181,7 @@ class Informers:
         self.instance_types = add(INSTANCE_TYPES, InstanceType.from_wire, optional)
 
     def start(self) -> None:
-        """Begin to list and watch; subscribe before."""
+        """Start all informers; subscribe to them first."""
         for informer in self._all:
             informer.start()
 
@@ -191,5 +191,5 @@ class Informers:
             informer.stop()
 
     def wait_synced(self, seconds: float) -> bool:
-        """Wait until every kind was read once; False if one was not in time."""
+        """Wait until all informers have synced; False on timeout."""
         return all(informer.wait_synced(seconds) for informer in self._all)

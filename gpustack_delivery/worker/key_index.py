@@ -9,35 +9,35 @@ from typing import Generic, TypeVar
 from gpustack_delivery.informer import Key
 
 T = TypeVar("T")
-N = TypeVar("N", bound=Hashable)
+V = TypeVar("V", bound=Hashable)
 
 
-class KeyIndex(Generic[T, N]):
+class KeyIndex(Generic[T, V]):
     """Maps index values to the keys of objects; thread-safe.
 
     Args:
-        names: returns an object's index values.
+        values: returns an object's index values.
     """
 
-    def __init__(self, names: Callable[[Key, T], Iterable[N]]) -> None:
-        self._names = names
+    def __init__(self, values: Callable[[Key, T], Iterable[V]]) -> None:
+        self._values = values
         self._lock = threading.Lock()
-        self._keys: dict[N, set[Key]] = {}
+        self._keys: dict[V, set[Key]] = {}
 
-    def changed(self, key: Key, old: T | None, new: T | None) -> set[N]:
+    def changed(self, key: Key, old: T | None, new: T | None) -> set[V]:
         """Apply an informer event; return the index values that were added or removed."""
-        before = set() if old is None else set(self._names(key, old))
-        after = set() if new is None else set(self._names(key, new))
+        before = set() if old is None else set(self._values(key, old))
+        after = set() if new is None else set(self._values(key, new))
         with self._lock:
-            for name in before - after:
-                self._keys[name].discard(key)
-                if not self._keys[name]:
-                    del self._keys[name]
-            for name in after - before:
-                self._keys.setdefault(name, set()).add(key)
+            for value in before - after:
+                self._keys[value].discard(key)
+                if not self._keys[value]:
+                    del self._keys[value]
+            for value in after - before:
+                self._keys.setdefault(value, set()).add(key)
         return before ^ after
 
-    def keys(self, name: N) -> set[Key]:
+    def keys(self, value: V) -> set[Key]:
         """Return the keys of the objects with this index value."""
         with self._lock:
-            return set(self._keys.get(name, ()))
+            return set(self._keys.get(value, ()))

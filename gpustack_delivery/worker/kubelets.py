@@ -47,8 +47,8 @@ class Kubelets:
     """Reads kubelets from `start` to `stop`.
 
     Args:
-        changed: called with the node's name when its reading changes.
-        wanted: says whether a node is still to be read.
+        on_change: called with the node's name when its reading changes.
+        should_read: says whether a node is still to be read.
         address: returns the URL of a node's kubelet, "" if it cannot be called directly.
     """
 
@@ -58,13 +58,13 @@ class Kubelets:
         clock: Clock,
         observer: Observer,
         *,
-        changed: Callable[[str], None],
-        wanted: Callable[[str], bool],
+        on_change: Callable[[str], None],
+        should_read: Callable[[str], bool],
         address: Callable[[str], str],
     ) -> None:
         self._kube = kube
-        self._changed = changed
-        self._wanted = wanted
+        self._on_change = on_change
+        self._should_read = should_read
         self._address = address
         self._readings: dict[str, ThresholdReading] = {}
         self._controller = Controller("kubelets", self._read, clock, observer, threads=_THREADS)
@@ -87,14 +87,14 @@ class Kubelets:
 
     def _read(self, key: Key) -> float | None:
         _, node = key
-        if not self._wanted(node):
+        if not self._should_read(node):
             self._readings.pop(node, None)
             return None
         last = self._readings.get(node)
         reading, requeue = self._fetch(node, last)
         if reading != last:
             self._readings[node] = reading
-            self._changed(node)
+            self._on_change(node)
         return requeue
 
     def _fetch(self, node: str, last: ThresholdReading | None) -> tuple[ThresholdReading, float]:

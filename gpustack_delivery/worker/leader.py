@@ -82,7 +82,7 @@ class Elector:
     @property
     def leading(self) -> bool:
         """Return whether this replica may act now: it renewed within the deadline."""
-        return self._left_seconds() > 0
+        return self._remaining_seconds() > 0
 
     @property
     def broken(self) -> bool:
@@ -90,7 +90,7 @@ class Elector:
         thread = self._thread
         return thread.ident is not None and not thread.is_alive() and not self._stopping
 
-    def _left_seconds(self) -> float:
+    def _remaining_seconds(self) -> float:
         """Return for how long this replica may still act without another renewal."""
         renewed_at = self._renewed_at
         if renewed_at is None:
@@ -104,7 +104,7 @@ class Elector:
             try:
                 held = self._acquire_or_renew()
             except ApiFault as fault:
-                _log.warning("the Lease cannot be asked for: %s %s", fault, fault.detail)
+                _log.warning("the Lease cannot be acquired or renewed: %s %s", fault, fault.detail)
                 held = None
             with self._changed:
                 if held is True:
@@ -112,8 +112,8 @@ class Elector:
                 elif held is False or not self.leading:
                     self._renewed_at = None
                 self._changed.notify_all()
-                spread = random.uniform(0.8, 1.2)  # noqa: S311 - jitter, not cryptography
-                pause = self._lease_seconds * _RETRY_SHARE * spread
+                jitter = random.uniform(0.8, 1.2)  # noqa: S311 - jitter, not cryptography
+                pause = self._lease_seconds * _RETRY_SHARE * jitter
                 deadline = self._clock.monotonic() + pause
                 if wait_until(self._clock, self._changed, lambda: self._stopping, deadline):
                     return
@@ -136,7 +136,7 @@ class Elector:
         with self._changed:
             while not self._stopping and self.leading is not leading:
                 # Leadership expires without a notification, so that wait needs a timeout.
-                left = None if leading else self._left_seconds()
+                left = None if leading else self._remaining_seconds()
                 self._clock.wait(self._changed, left)
             return not self._stopping
 
@@ -161,7 +161,7 @@ class Elector:
         return True
 
     def _expired(self, spec: Json) -> bool:
-        """Return whether another's Lease has run out, on our own clock."""
+        """Return whether another replica's Lease has expired, by our own clock."""
         now = self._clock.monotonic()
         renewal = (spec.get("holderIdentity"), spec.get("renewTime"), spec.get("leaseTransitions"))
         if self._seen is None or self._seen[0] != renewal:
@@ -194,4 +194,4 @@ class Elector:
                 freed = spec | {"holderIdentity": "", "leaseDurationSeconds": 1}
                 self._kube.update(LEASES, lease | {"spec": freed})
         except ApiFault as fault:
-            _log.info("the Lease runs out by itself: %s %s", fault, fault.detail)
+            _log.info("the Lease cannot be released and will expire: %s %s", fault, fault.detail)

@@ -1,8 +1,7 @@
 """`gpustack-delivery manifest`: computes the manifest of a folder or a repository revision.
 
 It prints the manifest's digest, its number of files and its size. With it an administrator writes
-an `expectedDigest` without trusting the hub of the moment, or compares what lies on a disk with
-what an artifact was resolved to.
+an `expectedDigest` without trusting the hub, or compares a folder with an artifact's digest.
 
 Rules: AR-DIG-01, AR-DIG-02, AR-RES-06.
 """
@@ -45,7 +44,7 @@ _FIELDS: Final = {
     "allowPatterns": "--allow",
     "ignorePatterns": "--ignore",
 }
-_TAKEN: Final = "; {!r} is no folder here, and so it was taken for a repository"
+_NOT_A_FOLDER: Final = "; {!r} is no folder here, and so it was taken for a repository"
 
 EXAMPLES: Final = """\
   gpustack-delivery manifest Qwen/Qwen2.5-0.5B-Instruct@main  # what a hub has now
@@ -80,7 +79,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Print the manifest's numbers."""
+    """Print the manifest's digest, file count and size."""
     patterns = Patterns(tuple(args.allow), tuple(args.ignore))
     hub_flag = next((flag for flag in _HUB_FLAGS if vars(args)[_attribute(flag)]), "")
     kind = _HUBS[args.hub] if args.hub else HubKind.HUGGING_FACE
@@ -104,7 +103,7 @@ def run(args: argparse.Namespace) -> int:
 
 def _print(manifest: Manifest, args: argparse.Namespace) -> None:
     if args.output:
-        numbers = {
+        summary = {
             "manifestDigest": manifest.digest,
             "fileCount": manifest.file_count,
             "sizeBytes": manifest.size_bytes,
@@ -113,7 +112,7 @@ def _print(manifest: Manifest, args: argparse.Namespace) -> None:
             {"path": e.path, "sizeBytes": e.size_bytes, "digest": e.digest}
             for e in manifest.entries
         ]
-        write_data(numbers | ({"files": files} if args.lines else {}), args.output)
+        write_data(summary | ({"files": files} if args.lines else {}), args.output)
         return
     if args.lines:
         sys.stdout.write(manifest.encode().decode())
@@ -150,9 +149,9 @@ def _list_repository(
         name, of_revision = meant_repository(args.source)
         is_path = args.source.startswith(("/", ".", "~")) or args.source.endswith("/")
         if "://" in args.source or (name and not is_path):
-            meant = f"{name}@{of_revision}" if of_revision else name or "OWNER/NAME"
+            suggestion = f"{name}@{of_revision}" if of_revision else name or "OWNER/NAME"
             raise ConfigurationFault(
-                f"the address of a repository is not its name: write {meant}, "
+                f"the address of a repository is not its name: write {suggestion}, "
                 "and the hub with --endpoint where it is not the public one"
             )
         known = "" if hub_flag else "neither a folder that exists nor "
@@ -171,10 +170,10 @@ def _list_repository(
             return hub.list_tree(repository, commit, token)
     except HubFault as fault:
         why = f" ({fault.detail.rpartition('>')[2]})" if fault.detail else ""
-        asked = f"{redacted_url(access.endpoint(kind))} {repository}"
+        location = f"{redacted_url(access.endpoint(kind))} {repository}"
         # A mistyped folder looks like a repository without an owner, such as gpt2.
-        taken = "" if hub_flag or "/" in repository else _TAKEN.format(args.source)
-        raise HubFault(fault.reason, f"{asked}: {fault}{why}{taken}") from None
+        hint = "" if hub_flag or "/" in repository else _NOT_A_FOLDER.format(args.source)
+        raise HubFault(fault.reason, f"{location}: {fault}{why}{hint}") from None
 
 
 def _validate(repository: str, revision: str, args: argparse.Namespace) -> None:

@@ -22,13 +22,13 @@ class Metrics:
         )
         self._reconciles = Counter(
             "gpustack_worker_reconciles",
-            "Passes over one object, by controller and result.",
+            "Reconciles, by controller and result.",
             ["controller", "result"],
             registry=self._registry,
         )
         self._seconds = Histogram(
             "gpustack_worker_reconcile_duration_seconds",
-            "How long a pass takes.",
+            "How long a reconcile takes.",
             ["controller"],
             registry=self._registry,
         )
@@ -41,7 +41,7 @@ class Metrics:
 
         self._hub_queries = Counter(
             "gpustack_worker_hub_questions",
-            "Questions to hubs about artifacts, by result.",
+            "Hub queries for artifacts, by result.",
             ["result"],
             registry=self._registry,
         )

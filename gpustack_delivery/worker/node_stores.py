@@ -51,8 +51,8 @@ class NodeStores:
             kube,
             clock,
             observer,
-            changed=self._enqueue,
-            wanted=self._has_store,
+            on_change=self._enqueue,
+            should_read=self._has_store,
             address=self._kubelet,
         )
         self._subscribe()

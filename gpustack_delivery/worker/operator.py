@@ -64,13 +64,13 @@ class Worker:
         options: WorkerOptions,
         clock: Clock,
         kube: Kube,
-        opened: OpenHub | None = None,
+        open_hub_client: OpenHub | None = None,
         public: PublicApiPorts | None = None,
     ) -> None:
         self._options = options
         self._clock = clock
         self._kube = kube
-        self._open_hub = opened or partial(open_hub, rate_limits=RateLimits(clock))
+        self._open_hub = open_hub_client or partial(open_hub, rate_limits=RateLimits(clock))
         self._metrics = Metrics()
         self._source = self._certificate_source()
         self._certificate: ServingCertificate | None = None
@@ -92,7 +92,7 @@ class Worker:
         """Find our username, serve the webhooks and join the leader election.
 
         Raises:
-            ConfigurationFault: the identity, the certificate or the address cannot be had.
+            ConfigurationFault: the identity, the certificate or the address is unavailable.
             ApiFault: the API server does not answer, or does not allow what a worker needs.
         """
         options = self._options
@@ -194,7 +194,7 @@ class Worker:
         self._metrics.set_leader(leading=True)
 
     def _end_term(self) -> None:
-        """End the term; called when the Lease is lost or given back."""
+        """End the term; called when the Lease is lost or released."""
         self._metrics.set_leader(leading=False)
         term, self._term = self._term, None
         if term is not None:
@@ -212,7 +212,7 @@ class Worker:
             case "readyz" if self._stopping.is_set():
                 return Response(503, text, b"stopping\n")
             case "livez" if self._broken:
-                return Response(503, text, b"a leader's work could not begin: see the log\n")
+                return Response(503, text, b"the controllers failed to start: see the log\n")
             case "readyz" | "livez":
                 return Response(200, text, b"ok\n")
         return Response(404, text, b"not found\n")

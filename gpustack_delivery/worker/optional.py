@@ -14,7 +14,7 @@ from gpustack_delivery.ports import Clock, Kube, ListPage, ListSelection, Watch,
 from gpustack_delivery.waiting import ClockEvent
 
 RELIST_SECONDS: Final = 30.0
-_NEVER: Final = "0"
+_NO_VERSION: Final = "0"
 
 
 class OptionalKinds:
@@ -29,11 +29,11 @@ class OptionalKinds:
         try:
             return self._kube.list_page(selection, continue_token)
         except NotFound:
-            return ListPage((), _NEVER)
+            return ListPage((), _NO_VERSION)
 
     def watch(self, selection: ListSelection, resource_version: str) -> Watch:
         """Open a watch; for a missing kind, one that soon forces a relist."""
-        if resource_version == _NEVER:
+        if resource_version == _NO_VERSION:
             return _EmptyWatch(self._clock)
         try:
             return self._kube.watch(selection, resource_version)
@@ -51,7 +51,7 @@ class _EmptyWatch:
         if self._closed.wait(RELIST_SECONDS):
             return
         raise Gone("the kind was missing; it may be there now", code=410)
-        yield  # makes this a generator, which begins to wait when it is iterated and not before
+        yield  # makes this a generator, so the wait starts with the iteration
 
     def close(self) -> None:
         """End the wait."""

@@ -1,4 +1,4 @@
-"""How one worker runs: its options, checked before anything begins.
+"""The worker's options and their validation.
 
 Rules: OP-SET-02.
 """
@@ -28,7 +28,7 @@ MIN_LEASE_SECONDS: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class WorkerOptions:
-    """How one worker runs. It checks itself: a bad value raises ConfigurationFault.
+    """A worker's options; an invalid value raises ConfigurationFault.
 
     Attributes:
         namespace: the operator namespace: Settings, CA bundle, Lease, certificate, the plugin's
@@ -42,7 +42,7 @@ class WorkerOptions:
         public_api_service: the Service in front of the public API, "" to serve none.
         public_api_port: where the public API listens; 0 takes a free port.
         runs_consumers: run the Pods of ModelDeployments and Instances.
-        startup_taint: the key of a taint to take away from nodes that can mount, "" for none.
+        startup_taint: the key of a taint to remove from nodes that can mount, "" for none.
         warm_ups: extra labels, annotations and pull Secrets for warm-up Pods.
         completes_volumes: complete Pods' inline volumes that name their artifact alone.
         certificate_directory: serve the certificate mounted here instead.

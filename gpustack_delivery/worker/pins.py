@@ -30,7 +30,7 @@ class Pins:
         self._kube = kube
         self._informers = informers
         self._lock = threading.Lock()
-        self._wishes: dict[Key, tuple[str, frozenset[str]]] = {}
+        self._by_prefetch: dict[Key, tuple[str, frozenset[str]]] = {}
         self._by_node: dict[str, dict[Key, str]] = {}
         self._controller = Controller("pins", self._reconcile, clock, observer, threads=_THREADS)
         informers.node_stores.subscribe(self._store_changed)
@@ -43,11 +43,11 @@ class Pins:
         """Stop, and wait for running reconciles."""
         self._controller.stop()
 
-    def wish(self, prefetch: Key, digest: str, nodes: frozenset[str]) -> None:
+    def set_pins(self, prefetch: Key, digest: str, nodes: frozenset[str]) -> None:
         """Replace a prefetch's pins."""
         wanted = (digest, nodes) if nodes else ("", frozenset())
         with self._lock:
-            before = self._wishes.get(prefetch, ("", frozenset()))
+            before = self._by_prefetch.get(prefetch, ("", frozenset()))
             if before == wanted:
                 return
             for node in before[1]:
@@ -55,21 +55,21 @@ class Pins:
             for node in nodes:
                 self._by_node.setdefault(node, {})[prefetch] = digest
             if nodes:
-                self._wishes[prefetch] = wanted
+                self._by_prefetch[prefetch] = wanted
             else:
-                del self._wishes[prefetch]
+                del self._by_prefetch[prefetch]
         moved = before[1] | nodes if before[0] != digest else before[1] ^ nodes
         for node in moved:
             self._controller.enqueue(("", node))
 
     def withdraw(self, prefetch: Key) -> None:
         """Forget a prefetch."""
-        self.wish(prefetch, "", frozenset())
+        self.set_pins(prefetch, "", frozenset())
 
     def _unpin(self, node: str, prefetch: Key) -> None:
-        wishes = self._by_node[node]
-        del wishes[prefetch]
-        if not wishes:
+        digests = self._by_node[node]
+        del digests[prefetch]
+        if not digests:
             del self._by_node[node]
 
     def _store_changed(

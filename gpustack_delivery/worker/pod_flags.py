@@ -15,7 +15,7 @@ KEY: Final = re.compile(
 )
 _LABEL: Final = re.compile(r"(?:[A-Za-z0-9](?:[A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?")
 _ANNOTATION: Final = re.compile(r".*", re.DOTALL)
-_OURS: Final = "worker.gpustack.ai/"
+_RESERVED_PREFIX: Final = "worker.gpustack.ai/"
 _QUEUE: Final = "kueue.x-k8s.io/queue-name"
 
 
@@ -42,7 +42,7 @@ def add_pod_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def additions(args: argparse.Namespace) -> PodAdditions:
-    """Return what the flags name."""
+    """Return the labels, annotations and pull Secrets of the parsed flags."""
     return PodAdditions(
         dict(args.warm_up_pod_label),
         dict(args.warm_up_pod_annotation),
@@ -55,7 +55,7 @@ def _pair(values: re.Pattern[str]) -> Callable[[str], tuple[str, str]]:
         key, equals, value = text.partition("=")
         if not (equals and KEY.fullmatch(key) and values.fullmatch(value) and value.isprintable()):
             raise argparse.ArgumentTypeError(f"must be KEY=VALUE as Kubernetes takes it: {text!r}")
-        if key.startswith(_OURS) or key == _QUEUE:
+        if key.startswith(_RESERVED_PREFIX) or key == _QUEUE:
             raise argparse.ArgumentTypeError(f"a warm-up Pod's {key} is not to be chosen")
         return key, value
 

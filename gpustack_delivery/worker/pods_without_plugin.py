@@ -19,8 +19,8 @@ from gpustack_delivery.worker.informers import Informers, mounts_model
 from gpustack_delivery.worker.objects import list_all
 
 ABSENT_SECONDS: Final = 60.0
-AGAIN_SECONDS: Final = 300.0
-_LATE_SECONDS: Final = 30.0
+RECHECK_SECONDS: Final = 300.0
+_OVERDUE_SECONDS: Final = 30.0
 
 
 class PodsWithoutPlugin:
@@ -69,7 +69,7 @@ class PodsWithoutPlugin:
         ]
         for pod in mounting:
             due = optional_time(pod["metadata"].get("deletionTimestamp"))
-            if due is not None and due + _LATE_SECONDS < self._clock.now():
+            if due is not None and due + _OVERDUE_SECONDS < self._clock.now():
                 message = (
                     f"the Pod cannot end: its model is mounted on node {node}, where the plugin "
                     "that unmounts it does not run. Let the DaemonSet of gpustack-delivery run "
@@ -77,4 +77,4 @@ class PodsWithoutPlugin:
                 )
                 about = Metadata.from_wire(pod)
                 self._events.record(PODS, about, WARNING, "PluginMissing", message)
-        return AGAIN_SECONDS if mounting else None
+        return RECHECK_SECONDS if mounting else None

@@ -14,7 +14,7 @@ from gpustack_delivery.worker.informers import Informers, NodeFacts
 
 
 class Pools:
-    """The index; make it before the informers start, read it from any thread."""
+    """A thread-safe index; create it before the informers start."""
 
     def __init__(self, informers: Informers) -> None:
         self._informers = informers

@@ -70,13 +70,13 @@ class PlacementInputs:
     """The objects that turn a namespace's placements into target nodes."""
 
     nodes: Nodes
-    kinds: Mapping[str, InstanceType]
+    instance_types: Mapping[str, InstanceType]
     deployments: Sequence[ModelDeployment]
 
     def expand(self, spec: PrefetchSpec) -> tuple[str, ...]:
         """Return the targets of a prefetch of the namespace."""
         derived = derive(self.deployments, spec.artifact_name)
-        return expand(matcher(spec.placement, self.kinds, derived), self.nodes)
+        return expand(matcher(spec.placement, self.instance_types, derived), self.nodes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,13 +94,13 @@ class AdmissionInputs:
         body = self.artifacts.get(name)
         return ModelArtifact.from_wire(body) if body is not None else None
 
-    def granted(self, binding: BindingSpec) -> list[StoreSpec]:
+    def bound_stores(self, binding: BindingSpec) -> list[StoreSpec]:
         """Return the existing stores of a binding."""
         found = (self.stores.get(name) for name in binding.store_names)
         return [StoreSpec.from_wire(body.get("spec") or {}) for body in found if body is not None]
 
     def demands(self) -> list[PrefetchDemand]:
-        """Return what the namespace's other prefetches ask for."""
+        """Return the budget demands of the namespace's other prefetches."""
         return [
             _demand(self.artifact(other.spec.artifact_name), self._node_count(other))
             for other in self.others.prefetches
@@ -168,20 +168,22 @@ class PrefetchAdmission:
         if denials or artifact is None or binding is None:
             return denials
         targets = inputs.placement.expand(spec)
-        mine, demands = _demand(artifact, len(targets)), inputs.demands()
-        denials = validate_targets(spec, targets, inputs.placement.nodes, inputs.granted(binding))
-        denials = denials or validate_budget(mine, demands, spec.binding_name, binding)
+        demand, demands = _demand(artifact, len(targets)), inputs.demands()
+        denials = validate_targets(
+            spec, targets, inputs.placement.nodes, inputs.bound_stores(binding)
+        )
+        denials = denials or validate_budget(demand, demands, spec.binding_name, binding)
         if denials:
             return denials
-        candidate = CandidatePrefetch((review.namespace, review.name), spec, mine)
+        candidate = CandidatePrefetch((review.namespace, review.name), spec, demand)
 
         def fits(others: Sequence[PrefetchDemand]) -> bool:
-            return not validate_budget(mine, [*demands, *others], spec.binding_name, binding)
+            return not validate_budget(demand, [*demands, *others], spec.binding_name, binding)
 
-        entered = self._admitted.try_admit(
+        admitted = self._admitted.try_admit(
             candidate, inputs.others.began, fits, remember=not review.dry_run
         )
-        return () if entered else None
+        return () if admitted else None
 
     def _gather(self, review: Review, spec: PrefetchSpec, lookups: LookupGroup) -> AdmissionInputs:
         """Read the objects that a prefetch is validated against."""
@@ -196,11 +198,11 @@ class PrefetchAdmission:
         to_expand = [spec, *(other.spec for other in others if not _is_counted(other))]
         by_type = [spec for spec in to_expand if spec.placement.node_selector is None]
         derived = [spec for spec in by_type if not spec.placement.instance_types]
-        kinds = lookups.submit(_all(INSTANCE_TYPES)) if by_type else dict
+        instance_types = lookups.submit(_all(INSTANCE_TYPES)) if by_type else dict
         deployments = lookups.submit(_all(MODEL_DEPLOYMENTS, namespace)) if derived else dict
         placement = PlacementInputs(
             nodes(),
-            {name: InstanceType.from_wire(body) for name, body in kinds().items()},
+            {name: InstanceType.from_wire(body) for name, body in instance_types().items()},
             [ModelDeployment.from_wire(body) for body in deployments().values()],
         )
         return AdmissionInputs(

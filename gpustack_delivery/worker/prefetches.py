@@ -92,7 +92,7 @@ class Prefetches:
         for key, prefetch in self._informers.prefetches.items().items():
             if not prefetch.metadata.terminating:
                 facts = self._gather(prefetch)
-                self._pins.wish(key, facts.digest, pins(facts, self._clock.now()))
+                self._pins.set_pins(key, facts.digest, pins(facts, self._clock.now()))
         self._pins.start()
         self._controller.start()
         self._enqueue_all()
@@ -125,7 +125,7 @@ class Prefetches:
     def _artifact_changed(
         self, key: Key, old: ModelArtifact | None, new: ModelArtifact | None
     ) -> None:
-        if old is not None and new is not None and _identity(old) == _identity(new):
+        if old is not None and new is not None and _warm_up_inputs(old) == _warm_up_inputs(new):
             return
         for name, prefetch in self._informers.prefetches.items().items():
             if (name[0], prefetch.spec.artifact_name) == key:
@@ -146,7 +146,7 @@ class Prefetches:
 
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:
         if old and new and replace(old, downloaded_bytes=0) == replace(new, downloaded_bytes=0):
-            return  # how far a download is matters only when a Pod may have stalled
+            return  # download progress matters only when a Pod may have stalled
         for key, prefetch in self._informers.prefetches.items().items():
             artifact = self._informers.artifacts.get(prefetch.spec.artifact_name, key[0])
             resolved = artifact.status.resolved if artifact else None
@@ -164,7 +164,7 @@ class Prefetches:
         facts = self._gather(prefetch)
         planned = plan(facts, self._clock.now())
         self._pod_progress[key] = dict(planned.pod_progress)
-        self._pins.wish(key, facts.digest, planned.pinned)
+        self._pins.set_pins(key, facts.digest, planned.pinned)
         waits = [planned.requeue_seconds, self._apply_plan(facts, planned)]
         if planned.status != prefetch.status:
             status = planned.status.to_wire()
@@ -191,7 +191,7 @@ class Prefetches:
         )
         entries = self._digest_index.entries(facts.digest) if facts.digest else {}
         # Of thousands of targets nearly all hold the content: only the others may need a Pod.
-        lacking = tuple(name for name in targets if not _holds(entries.get(name)))
+        lacking = tuple(name for name in targets if not _is_ready(entries.get(name)))
         templates = self._templates(artifact, lacking)
         return replace(
             facts,
@@ -249,12 +249,12 @@ def _spec_version(prefetch: ModelPrefetch) -> tuple[object, ...]:
     return metadata.uid, metadata.generation, metadata.terminating
 
 
-def _holds(entry: ModelEntry | None) -> bool:
+def _is_ready(entry: ModelEntry | None) -> bool:
     return entry is not None and entry.state is ModelState.READY
 
 
-def _identity(artifact: ModelArtifact) -> tuple[object, ...]:
-    """Return what warming an artifact depends on."""
+def _warm_up_inputs(artifact: ModelArtifact) -> tuple[object, ...]:
+    """Return the fields of an artifact that warm-up depends on."""
     resolved = artifact.status.resolved
     return (
         artifact.metadata.uid,

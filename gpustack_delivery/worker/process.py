@@ -1,4 +1,4 @@
-"""The worker as a process, from its parsed flags to its signals."""
+"""Runs the worker as a process: builds its options and handles signals."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         public = PublicApiPorts(kube, PluginPort())
         worker = Worker(options, clock, kube, public=public)
 
-        def abandon() -> None:
+        def abort_startup() -> None:
             worker.begin_shutdown()
             kube.abort_requests()
 
-        shutdown.on_signal, shutdown.on_timeout = abandon, kube.abort_requests
+        shutdown.on_signal, shutdown.on_timeout = abort_startup, kube.abort_requests
         try:
             worker.start()
-            shutdown.on_signal = worker.begin_shutdown  # from now on there is a Lease to give back
+            shutdown.on_signal = worker.begin_shutdown  # from now on there is a Lease to release
             shutdown.wait()
         except Unreachable:
             if not shutdown.requested:

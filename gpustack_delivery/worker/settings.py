@@ -40,7 +40,7 @@ def _decode(body: Json) -> _Stored:
 
 
 class Settings:
-    """The effective values, followed from `start` to `stop`."""
+    """The effective values, kept current from `start` to `stop`."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class Settings:
         self._informer.subscribe(self._secret_changed)
 
     def start(self) -> None:
-        """Begin to follow the Secret."""
+        """Start watching the Secret."""
         self._informer.start()
 
     def stop(self) -> None:
@@ -100,7 +100,7 @@ class Settings:
             self._events.record(SECRETS, stored.metadata, WARNING, "InvalidSetting", message)
 
     def _remember(self, values: dict[str, str]) -> dict[str, str]:
-        """Remember the valid ones among values; return what is wrong with the others."""
+        """Save the valid values; return the errors of the others by name."""
         faults = check(values)
         self._valid |= {name: text for name, text in values.items() if name not in faults}
         return faults

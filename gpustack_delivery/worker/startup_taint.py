@@ -1,4 +1,4 @@
-"""Takes a startup taint away from each node that can mount models.
+"""Removes a startup taint from each node that can mount models.
 
 An autoscaler taints new nodes so that no Pod is scheduled before the plugin is registered;
 otherwise kubelet's mount backoff would delay the Pod.
@@ -55,4 +55,4 @@ class StartupTaint:
         version = body["metadata"]["resourceVersion"]
         patch = {"metadata": {"resourceVersion": version}, "spec": {"taints": left}}
         self._kube.merge_patch(NODES, name, patch)
-        _log.info("node %s can mount models: took the taint %s away", name, self._taint)
+        _log.info("node %s can mount models: removed the taint %s", name, self._taint)

@@ -43,7 +43,7 @@ class Stores:
         self._controller = Controller("stores", self._reconcile, clock, observer, threads=_THREADS)
         informers.stores.subscribe(self._store_changed)
         informers.nodes.subscribe(self._node_changed)
-        informers.csi_nodes.subscribe(lambda key, _old, _new: self._enqueue_of(key[1]))
+        informers.csi_nodes.subscribe(lambda key, _old, _new: self._enqueue_stores_of(key[1]))
         informers.node_stores.subscribe(self._report_changed)
 
     def start(self) -> None:
@@ -78,12 +78,12 @@ class Stores:
     ) -> None:
         node = key[1]
         if old is None or new is None:
-            self._enqueue_of(node)
+            self._enqueue_stores_of(node)
             return
         if old.spec != new.spec:
             self._spec_changed(node, old.spec, new.spec)
         if old.status.capacity != new.status.capacity:
-            self._enqueue_of(node, CAPACITY_SECONDS)
+            self._enqueue_stores_of(node, CAPACITY_SECONDS)
 
     def _spec_changed(self, node: str, old: NodeStoreSpec, new: NodeStoreSpec) -> None:
         """Requeue the stores whose overrides a node gained or lost."""
@@ -92,7 +92,7 @@ class Stores:
             if store is not None and has_overrides(old, store) != has_overrides(new, store):
                 self._enqueue(name, SPEC_SECONDS)
 
-    def _enqueue_of(self, node: str, delay_seconds: float = 0.0) -> None:
+    def _enqueue_stores_of(self, node: str, delay_seconds: float = 0.0) -> None:
         for name in self._pools.stores_of(node):
             self._enqueue(name, delay_seconds)
 
@@ -125,7 +125,7 @@ class Stores:
         return [other for other in found if other is not None]
 
     def _nodes(self, members: Iterable[str]) -> dict[str, PoolNode]:
-        """Return what the informers hold of a pool's nodes."""
+        """Return a pool's nodes from the informers."""
         informers = self._informers
         return {
             name: PoolNode(

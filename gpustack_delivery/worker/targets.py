@@ -44,23 +44,23 @@ class Targets:
         self._listeners.append(listener)
 
     def of(self, prefetch: ModelPrefetch) -> tuple[tuple[str, ...], str]:
-        """Return a prefetch's targets in order, and what is wrong with its placement, if it is."""
+        """Return a prefetch's sorted target nodes, and its placement's error or ""."""
         key, spec = prefetch.metadata.key, prefetch.spec
         if fault := fault_of(spec.placement):
             return (), fault
         # Holds the lock throughout, so that a concurrent node change invalidates the result.
         with self._lock:
-            known = self._expansions.get(key)
-            if known is None or (known.placement, known.artifact_name) != (
+            expansion = self._expansions.get(key)
+            if expansion is None or (expansion.placement, expansion.artifact_name) != (
                 spec.placement,
                 spec.artifact_name,
             ):
-                known = _Expansion(spec.placement, spec.artifact_name, self._matcher(prefetch))
-            names = known.names
+                expansion = _Expansion(spec.placement, spec.artifact_name, self._matcher(prefetch))
+            names = expansion.names
             if names is None:
-                names = expand(known.matches, active_nodes(self._informers.nodes.items()))
+                names = expand(expansion.matches, active_nodes(self._informers.nodes.items()))
             self._expansions[key] = _Expansion(
-                known.placement, known.artifact_name, known.matches, names
+                expansion.placement, expansion.artifact_name, expansion.matches, names
             )
             return names, ""
 
@@ -73,9 +73,11 @@ class Targets:
         informers = self._informers
         namespace = prefetch.metadata.namespace
         deployments = informers.deployments.items().items()
-        mine = (found for (space, _), found in deployments if space == namespace)
+        in_namespace = (found for (space, _), found in deployments if space == namespace)
         kinds = {name: kind for (_, name), kind in informers.instance_types.items().items()}
-        return matcher(prefetch.spec.placement, kinds, derive(mine, prefetch.spec.artifact_name))
+        return matcher(
+            prefetch.spec.placement, kinds, derive(in_namespace, prefetch.spec.artifact_name)
+        )
 
     def _node_changed(self, _key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:
         was, now = _labels(old), _labels(new)
@@ -83,11 +85,11 @@ class Targets:
             return
         changed = []
         with self._lock:
-            for key, known in self._expansions.items():
-                if _matches(known, was) != _matches(known, now):
+            for key, expansion in self._expansions.items():
+                if _matches(expansion, was) != _matches(expansion, now):
                     changed.append(key)
                     self._expansions[key] = _Expansion(
-                        known.placement, known.artifact_name, known.matches
+                        expansion.placement, expansion.artifact_name, expansion.matches
                     )
         self._notify(changed)
 
@@ -96,8 +98,8 @@ class Targets:
         with self._lock:
             changed = [
                 key
-                for key, known in self._expansions.items()
-                if namespace is None or (key[0] == namespace and known.placement == Placement())
+                for key, expansion in self._expansions.items()
+                if namespace is None or (key[0] == namespace and expansion.placement == Placement())
             ]
             for key in changed:
                 del self._expansions[key]
@@ -118,5 +120,5 @@ def _labels(node: NodeFacts | None) -> Labels | None:
     return None if node is None or node.terminating else node.labels
 
 
-def _matches(known: _Expansion, labels: Labels | None) -> bool:
-    return labels is not None and known.matches(labels)
+def _matches(expansion: _Expansion, labels: Labels | None) -> bool:
+    return labels is not None and expansion.matches(labels)

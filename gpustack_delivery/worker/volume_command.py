@@ -41,7 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Print the volume, as YAML unless told otherwise."""
+    """Print the volume, by default as YAML."""
     if fault := object_name_fault(args.artifact):
         raise ConfigurationFault(f"ARTIFACT {fault}")
     if not _LABEL.fullmatch(args.name):

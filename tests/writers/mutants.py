@@ -16,13 +16,13 @@ Patch = pytest.MonkeyPatch
 
 def gives_up_at_a_failure(patch: Patch) -> None:
     """Do nothing about a pass that failed, or that met another version than its copy's."""
-    run = Controller._pass
+    run = Controller._try_reconcile
 
     def once(controller: Any, key: Any) -> tuple[float | None, bool]:
         again, failed = run(controller, key)
         return (None if key in controller._failures else again), failed
 
-    patch.setattr(Controller, "_pass", once)
+    patch.setattr(Controller, "_try_reconcile", once)
 
 
 def trusts_its_last_list(patch: Patch) -> None:
@@ -39,12 +39,12 @@ def trusts_its_last_list(patch: Patch) -> None:
 
 def pins_for_one_prefetch(patch: Patch) -> None:
     """Let what one prefetch asks of a node replace what the others do."""
-    wish = Pins.wish
+    set_pins = Pins.set_pins
 
     def alone(pins: Any, prefetch: Any, digest: str, nodes: frozenset[str]) -> None:
-        for other in set(pins._wishes) - {prefetch} if nodes else ():
+        for other in set(pins._by_prefetch) - {prefetch} if nodes else ():
             pins.withdraw(other)
-        wish(pins, prefetch, digest, nodes)
+        set_pins(pins, prefetch, digest, nodes)
 
     patch.setattr(Pins, "wish", alone)
 

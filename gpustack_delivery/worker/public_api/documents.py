@@ -38,7 +38,9 @@ _BODIES: Final = frozenset(
 )
 _SETTING_BODIES: Final = _BODIES - {"application/json-patch+json"}
 # The namespaced kind whose paths Settings reuse.
-_PATTERN: Final = next(one for one in SERVED[GROUP] if one.resource.plural == "modelartifacts")
+_SETTINGS_TEMPLATE: Final = next(
+    one for one in SERVED[GROUP] if one.resource.plural == "modelartifacts"
+)
 
 
 def documents(stored: Mapping[str, Any]) -> dict[str, Json]:
@@ -61,13 +63,13 @@ def _document(
     schemas: Json = dict((stored.get("components") or {}).get("schemas") or {})
     paths: Json = {}
     for served in kinds:
-        before = _PATTERN.resource if served.resource == SETTINGS else served.resource
+        before = _SETTINGS_TEMPLATE.resource if served.resource == SETTINGS else served.resource
         rename = _renaming(before, served.resource)
         for path, item in (stored.get("paths") or {}).items():
             if kept := _path_item(path, item, before, served, bodies):
                 paths[_public_path(path, before, served.resource)] = rename(kept)
         if before == served.resource:
-            found = (_schema_name(before, STORED_VERSION, end) for end in ("", "List"))
+            found = (_schema_name(before, STORED_VERSION, suffix) for suffix in ("", "List"))
             for name in found:
                 if name in schemas:
                     schemas[rename(name)] = rename(schemas[name])
@@ -78,19 +80,21 @@ def _document(
         "openapi": "3.0.0",
         "info": {"title": "gpustack-delivery", "version": VERSION},
         "paths": dict(sorted(paths.items())),
-        "components": {"schemas": dict(sorted(used(paths, schemas, _REFERENCE).items()))},
+        "components": {
+            "schemas": dict(sorted(_referenced_schemas(paths, schemas, _REFERENCE).items()))
+        },
     }
 
 
-def used(root: Any, schemas: Mapping[str, Any], prefix: str) -> Json:
+def _referenced_schemas(root: Any, schemas: Mapping[str, Any], prefix: str) -> Json:
     """Return the schemas that something refers to, directly or through others."""
     found: Json = {}
-    due = list(_references(root, prefix))
-    while due:
-        name = due.pop()
+    pending = list(_references(root, prefix))
+    while pending:
+        name = pending.pop()
         if name in schemas and name not in found:
             found[name] = schemas[name]
-            due.extend(_references(schemas[name], prefix))
+            pending.extend(_references(schemas[name], prefix))
     return found
 
 
@@ -148,16 +152,16 @@ def _public_path(path: str, before: Resource, after: Resource) -> str:
     return f"/apis/{after.group}/{VERSION}{head}{after.plural}{tail}"
 
 
-def _schema_name(resource: Resource, version: str, end: str = "") -> str:
+def _schema_name(resource: Resource, version: str, suffix: str = "") -> str:
     group = ".".join(reversed(resource.group.split(".")))
-    return f"{group}.{version}.{resource.kind}{end}"
+    return f"{group}.{version}.{resource.kind}{suffix}"
 
 
 def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
     """Return a function that replaces a kind's stored name by its public one."""
     names = {
-        _schema_name(before, STORED_VERSION, end): _schema_name(after, VERSION, end)
-        for end in ("", "List")
+        _schema_name(before, STORED_VERSION, suffix): _schema_name(after, VERSION, suffix)
+        for suffix in ("", "List")
     }
 
     def rename(value: Any) -> Any:
@@ -185,14 +189,14 @@ def _renaming(before: Resource, after: Resource) -> Callable[[Any], Any]:
 
 
 def _progress_path(paths: Mapping[str, Any]) -> Json:
-    """Return the path of `progress`, with the parameters of the artifact that it is of."""
+    """Return the path item of `progress`, with the artifact's path parameters."""
     artifact = f"/apis/{GROUP}/{VERSION}/namespaces/{{namespace}}/modelartifacts/{{name}}"
     if artifact not in paths:
         return {}
     kind = Resource(GROUP, VERSION, PROGRESS, PROGRESS_KIND)
     content = {_JSON: {"schema": {"$ref": _REFERENCE + _schema_name(kind, VERSION)}}}
     operation = {
-        "description": "read how far an artifact's delivery is",
+        "description": "read an artifact's delivery progress",
         "operationId": f"read{PROGRESS_KIND}",
         "responses": {"200": {"description": "OK", "content": content}},
         _ACTION: "get",
@@ -233,12 +237,12 @@ def _own_schemas() -> Json:
         {
             "spec": {
                 "type": "object",
-                "description": "What somebody stored.",
+                "description": "The stored value.",
                 "properties": {"value": _text("Absent for the seed or the default.")},
             },
             "status": {
                 "type": "object",
-                "description": "What is in force.",
+                "description": "The effective value.",
                 "properties": {"value": _text("The value, the seed or the default.")},
             },
         },
@@ -260,12 +264,14 @@ def _own_schemas() -> Json:
         name: setting,
         f"{name}List": listed,
         _schema_name(progress, VERSION): _object(
-            progress, f"{PROGRESS_KIND} counts an artifact's delivery over nodes.", _COUNTS
+            progress,
+            f"{PROGRESS_KIND} counts an artifact's delivery over nodes.",
+            _PROGRESS_PROPERTIES,
         ),
     }
 
 
-_COUNTS: Final[Json] = {
+_PROGRESS_PROPERTIES: Final[Json] = {
     "timestamp": _text("When it was counted."),
     "manifestDigest": _text("The digest that is counted; empty when there is none."),
     "sizeBytes": _number("The size of the whole content, 0 while unknown."),
@@ -273,7 +279,7 @@ _COUNTS: Final[Json] = {
     "downloading": _number("Nodes that are downloading them."),
     "failed": _number("Nodes whose last attempt failed."),
     "downloadingBytes": _number("What the downloading nodes have received together."),
-    "downloadingPercent": _number("How far they are on average; absent when none downloads."),
+    "downloadingPercent": _number("Their mean progress; absent when none downloads."),
     "live": _number("How many of them were asked just now."),
     "failureReasons": {
         "type": "array",

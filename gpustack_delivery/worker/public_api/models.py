@@ -27,16 +27,25 @@ from gpustack_delivery.worker.public_api.rewriting import (
     stored_patch,
 )
 from gpustack_delivery.worker.public_api.statuses import JSON, StatusError
-from gpustack_delivery.worker.public_api.tables import INCLUDED, LAYOUTS, TableLayout, bad_include
-from gpustack_delivery.worker.public_api.targets import RequestTarget, ResponseForm, form
+from gpustack_delivery.worker.public_api.tables import (
+    INCLUDE_OBJECT_VALUES,
+    LAYOUTS,
+    TableLayout,
+    bad_include,
+)
+from gpustack_delivery.worker.public_api.targets import (
+    RequestTarget,
+    ResponseFormat,
+    negotiate_format,
+)
 from gpustack_delivery.worker.public_api.watching import BOOKMARK, PublicWatchBody, UpstreamWatch
 
 TIMEOUT_SECONDS: Final = 30.0
 _JSON: Final = "application/json"
-_PASSED_BACK: Final = ("Warning", "Retry-After")
+_FORWARDED_HEADERS: Final = ("Warning", "Retry-After")
 
 
-class Models:
+class ModelsApi:
     """Proxies requests and converts responses to the public version."""
 
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
@@ -57,15 +66,15 @@ class Models:
             StatusError: the request cannot be forwarded.
             ApiFault: the API server does not answer.
         """
-        wanted = form(request.headers.get("Accept") or "")
+        wanted = negotiate_format(request.headers.get("Accept") or "")
         layout = (
-            LAYOUTS.get(target.served.resource.plural) if wanted is ResponseForm.TABLE else None
+            LAYOUTS.get(target.served.resource.plural) if wanted is ResponseFormat.TABLE else None
         )
-        if layout and target.parameter("includeObject") not in INCLUDED:
+        if layout and target.parameter("includeObject") not in INCLUDE_OBJECT_VALUES:
             raise bad_include(target.parameter("includeObject"))
-        shown = ResponseForm.WHOLE if layout else wanted
+        upstream_format = ResponseFormat.OBJECT if layout else wanted
         headers = {
-            "Accept": _accept(shown, target.verb),
+            "Accept": _accept(upstream_format, target.verb),
             "User-Agent": request.headers.get("User-Agent") or "gpustack-delivery",
         }
         content_type = request.headers.get("Content-Type") or ""
@@ -123,7 +132,7 @@ class Models:
     ) -> Response:
         raw = reply.read()
         headers = list(JSON)
-        headers += [(name, value) for name in _PASSED_BACK if (value := reply.header(name))]
+        headers += [(name, value) for name in _FORWARDED_HEADERS if (value := reply.header(name))]
         try:
             body = published(msgspec.json.decode(raw))
         except (msgspec.DecodeError, AttributeError, TypeError, ValueError):
@@ -147,30 +156,30 @@ class Models:
         reply = upstream.open()
         if reply.status >= 300:
             return self._buffered_response(reply, target, None)
-        asked = target.parameter("allowWatchBookmarks").lower() not in {"", "false", "0"}
+        bookmarks = target.parameter("allowWatchBookmarks").lower() not in {"", "false", "0"}
         show = partial(self._format_event, layout, target.parameter("includeObject"))
-        events = PublicWatchBody(upstream, reply, show, bookmarks=asked)
+        events = PublicWatchBody(upstream, reply, show, bookmarks=bookmarks)
         return Response(200, list(JSON), events, live=True)
 
     def _format_event(
         self, layout: TableLayout | None, include: str, kind: str, body: Json
     ) -> Json:
-        """Return what an event of a watch shows: its object, or a table of it."""
+        """Return a watch event's object, as a Table if one was requested."""
         if layout is None or kind == "ERROR":
             return body
         objects = [] if kind == BOOKMARK else [body]
         return layout.table(objects, body.get("metadata") or {}, include, self._clock.now())
 
 
-def _accept(wanted: ResponseForm, verb: str) -> str:
+def _accept(wanted: ResponseFormat, verb: str) -> str:
     """Return an Accept header that makes the API server respond with JSON.
 
     The client's header is not forwarded, because Go clients prefer protobuf for metadata.
     """
     match wanted:
-        case ResponseForm.WHOLE:
+        case ResponseFormat.OBJECT:
             return _JSON
-        case ResponseForm.TABLE:
+        case ResponseFormat.TABLE:
             return f"{_JSON};as=Table;g=meta.k8s.io;v=v1,{_JSON}"
     kind = "PartialObjectMetadataList" if verb == "list" else "PartialObjectMetadata"
     return f"{_JSON};as={kind};g=meta.k8s.io;v=v1"

@@ -51,7 +51,7 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class LivePlugin:
+class PluginEndpoint:
     """Where a node's plugin listens; the address is empty unless its Pod is ready."""
 
     node: str
@@ -59,7 +59,7 @@ class LivePlugin:
     port: int
 
     @classmethod
-    def from_wire(cls, body: Mapping[str, Any]) -> LivePlugin:
+    def from_wire(cls, body: Mapping[str, Any]) -> PluginEndpoint:
         """Read the plugin's Pod."""
         spec, status = body.get("spec") or {}, body.get("status") or {}
         ready = not body["metadata"].get("deletionTimestamp") and any(
@@ -80,7 +80,7 @@ class LivePlugin:
 
 
 class Deliveries:
-    """Measures deliveries, from `start` to `stop`.
+    """Computes the `progress` subresource, from `start` to `stop`.
 
     Args:
         kube: for the informers.
@@ -105,7 +105,7 @@ class Deliveries:
             kube, clock, ListSelection(NODE_MODEL_STORES), NodeModelStore.from_wire
         )
         pods = ListSelection(PODS, namespace, label_selector=_SELECTOR)
-        self._pods = Informer(kube, clock, pods, LivePlugin.from_wire)
+        self._pods = Informer(kube, clock, pods, PluginEndpoint.from_wire)
 
     def start(self) -> None:
         """Start the informers."""
@@ -177,7 +177,7 @@ class Deliveries:
             readings = zip(downloading, read, strict=True)
             return {node: received for node, received in readings if received is not None}
 
-    def _received(self, plugin: LivePlugin, digest: str) -> int | None:
+    def _received(self, plugin: PluginEndpoint, digest: str) -> int | None:
         """Return the bytes that one node has of a digest, None if unknown."""
         try:
             raw = self._plugins.read(plugin.address, plugin.port, timeout_seconds=LIVE_SECONDS)

@@ -39,8 +39,8 @@ def inject_ca(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
         spec = found.get("spec") or {}
         target = spec.get("service") or {}
         ours = (target.get("name"), target.get("namespace")) == (service, namespace)
-        held = spec.get("caBundle") or ""
-        if not ours or (bundle := bundle_with(held, ca_pem)) == held:
+        current = spec.get("caBundle") or ""
+        if not ours or (bundle := bundle_with(current, ca_pem)) == current:
             continue
         # No resourceVersion: the status changes often, and only the bundle is patched.
         kube.merge_patch(API_SERVICES, name, {"spec": {"caBundle": bundle}})

@@ -57,7 +57,7 @@ def stored_object(raw: bytes, content_type: str) -> Json:
     """
     if media_type(content_type) not in {"application/json", "application/yaml", ""}:
         raise _unsupported("application/json, application/yaml")
-    body = decoded(raw)
+    body = decode_body(raw)
     if not isinstance(body, dict):
         raise _malformed("the body must be an object")
     found = body.get("apiVersion", "")
@@ -78,7 +78,7 @@ def stored_patch(raw: bytes, content_type: str) -> Any:
     media = media_type(content_type)
     if media not in _PATCHES:
         raise _unsupported(", ".join(_PATCHES))
-    body = decoded(raw)
+    body = decode_body(raw)
     if media == JSON_PATCH:
         if not isinstance(body, list) or not all(isinstance(step, dict) for step in body):
             raise _malformed("a JSON patch must be a list of operations")
@@ -100,7 +100,7 @@ def delete_options(raw: bytes, content_type: str) -> bytes:
         return raw
     if media_type(content_type) in _BINARY:
         raise _unsupported("application/json, application/yaml")
-    body = decoded(raw)
+    body = decode_body(raw)
     if not isinstance(body, dict):
         raise _malformed("the body of a deletion must be DeleteOptions")
     return msgspec.json.encode(body | {"apiVersion": "v1", "kind": "DeleteOptions"})
@@ -153,7 +153,7 @@ def media_type(content_type: str) -> str:
     return content_type.partition(";")[0].strip().lower()
 
 
-def decoded(raw: bytes) -> Any:
+def decode_body(raw: bytes) -> Any:
     """Return a request's body, JSON or YAML.
 
     Raises:

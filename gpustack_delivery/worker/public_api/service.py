@@ -35,7 +35,7 @@ from gpustack_delivery.worker.public_api.front_proxy import (
     AuthenticatedUser,
     FrontProxy,
 )
-from gpustack_delivery.worker.public_api.models import Models
+from gpustack_delivery.worker.public_api.models import ModelsApi
 from gpustack_delivery.worker.public_api.openapi import ROOT, OpenApi
 from gpustack_delivery.worker.public_api.progress import Deliveries
 from gpustack_delivery.worker.public_api.registration import inject_ca
@@ -80,7 +80,7 @@ class PublicApi:
         self._source = certificate
         self._certificate: ServingCertificate | None = None
         self._access = AccessReviewer(ports.forwarder)
-        self._models = Models(ports.forwarder, clock)
+        self._models = ModelsApi(ports.forwarder, clock)
         self._openapi = OpenApi(ports.forwarder, clock)
         self._deliveries = Deliveries(
             kube, ports.forwarder, clock, ports.plugins, options.namespace

@@ -21,8 +21,12 @@ from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.settings_edits import read_edit
 from gpustack_delivery.worker.public_api.settings_store import SettingsSecret, SettingsStore
 from gpustack_delivery.worker.public_api.statuses import JSON, StatusError, document, not_found
-from gpustack_delivery.worker.public_api.tables import INCLUDED, LAYOUTS, bad_include
-from gpustack_delivery.worker.public_api.targets import RequestTarget, ResponseForm, form
+from gpustack_delivery.worker.public_api.tables import INCLUDE_OBJECT_VALUES, LAYOUTS, bad_include
+from gpustack_delivery.worker.public_api.targets import (
+    RequestTarget,
+    ResponseFormat,
+    negotiate_format,
+)
 
 _RESOURCE: Final = targets.SETTINGS
 _LAYOUT: Final = LAYOUTS[_RESOURCE.plural]
@@ -30,7 +34,7 @@ _META: Final = {"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata"}
 
 
 class SettingsApi:
-    """Answers requests for Settings that have been allowed."""
+    """Handles authorized requests for Settings."""
 
     def __init__(self, kube: Kube, clock: Clock, store: SettingsStore) -> None:
         self._kube = kube
@@ -44,8 +48,11 @@ class SettingsApi:
             StatusError: it cannot be done.
             ApiFault: the API server does not answer.
         """
-        wanted = form(request.headers.get("Accept") or "")
-        if wanted is ResponseForm.TABLE and target.parameter("includeObject") not in INCLUDED:
+        wanted = negotiate_format(request.headers.get("Accept") or "")
+        if (
+            wanted is ResponseFormat.TABLE
+            and target.parameter("includeObject") not in INCLUDE_OBJECT_VALUES
+        ):
             raise bad_include(target.parameter("includeObject"))
         if target.name and target.namespace != self._store.namespace:
             raise not_found(_RESOURCE.group, _RESOURCE.plural, target.name)
@@ -90,12 +97,12 @@ class SettingsApi:
         return [one for each, one in objects.items() if not selector or each == name.lstrip("=")]
 
     def _formatted(
-        self, target: RequestTarget, objects: list[Json], metadata: Json, wanted: ResponseForm
+        self, target: RequestTarget, objects: list[Json], metadata: Json, wanted: ResponseFormat
     ) -> Json | None:
-        """Return the table or the metadata of some Settings if that is wanted."""
-        if wanted is ResponseForm.WHOLE:
+        """Return Settings as a Table or as metadata; None if full objects were requested."""
+        if wanted is ResponseFormat.OBJECT:
             return None
-        if wanted is ResponseForm.METADATA:
+        if wanted is ResponseFormat.METADATA:
             partial = [_META | {"metadata": one["metadata"]} for one in objects]
             if target.verb != "list":
                 return partial[0]
@@ -104,7 +111,7 @@ class SettingsApi:
         include = target.parameter("includeObject")
         return _LAYOUT.table(objects, metadata, include, self._clock.now())
 
-    def _watch(self, target: RequestTarget, wanted: ResponseForm) -> Response:
+    def _watch(self, target: RequestTarget, wanted: ResponseFormat) -> Response:
         if target.parameter("sendInitialEvents"):
             message = "sendInitialEvents: Forbidden: settings are listed first and then watched"
             raise StatusError(422, "Invalid", message)
@@ -118,12 +125,12 @@ class SettingsApi:
         def selected(state: SettingsSecret) -> dict[str, Json]:
             return {one["metadata"]["name"]: one for one in self._selected(target, state)}
 
-        events = _Events(watch, selected, show)
+        events = _SettingsWatchBody(watch, selected, show)
         events.begin(current, target.parameter("resourceVersion"))
         return Response(200, list(JSON), events, live=True)
 
 
-class _Events:
+class _SettingsWatchBody:
     """The body of a watch on Settings: one event per Setting that changes in the Secret."""
 
     def __init__(self, watch: Watch, selected: Any, show: Any) -> None:

@@ -13,7 +13,7 @@ import msgspec
 from gpustack_delivery.httpd import Request
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.public_api import targets
-from gpustack_delivery.worker.public_api.rewriting import APPLY_PATCH, decoded, media_type
+from gpustack_delivery.worker.public_api.rewriting import APPLY_PATCH, decode_body, media_type
 from gpustack_delivery.worker.public_api.settings_store import Edit
 from gpustack_delivery.worker.public_api.statuses import StatusError
 from gpustack_delivery.worker.public_api.targets import RequestTarget
@@ -39,7 +39,7 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]
     if media not in accepted and (media or target.verb == "patch"):
         message = f"accepted media types for this edit: {', '.join(accepted)}"
         raise StatusError(415, "UnsupportedMediaType", message)
-    body = decoded(request.body)
+    body = decode_body(request.body)
     try:
         wanted = msgspec.convert(body, type=_EditBody)
     except msgspec.ValidationError as error:
@@ -54,8 +54,8 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]
         message = "a patch of a Setting must have spec.value: a text, or null for the default"
         raise StatusError(400, "BadRequest", message)
     value = None if wanted.spec.value is msgspec.UNSET else wanted.spec.value
-    dry = bool(target.parameter("dryRun"))
-    return Edit(target.name, value, wanted.metadata.resourceVersion, dry), warnings
+    dry_run = bool(target.parameter("dryRun"))
+    return Edit(target.name, value, wanted.metadata.resourceVersion, dry_run), warnings
 
 
 def _unknown(body: Json, target: RequestTarget) -> list[str]:

@@ -63,7 +63,7 @@ class Edit:
     name: str
     value: str | None
     version: str = ""
-    dry: bool = False
+    dry_run: bool = False
 
 
 class SettingsStore:
@@ -131,7 +131,7 @@ class SettingsStore:
             current = self.read()
             self._validate(edit, current)
             after = edited(current.stored, edit.name, edit.value)
-            if edit.dry:
+            if edit.dry_run:
                 return self.objects(SettingsSecret(after, current.version, current.secret_version))[
                     edit.name
                 ]

@@ -1,4 +1,4 @@
-"""The tables that kubectl prints of artifacts and of nodes' stores.
+"""The Table responses for ModelArtifacts, NodeModelStores and Settings.
 
 The other kinds use their CRD's printer columns. These two need more than a JSONPath: a shortened
 revision, a readable size, counts of list items.
@@ -22,7 +22,7 @@ _TABLE_VERSION: Final = "meta.k8s.io/v1"
 _REVISION_LENGTH: Final = 12
 _UNKNOWN: Final = "<unknown>"
 _SECOND, _MINUTE, _HOUR, _DAY, _YEAR = 1, 60, 3600, 86400, 365 * 86400
-INCLUDED: Final = ("", "Metadata", "Object", "None")
+INCLUDE_OBJECT_VALUES: Final = ("", "Metadata", "Object", "None")
 # (below so many seconds, a big unit with its letter, the small unit that is shown beside it)
 _STEPS: Final = (
     (2 * _MINUTE, (_SECOND, "s"), None),
@@ -101,7 +101,7 @@ def bad_include(include: str) -> StatusError:
 
 
 def age(seconds: float) -> str:
-    """Return a time span as kubectl prints it: at most two units, the small one while it counts."""
+    """Format a duration as kubectl does, with at most two units."""
     whole = max(int(seconds), 0)
     for limit, (big, letter), small in _STEPS:
         if whole < limit:
@@ -113,10 +113,10 @@ def age(seconds: float) -> str:
 
 def _age(body: Mapping[str, Any], now: float) -> str:
     try:
-        made = optional_time((body.get("metadata") or {}).get("creationTimestamp"))
+        created = optional_time((body.get("metadata") or {}).get("creationTimestamp"))
     except ValueError:
-        made = None
-    return _UNKNOWN if made is None else age(now - made)
+        created = None
+    return _UNKNOWN if created is None else age(now - created)
 
 
 def _artifact(body: Mapping[str, Any]) -> list[Any]:
@@ -141,8 +141,8 @@ def _source(source: Mapping[str, Any]) -> str:
         ("persistentVolumeClaim", "claimName"),
         ("image", "reference"),
     ):
-        if isinstance(held := source.get(member), dict):
-            return f"{member}:{held.get(key, '')}"
+        if isinstance(fields := source.get(member), dict):
+            return f"{member}:{fields.get(key, '')}"
     return _UNKNOWN
 
 

@@ -62,10 +62,10 @@ SERVED: Final[Mapping[str, tuple[PublicResource, ...]]] = {
 }
 
 
-class ResponseForm(Enum):
+class ResponseFormat(Enum):
     """The representation that the Accept header selects."""
 
-    WHOLE = "whole"
+    OBJECT = "object"
     TABLE = "Table"
     METADATA = "metadata"
 
@@ -92,7 +92,7 @@ class RequestTarget:
 
     @property
     def _selected_name(self) -> str:
-        """Return the one object that a field selector leaves, as RBAC sees it."""
+        """Return the name in a `metadata.name` field selector, as RBAC sees it."""
         key, _, name = self.parameter("fieldSelector").partition("=")
         plain = key == "metadata.name" and not object_name_fault(name)
         return name if plain else ""
@@ -138,11 +138,11 @@ def parse(request: Request) -> RequestTarget:
     return RequestTarget(served, verb, namespace, name, subresource, kept)
 
 
-def form(accept: str) -> ResponseForm:
-    """Return the first form that a client accepts and that is served.
+def negotiate_format(accept: str) -> ResponseFormat:
+    """Return the first supported format in an Accept header.
 
     Raises:
-        StatusError: none is.
+        StatusError: there is none.
     """
     for clause in (accept or "*/*").split(","):
         media, *parameters = (part.strip() for part in clause.split(";"))
@@ -151,12 +151,12 @@ def form(accept: str) -> ResponseForm:
             continue
         wanted = named.get("as", "")
         if not wanted:
-            return ResponseForm.WHOLE
+            return ResponseFormat.OBJECT
         if named.get("g") == "meta.k8s.io" and named.get("v") == "v1":
-            if wanted == ResponseForm.TABLE.value:
-                return ResponseForm.TABLE
+            if wanted == ResponseFormat.TABLE.value:
+                return ResponseFormat.TABLE
             if wanted.startswith("PartialObjectMetadata"):
-                return ResponseForm.METADATA
+                return ResponseFormat.METADATA
     raise StatusError(
         406, "NotAcceptable", "only the following media types are accepted: application/json"
     )

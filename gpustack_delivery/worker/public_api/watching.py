@@ -30,7 +30,7 @@ _log = logging.getLogger(__name__)
 
 
 class UpstreamWatch:
-    """Opens the stored version's watch, and opens it again for as long as the client wanted it.
+    """Opens the stored version's watch, and reopens it until the client's timeout.
 
     Args:
         forwarded: the first request, without a query.
@@ -124,7 +124,7 @@ class PublicWatchBody:
                 kind, body = event["type"], event["object"]
                 self._track_version((body.get("metadata") or {}).get("resourceVersion", ""))
             except (ApiFault, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
-                _log.info("a watch that is passed on broke off: %s", error)
+                _log.info("a proxied watch failed: %s", error)
                 raise StopIteration from None
             if kind != BOOKMARK or self._bookmarks:
                 shown = self._show(kind, published(body))

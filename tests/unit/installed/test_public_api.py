@@ -98,7 +98,7 @@ def test_kubectl_explains_the_public_kinds(kubectl: Kubectl) -> None:
     text = kubectl("explain", "mart.spec.source")
     assert "VERSION:    v1\n" in text
     assert "Where the files come from; exactly one member must be set." in text
-    assert "What somebody stored." in kubectl("explain", "settings.spec")
+    assert "The stored value." in kubectl("explain", "settings.spec")
 
 
 @pytest.mark.needs("kubectl")

@@ -6,7 +6,7 @@ import pytest
 
 from gpustack_delivery.httpd import Headers, Request
 from gpustack_delivery.worker.public_api.statuses import StatusError
-from gpustack_delivery.worker.public_api.targets import ResponseForm, form, parse
+from gpustack_delivery.worker.public_api.targets import ResponseFormat, negotiate_format, parse
 
 ROOT = "/apis/worker.gpustack.ai/v1"
 ARTIFACTS = f"{ROOT}/namespaces/team-a/modelartifacts"
@@ -86,21 +86,27 @@ def test_a_selected_name_counts_for_the_right() -> None:
 @pytest.mark.parametrize(
     ("accept", "expected"),
     [
-        ("", ResponseForm.WHOLE),
-        ("*/*", ResponseForm.WHOLE),
-        ("application/vnd.kubernetes.protobuf, application/json", ResponseForm.WHOLE),
-        ("application/json;as=Table;v=v1;g=meta.k8s.io,application/json", ResponseForm.TABLE),
-        ("application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json", ResponseForm.WHOLE),
-        ("application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1", ResponseForm.METADATA),
+        ("", ResponseFormat.OBJECT),
+        ("*/*", ResponseFormat.OBJECT),
+        ("application/vnd.kubernetes.protobuf, application/json", ResponseFormat.OBJECT),
+        ("application/json;as=Table;v=v1;g=meta.k8s.io,application/json", ResponseFormat.TABLE),
+        (
+            "application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json",
+            ResponseFormat.OBJECT,
+        ),
+        (
+            "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
+            ResponseFormat.METADATA,
+        ),
     ],
 )
-def test_chooses_the_first_form_it_knows(accept: str, expected: ResponseForm) -> None:
+def test_chooses_the_first_form_it_knows(accept: str, expected: ResponseFormat) -> None:
     """A form that is not served is passed over for the next one."""
-    assert form(accept) is expected
+    assert negotiate_format(accept) is expected
 
 
 def test_refuses_forms_it_does_not_know() -> None:
     """Protobuf alone is not served."""
     with pytest.raises(StatusError) as refused:
-        form("application/vnd.kubernetes.protobuf")
+        negotiate_format("application/vnd.kubernetes.protobuf")
     assert refused.value.code == 406

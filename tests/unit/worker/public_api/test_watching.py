@@ -11,7 +11,7 @@ import pytest
 from gpustack_delivery.errors import ApiFault, ReadTimeout, Unreachable
 from gpustack_delivery.httpd import Headers, Request
 from gpustack_delivery.ports import ForwardedRequest
-from gpustack_delivery.worker.public_api.models import Models
+from gpustack_delivery.worker.public_api.models import ModelsApi
 from gpustack_delivery.worker.public_api.targets import parse
 from gpustack_delivery.worker.public_api.watching import PublicWatchBody
 from tests.unit.fakes import ManualClock
@@ -69,7 +69,7 @@ class Server:
         """Return what a client gets that watches with some query."""
         query = f"watch=1&{query}"
         request = Request("GET", f"{PATH}?{query}", PATH, query, Headers())
-        response = Models(self, self.clock).handle(parse(request), request, lambda: False)
+        response = ModelsApi(self, self.clock).handle(parse(request), request, lambda: False)
         assert isinstance(response.body, PublicWatchBody)
         return response.body
 
