@@ -31,23 +31,15 @@ from gpustack_delivery.vocabulary.resources import (
     SECRETS,
     STORED_VERSION,
     Json,
-    Resource,
 )
 from gpustack_delivery.vocabulary.settings import SECRET_NAME, SETTINGS, read_secret
+from gpustack_delivery.worker.ca_bundles import VALIDATING_WEBHOOKS
+from gpustack_delivery.worker.objects import get_or_none, list_all
+from gpustack_delivery.worker.public_api.registration import API_SERVICES
 
 _TIMEOUT_SECONDS: Final = 15.0
 _MAX_SKEW_SECONDS: Final = 60
 _OLDEST_MINOR: Final = 29
-_WEBHOOKS: Final = Resource(
-    "admissionregistration.k8s.io",
-    "v1",
-    "validatingwebhookconfigurations",
-    "ValidatingWebhookConfiguration",
-    namespaced=False,
-)
-_API_SERVICES: Final = Resource(
-    "apiregistration.k8s.io", "v1", "apiservices", "APIService", namespaced=False
-)
 _PUBLIC_APIS: Final = ("v1.worker.gpustack.ai", "v1.gpustack.ai")
 
 
@@ -109,7 +101,7 @@ def check_clock(kube: KubeClient, clock: Clock) -> str:
 def _webhooks(kube: KubeClient, namespace: str) -> str:
     """Call the webhooks by creating a ModelArtifact with dryRun."""
     labels = "app.kubernetes.io/name=gpustack-delivery"
-    if not kube.list_page(ListSelection(_WEBHOOKS, label_selector=labels)).items:
+    if not kube.list_page(ListSelection(VALIDATING_WEBHOOKS, label_selector=labels)).items:
         raise Problem("none is registered", "install the chart, with worker.enabled=true")
     body = {
         "apiVersion": MODEL_ARTIFACTS.api_version,
@@ -139,9 +131,7 @@ def _public_api(kube: Kube) -> str:
     """Check the APIServices: an unavailable one blocks the deletion of every namespace."""
     found = 0
     for name in _PUBLIC_APIS:
-        try:
-            service = kube.get(_API_SERVICES, name)
-        except NotFound:
+        if (service := get_or_none(kube, API_SERVICES, name)) is None:
             continue
         found += 1
         conditions = (service.get("status") or {}).get("conditions") or ()
@@ -226,16 +216,6 @@ def _settings(kube: Kube) -> str:
     if unknown := settings.unknown_seeds(variables):
         raise Problem(_first_three(unknown), "correct the chart's value worker.env")
     return "all can be used"
-
-
-def list_all(kube: Kube, resource: Resource) -> Iterator[Json]:
-    """Yield all objects of a kind."""
-    token = ""
-    while True:
-        page = kube.list_page(ListSelection(resource), token)
-        yield from page.items
-        if not (token := page.continue_token):
-            return
 
 
 def _first_three(found: list[str]) -> str:

@@ -15,7 +15,6 @@ from urllib.parse import urlsplit
 from gpustack_delivery.adapters.http import Http, TransportFault
 from gpustack_delivery.adapters.hubs import hub_client
 from gpustack_delivery.adapters.proxies import ProxyRule
-from gpustack_delivery.doctor.cluster import list_all
 from gpustack_delivery.doctor.finding import Finding, Problem, check
 from gpustack_delivery.errors import ApiFault, HubFault, ResolutionReason
 from gpustack_delivery.ports import Hub, Kube, ListSelection
@@ -23,6 +22,7 @@ from gpustack_delivery.redaction import redacted_url
 from gpustack_delivery.vocabulary.artifact import HubKind, HubSource, ModelArtifact
 from gpustack_delivery.vocabulary.node_store import HubAccess, ca_bundle_of
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS
+from gpustack_delivery.worker.objects import list_all
 
 _FIRST_BYTE: Final = {"Range": "bytes=0-0"}
 

@@ -11,7 +11,7 @@ Rules: AR-RES-05, AR-RES-07, AR-RES-08, AR-HF-01, AR-REV-01..04, AR-ANC-01..03, 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
@@ -112,24 +112,20 @@ class Artifacts:
         informers.claims.subscribe(self._claim_changed)
         self._deployments = KeyIndex(_referenced_artifacts)
         self._instances = KeyIndex(_referenced_artifacts)
-        informers.deployments.subscribe(self._deployment_changed)
-        informers.instances.subscribe(self._instance_changed)
+        enqueue = self._controller.enqueue_all
+        informers.deployments.subscribe(lambda *event: enqueue(self._deployments.changed(*event)))
+        informers.instances.subscribe(lambda *event: enqueue(self._instances.changed(*event)))
         self._access = self._hub_access()
         settings.subscribe(self._settings_changed)
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
-        self._controller.start()
-        self._enqueue(self._informers.artifacts.items())
+        self._controller.start(self._informers.artifacts.items())
 
     def stop(self) -> None:
         """Cancel hub requests and wait for running reconciles."""
         self._sources.end()
         self._controller.stop()
-
-    def _enqueue(self, keys: Iterable[Key]) -> None:
-        for key in keys:
-            self._controller.enqueue(key)
 
     def _artifact_changed(
         self, key: Key, old: ModelArtifact | None, new: ModelArtifact | None
@@ -141,7 +137,7 @@ class Artifacts:
 
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:
         if old is None or new is None or progress_step(old) != progress_step(new):
-            self._enqueue(self._by_digest.keys(digest))
+            self._controller.enqueue_all(self._by_digest.keys(digest))
 
     def _settings_changed(self) -> None:
         """Requeue all artifacts; retry failed ones at once if the hub Settings changed."""
@@ -151,7 +147,7 @@ class Artifacts:
             for uid, record in list(self._records.items()):
                 if record.schedule is not None:
                     self._records[uid] = replace(record, schedule=replace(record.schedule, due=0.0))
-        self._enqueue(self._informers.artifacts.items())
+        self._controller.enqueue_all(self._informers.artifacts.items())
 
     def _hub_access(self) -> tuple[HubAccess | None, bool]:
         """Return the hub access (None if the Settings are invalid) and `keeps_refused`."""
@@ -166,14 +162,6 @@ class Artifacts:
 
     def _claim_changed(self, key: Key, _old: object, _new: object) -> None:
         self._enqueue_referrers(key, self._sources.claim_of)
-
-    def _deployment_changed(
-        self, key: Key, old: ModelDeployment | None, new: ModelDeployment | None
-    ) -> None:
-        self._enqueue(self._deployments.changed(key, old, new))
-
-    def _instance_changed(self, key: Key, old: Instance | None, new: Instance | None) -> None:
-        self._enqueue(self._instances.changed(key, old, new))
 
     def _enqueue_referrers(self, key: Key, reference: Callable[[ModelArtifact], str]) -> None:
         namespace, name = key
@@ -193,10 +181,10 @@ class Artifacts:
         credential = self._sources.credential(cached)
         step = self._plan(cached, credential)
         if step.action not in _HUB_ACTIONS:
-            progress = self._advance(cached, step, credential)
-            if progress.status == cached.status:
-                self._save_record(cached, progress)
-                return progress.requeue_seconds
+            result = self._advance(cached, step, credential)
+            if result.status == cached.status:
+                self._save_record(cached, result)
+                return result.requeue_seconds
         return self._advance_stored(cached, credential)
 
     def _advance_stored(self, cached: ModelArtifact, credential: SecretLookup) -> float | None:
@@ -205,17 +193,20 @@ class Artifacts:
         artifact = ModelArtifact.from_wire(body)
         if artifact.metadata.uid != cached.metadata.uid or artifact.metadata.terminating:
             return None  # the informer will requeue it
-        progress = self._advance(artifact, self._plan(artifact, credential), credential)
-        if progress.status != artifact.status:
+        result = self._advance(artifact, self._plan(artifact, credential), credential)
+        if result.status != artifact.status:
             stored = body.get("status") or {}
-            written = body | {"status": progress.status.to_wire(stored)}
+            written = body | {"status": result.status.to_wire(stored)}
             self._kube.update(MODEL_ARTIFACTS, written, subresource="status")
-            self._record_events(artifact, progress.status)
-        self._save_record(artifact, progress)
-        return progress.requeue_seconds
+            self._record_events(artifact, result.status)
+        self._save_record(artifact, result)
+        return result.requeue_seconds
+
+    def _record(self, artifact: ModelArtifact) -> ArtifactRecord:
+        return self._records.get(artifact.metadata.uid, ArtifactRecord())
 
     def _plan(self, artifact: ModelArtifact, credential: SecretLookup) -> Step:
-        schedule = self._records.get(artifact.metadata.uid, ArtifactRecord()).schedule
+        schedule = self._record(artifact).schedule
         return resolution.plan(
             artifact, credential, schedule, self._clock.now(), self._interval(artifact)
         )
@@ -235,7 +226,7 @@ class Artifacts:
         self, artifact: ModelArtifact, step: Step, credential: SecretLookup
     ) -> ReconcileResult:
         """Perform a step, including its hub request."""
-        record = self._records.get(artifact.metadata.uid, ArtifactRecord())
+        record = self._record(artifact)
         if step.action is ResolutionAction.REST:
             return self._with_counts(
                 artifact, ReconcileResult(artifact.status, step.wait_seconds, record.schedule)
@@ -259,27 +250,26 @@ class Artifacts:
         schedule = Schedule(None if requeue is None else now + requeue, credential.version)
         return self._with_counts(artifact, ReconcileResult(conclusion.status, requeue, schedule))
 
-    def _with_counts(self, artifact: ModelArtifact, progress: ReconcileResult) -> ReconcileResult:
+    def _with_counts(self, artifact: ModelArtifact, result: ReconcileResult) -> ReconcileResult:
         """Add the nodes' counts; alone they are written at most every thirty seconds."""
-        resolved = progress.status.resolved
+        resolved = result.status.resolved
         digest = resolved.manifest_digest if resolved else ""
         counts = count(self._digest_index.entries(digest).values())
-        counted = replace(progress.status, nodes=counts)
-        if progress.status != artifact.status or counted == artifact.status:
-            return replace(progress, status=counted)
-        last = self._records.get(artifact.metadata.uid, ArtifactRecord()).counted_at
+        counted = replace(result.status, nodes=counts)
+        if result.status != artifact.status or counted == artifact.status:
+            return replace(result, status=counted)
+        last = self._record(artifact).counted_at
         wait = 0.0 if last is None else last + COUNTS_SECONDS - self._clock.monotonic()
         if wait <= 0:
-            return replace(progress, status=counted)
-        requeue = progress.requeue_seconds
-        return replace(progress, requeue_seconds=wait if requeue is None else min(requeue, wait))
+            return replace(result, status=counted)
+        requeue = result.requeue_seconds
+        return replace(result, requeue_seconds=wait if requeue is None else min(requeue, wait))
 
-    def _save_record(self, artifact: ModelArtifact, progress: ReconcileResult) -> None:
-        uid = artifact.metadata.uid
-        counted_at = self._records.get(uid, ArtifactRecord()).counted_at
-        if progress.status.nodes != artifact.status.nodes:
+    def _save_record(self, artifact: ModelArtifact, result: ReconcileResult) -> None:
+        counted_at = self._record(artifact).counted_at
+        if result.status.nodes != artifact.status.nodes:
             counted_at = self._clock.monotonic()
-        self._records[uid] = ArtifactRecord(progress.schedule, counted_at)
+        self._records[artifact.metadata.uid] = ArtifactRecord(result.schedule, counted_at)
 
     def _record_events(self, artifact: ModelArtifact, status: ArtifactStatus) -> None:
         """Record an Event when Resolved or Degraded becomes True or changes its reason."""

@@ -22,25 +22,18 @@ from gpustack_delivery.worker.controller import Controller, Observer
 
 RESYNC_SECONDS: Final = 60.0
 _ATTEMPTS: Final = 5
-_CONFIGURATIONS: Final = {
-    resource.plural: resource
-    for resource in (
-        Resource(
-            "admissionregistration.k8s.io",
-            "v1",
-            "mutatingwebhookconfigurations",
-            "MutatingWebhookConfiguration",
-            namespaced=False,
-        ),
-        Resource(
-            "admissionregistration.k8s.io",
-            "v1",
-            "validatingwebhookconfigurations",
-            "ValidatingWebhookConfiguration",
-            namespaced=False,
-        ),
-    )
-}
+_GROUP: Final = "admissionregistration.k8s.io"
+MUTATING_WEBHOOKS: Final = Resource(
+    _GROUP, "v1", "mutatingwebhookconfigurations", "MutatingWebhookConfiguration", namespaced=False
+)
+VALIDATING_WEBHOOKS: Final = Resource(
+    _GROUP,
+    "v1",
+    "validatingwebhookconfigurations",
+    "ValidatingWebhookConfiguration",
+    namespaced=False,
+)
+_CONFIGURATIONS: Final = {kind.plural: kind for kind in (MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS)}
 
 _log = logging.getLogger(__name__)
 
@@ -96,9 +89,7 @@ class CaBundleWriter:
 
     def start(self) -> None:
         """Start reconciling."""
-        self._controller.start()
-        for plural in _CONFIGURATIONS:
-            self._controller.enqueue(("", plural))
+        self._controller.start(("", plural) for plural in _CONFIGURATIONS)
 
     def stop(self) -> None:
         """Stop, and wait for a running reconcile."""

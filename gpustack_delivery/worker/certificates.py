@@ -28,7 +28,6 @@ from gpustack_delivery.errors import (
     DeliveryError,
     Forbidden,
     Invalid,
-    NotFound,
 )
 from gpustack_delivery.httpd.certificates import (
     Authority,
@@ -40,6 +39,7 @@ from gpustack_delivery.httpd.certificates import (
 from gpustack_delivery.httpd.pem import read_certificates, read_text
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.resources import SECRETS
+from gpustack_delivery.worker.objects import get_or_none
 
 _CERTIFICATE: Final = "tls.crt"
 _KEY: Final = "tls.key"
@@ -112,10 +112,7 @@ class SharedSecret:
     def read(self) -> ServingIdentity:
         """Read the Secret; create it if missing, and reissue it if it lacks a host name."""
         for _ in range(_ATTEMPTS):
-            try:
-                secret = self._kube.get(SECRETS, self._name, self._namespace)
-            except NotFound:
-                secret = None
+            secret = get_or_none(self._kube, SECRETS, self._name, self._namespace)
             try:
                 return self._create() if secret is None else self._ensure_hosts(secret)
             except (AlreadyExists, Conflict):
@@ -131,7 +128,11 @@ class SharedSecret:
     def _ensure_hosts(self, secret: Mapping[str, Any]) -> ServingIdentity:
         """Return the Secret's certificate, reissued if it is ours and lacks a host name."""
         current = self._decode(secret)
-        names, issuer = self._hosts_and_issuer(current)
+        pem = current.pair.certificate_pem
+        try:
+            names, issuer = hosts_of(pem), issuer_of(pem)
+        except ValueError:
+            raise self._unusable() from None
         missing = [host for host in self._hosts if host not in names]
         if not missing:
             return current
@@ -159,14 +160,6 @@ class SharedSecret:
             return current
         _log.info("reissued the certificate in the Secret %s for %s", self._name, missing)
         return issued
-
-    def _hosts_and_issuer(self, current: ServingIdentity) -> tuple[frozenset[str], str]:
-        """Return a certificate's hosts and its issuer."""
-        try:
-            pem = current.pair.certificate_pem
-            return hosts_of(pem), issuer_of(pem)
-        except ValueError:
-            raise self._unusable() from None
 
     def _encode(self, identity: ServingIdentity) -> dict[str, Any]:
         texts = {

@@ -11,9 +11,10 @@ Rules: NS-MNT-01, NS-MNT-02, NS-REQ-02, NS-REQ-04, SC-PRF-01, SC-PRF-02.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from gpustack_delivery.decisions.consuming import MountedArtifact, PodOwner, render, template_fault
 from gpustack_delivery.decisions.preference import HOSTNAME, holders
@@ -26,8 +27,6 @@ from gpustack_delivery.vocabulary.conditions import FALSE, find
 from gpustack_delivery.vocabulary.consumers import (
     INSTANCES,
     MODEL_DEPLOYMENTS,
-    Instance,
-    ModelDeployment,
     ModelVolume,
 )
 from gpustack_delivery.vocabulary.metadata import Metadata
@@ -41,8 +40,6 @@ from gpustack_delivery.worker.settings import Settings
 _THREADS: Final = 2
 _VOLUME: Final = "model"
 _RETRY_SECONDS: Final = 5.0
-
-Consumer: TypeAlias = ModelDeployment | Instance
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,12 +72,8 @@ class Consumers:
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
-        self._deployments.start()
-        self._instances.start()
-        for key in self._informers.deployments.items():
-            self._deployments.enqueue(key)
-        for key in self._informers.instances.items():
-            self._instances.enqueue(key)
+        self._deployments.start(self._informers.deployments.items())
+        self._instances.start(self._informers.instances.items())
 
     def stop(self) -> None:
         """Stop, and wait for running reconciles."""
@@ -88,9 +81,9 @@ class Consumers:
         self._instances.stop()
 
     def _pod_changed(self, _key: Key, old: ConsumerPod | None, new: ConsumerPod | None) -> None:
-        for pod in (old, new):
-            for owner in pod.metadata.owners if pod else ():
-                key = (pod.metadata.namespace if pod else "", owner.name)
+        for pod in filter(None, (old, new)):
+            for owner in pod.metadata.owners:
+                key = (pod.metadata.namespace, owner.name)
                 if owner.kind == MODEL_DEPLOYMENTS.kind:
                     self._deployments.enqueue(key)
                 elif owner.kind == INSTANCES.kind:
@@ -143,7 +136,7 @@ class Consumers:
         if not fault and any(one.get("spec") and not _has_containers(one) for one in given):
             fault = "spec.containers of the template is missing or empty, so it makes no Pod"
         if fault:
-            self._events.record(owner.resource, owner.metadata, WARNING, "InvalidTemplate", fault)
+            self._warn(owner, "InvalidTemplate", fault)
         return bool(fault)
 
     def _sync_pods(self, plan: _Plan) -> float | None:
@@ -152,7 +145,8 @@ class Consumers:
         for name, pod in pods.items():
             ended = plan.is_deployment and pod.ended
             if (name not in plan.templates or ended) and not pod.metadata.terminating:
-                self._delete(pod.metadata)
+                with suppress(NotFound, Conflict):  # already deleted or replaced
+                    self._kube.delete(PODS, name, pod.metadata.namespace, uid=pod.metadata.uid)
         missing = plan.templates.keys() - pods.keys()
         mounts = self._mounts(plan) if missing else []
         if mounts is None:
@@ -167,10 +161,12 @@ class Consumers:
                 requeue = _RETRY_SECONDS  # not in the cache yet, or not ours
             except (Invalid, Forbidden) as fault:
                 message = f"the Pod {name} is refused: {fault.detail or fault}"
-                about = plan.owner.resource, plan.owner.metadata
-                self._events.record(*about, WARNING, "FailedCreate", message)
+                self._warn(plan.owner, "FailedCreate", message)
                 raise
         return requeue
+
+    def _warn(self, owner: PodOwner, reason: str, message: str) -> None:
+        self._events.record(owner.resource, owner.metadata, WARNING, reason, message)
 
     def _pods_of(self, owner: Metadata) -> Iterator[ConsumerPod]:
         for pod in self._informers.consumer_pods.items().values():
@@ -185,17 +181,17 @@ class Consumers:
         namespace, found = plan.owner.metadata.namespace, []
         by_node = self._settings.values()[DELIVERY_MODE.name] == NODE_DELIVERY
         for each in plan.volumes:
-            name, about = each.artifact_name, (plan.owner.resource, plan.owner.metadata)
+            name = each.artifact_name
             artifact = self._informers.artifacts.get(name, namespace)
             if artifact is None:
                 message = f"there is no ModelArtifact {name} in {namespace} yet"
-                self._events.record(*about, WARNING, "ArtifactMissing", message)
+                self._warn(plan.owner, "ArtifactMissing", message)
                 return None
             if not artifact.status.is_resolved:
                 resolved = find(artifact.status.conditions, RESOLVED)
                 if resolved and resolved.status == FALSE:
                     message = f"Pods wait for the ModelArtifact {name}: {resolved.message}"
-                    self._events.record(*about, WARNING, "ArtifactNotResolved", message)
+                    self._warn(plan.owner, "ArtifactNotResolved", message)
                 return None
             by_engine = plan.is_deployment and not by_node
             if not (by_engine and isinstance(artifact.spec.source, HubSource)):
@@ -217,12 +213,6 @@ class Consumers:
             for mount in mounts
             if mount.digest
         }
-
-    def _delete(self, pod: Metadata) -> None:
-        try:
-            self._kube.delete(PODS, pod.name, pod.namespace, uid=pod.uid)
-        except (NotFound, Conflict):
-            return  # already deleted or replaced
 
 
 def _resolution(artifact: ModelArtifact) -> tuple[bool, str]:

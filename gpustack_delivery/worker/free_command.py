@@ -8,6 +8,7 @@ finalizer again.
 from __future__ import annotations
 
 import argparse
+from contextlib import closing, suppress
 from typing import Final
 
 from gpustack_delivery.adapters.cluster_flags import add_cluster_arguments, open_cluster
@@ -33,10 +34,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Remove the finalizers and print their number."""
     kube, _ = open_cluster(args)
-    try:
+    with closing(kube):
         freed = free(kube, args.namespace or "")
-    finally:
-        kube.close()
     say(f"{freed} ModelArtifacts freed")
     return 0
 
@@ -58,17 +57,13 @@ def free(kube: Kube, namespace: str = "") -> int:
 
 def _free(kube: Kube, artifact: Metadata) -> bool:
     namespace, name = artifact.key
-    while FINALIZER in artifact.finalizers:
-        others = [other for other in artifact.finalizers if other != FINALIZER]
-        change = {"finalizers": others, "resourceVersion": artifact.resource_version}
-        try:
-            kube.merge_patch(MODEL_ARTIFACTS, name, {"metadata": change}, namespace)
-            return True
-        except NotFound:
-            return False
-        except Conflict:  # somebody else changed it meanwhile
+    with suppress(NotFound):
+        while FINALIZER in artifact.finalizers:
+            others = [other for other in artifact.finalizers if other != FINALIZER]
+            change = {"finalizers": others, "resourceVersion": artifact.resource_version}
             try:
+                kube.merge_patch(MODEL_ARTIFACTS, name, {"metadata": change}, namespace)
+                return True
+            except Conflict:
                 artifact = Metadata.from_wire(kube.get(MODEL_ARTIFACTS, name, namespace))
-            except NotFound:
-                return False
     return False

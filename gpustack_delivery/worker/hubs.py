@@ -8,7 +8,7 @@ Rules: AR-HF-01, AR-MS-01.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from typing import TypeAlias
 
 from gpustack_delivery.adapters.http import Http
@@ -40,10 +40,8 @@ def open_hub(
         ca_pem=ca_pem,
         rate_limits=rate_limits,
     )
-    try:
+    with closing(http):
         yield hub_client(kind, access, http)
-    finally:
-        http.close()
 
 
 class Hubs:

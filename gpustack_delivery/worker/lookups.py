@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Final, NoReturn, TypeAlias, TypeVar
+from concurrent.futures import Future
+from typing import Final, TypeAlias, TypeVar
 
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.ports import Clock, Kube
@@ -19,8 +20,8 @@ AT_ONCE: Final = 32
 _OVERLOADED: Final = "too much is asked of the Kubernetes API at once"
 _TIMED_OUT: Final = "the Kubernetes API did not answer in time"
 
-Found = TypeVar("Found")
-PendingResult: TypeAlias = Callable[[], Found]
+T = TypeVar("T")
+PendingResult: TypeAlias = Callable[[], T]
 """Waits for a lookup and returns its result or raises its exception.
 
 Raises Unreachable at the group's deadline.
@@ -46,17 +47,8 @@ class Lookups:
         """Return a group of lookups with this timeout."""
         return LookupGroup(self, self._clock.monotonic() + seconds)
 
-    def wait_for(self, ready: Callable[[], bool], deadline: float, message: str) -> None:
-        """Wait for a predicate, which is checked whenever a lookup ends.
-
-        Raises:
-            Unreachable: the deadline passed.
-        """
-        with self._changed:
-            self._until(ready, deadline, message)
-
-    def spawn(self, lookup: Callable[[Kube], None], deadline: float) -> None:
-        """Run a function, which must not raise, on a new thread once a slot is free.
+    def submit(self, lookup: Callable[[Kube], T], deadline: float) -> PendingResult[T]:
+        """Start a lookup on a new thread once a slot is free.
 
         Raises:
             Unreachable: no thread was available before the deadline.
@@ -64,16 +56,26 @@ class Lookups:
         with self._changed:
             self._until(lambda: self._free > 0, deadline, _OVERLOADED)
             self._free -= 1
+        future: Future[T] = Future()
 
         def run() -> None:
-            lookup(self._kube)
+            try:
+                future.set_result(lookup(self._kube))
+            except Exception as error:  # noqa: BLE001 - raised again in the waiting thread
+                future.set_exception(error)
             self._release()
+
+        def result() -> T:
+            with self._changed:
+                self._until(future.done, deadline, _TIMED_OUT)
+            return future.result()
 
         try:
             threading.Thread(target=run, name="look-up", daemon=True).start()
         except RuntimeError:  # the system has no thread left
             self._release()
             raise Unreachable(_OVERLOADED) from None
+        return result
 
     @property
     def change_count(self) -> int:
@@ -117,25 +119,9 @@ class LookupGroup:
         self._lookups = lookups
         self._deadline = deadline
 
-    def submit(self, lookup: Callable[[Kube], Found]) -> PendingResult[Found]:
+    def submit(self, lookup: Callable[[Kube], T]) -> PendingResult[T]:
         """Start a lookup; call the returned function for its result."""
-        found: list[PendingResult[Found]] = []
-
-        def run(kube: Kube) -> None:
-            try:
-                result = lookup(kube)
-            except Exception as error:  # noqa: BLE001 - raised again in the waiting thread
-                found.append(_raising(error))
-            else:
-                found.append(lambda: result)
-
-        self._lookups.spawn(run, self._deadline)
-
-        def wait() -> Found:
-            self._lookups.wait_for(lambda: bool(found), self._deadline, _TIMED_OUT)
-            return found[0]()
-
-        return wait
+        return self._lookups.submit(lookup, self._deadline)
 
     @property
     def change_count(self) -> int:
@@ -154,10 +140,3 @@ class LookupGroup:
             Unreachable: the deadline passed.
         """
         self._lookups.wait_for_change(seconds, known, self._deadline, message)
-
-
-def _raising(error: Exception) -> Callable[[], NoReturn]:
-    def fail() -> NoReturn:
-        raise error
-
-    return fail

@@ -38,7 +38,6 @@ from gpustack_delivery.worker.hub_environment import TOKEN_VARIABLES, read_endpo
 from gpustack_delivery.worker.hubs import open_hub
 
 _HUBS: Final = {"huggingface": HubKind.HUGGING_FACE, "modelscope": HubKind.MODEL_SCOPE}
-_HUB_FLAGS: Final = ("--endpoint", "--ca-file", "--hub")
 _FIELDS: Final = {
     "revision": "",
     "allowPatterns": "--allow",
@@ -81,7 +80,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Print the manifest's digest, file count and size."""
     patterns = Patterns(tuple(args.allow), tuple(args.ignore))
-    hub_flag = next((flag for flag in _HUB_FLAGS if vars(args)[_attribute(flag)]), "")
+    hub_flags = {"--endpoint": args.endpoint, "--ca-file": args.ca_file, "--hub": args.hub}
+    hub_flag = next((flag for flag, value in hub_flags.items() if value), "")
     kind = _HUBS[args.hub] if args.hub else HubKind.HUGGING_FACE
     if _is_folder(args, hub_flag):
         _validate("any/name", "main", args)
@@ -184,10 +184,6 @@ def _validate(repository: str, revision: str, args: argparse.Namespace) -> None:
         flag = next(name for field, name in _FIELDS.items() if field in denial.field)
         flag = flag or f"the revision of {args.source!r}"
         raise ConfigurationFault(f"{flag} {denial.message}")
-
-
-def _attribute(flag: str) -> str:
-    return flag.removeprefix("--").replace("-", "_")
 
 
 def _access(kind: HubKind, endpoint: str) -> HubAccess:

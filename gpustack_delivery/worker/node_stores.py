@@ -55,7 +55,12 @@ class NodeStores:
             should_read=self._has_store,
             address=self._kubelet,
         )
-        self._subscribe()
+        informers.node_stores.subscribe(self._store_changed)
+        informers.csi_nodes.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
+        informers.nodes.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
+        informers.csi_drivers.subscribe(lambda _key, _old, _new: self._enqueue_all())
+        informers.stores.subscribe(self._pool_changed)
+        self._settings.subscribe(self._enqueue_all)
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
@@ -67,15 +72,6 @@ class NodeStores:
         """Stop, and wait for running reconciles."""
         self._controller.stop()
         self._kubelets.stop()
-
-    def _subscribe(self) -> None:
-        informers = self._informers
-        informers.node_stores.subscribe(self._store_changed)
-        informers.csi_nodes.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
-        informers.nodes.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
-        informers.csi_drivers.subscribe(lambda _key, _old, _new: self._enqueue_all())
-        informers.stores.subscribe(self._pool_changed)
-        self._settings.subscribe(self._enqueue_all)
 
     def _store_changed(
         self, key: Key, old: NodeModelStore | None, new: NodeModelStore | None

@@ -48,7 +48,7 @@ from gpustack_delivery.vocabulary.resources import (
 from gpustack_delivery.vocabulary.stores import BindingSpec, ModelStoreBinding, StoreSpec
 from gpustack_delivery.worker.informers import NodeFacts
 from gpustack_delivery.worker.lookups import LookupGroup
-from gpustack_delivery.worker.objects import list_all
+from gpustack_delivery.worker.objects import get_or_none, list_all
 from gpustack_delivery.worker.recent_admissions import (
     CandidatePrefetch,
     PrefetchListing,
@@ -234,11 +234,8 @@ def _binding(name: str, namespace: str) -> Callable[[Kube], BindingSpec | None]:
     """Return a lookup that gets a binding's spec."""
 
     def lookup(kube: Kube) -> BindingSpec | None:
-        try:
-            body = kube.get(MODEL_STORE_BINDINGS, name, namespace)
-        except NotFound:
-            return None
-        return ModelStoreBinding.from_wire(body).spec
+        body = get_or_none(kube, MODEL_STORE_BINDINGS, name, namespace)
+        return ModelStoreBinding.from_wire(body).spec if body else None
 
     return lookup
 

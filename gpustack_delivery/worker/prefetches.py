@@ -85,7 +85,13 @@ class Prefetches:
         self._controller = Controller(
             "prefetches", self._reconcile, clock, observer, threads=_THREADS
         )
-        self._subscribe()
+        informers.prefetches.subscribe(self._prefetch_changed)
+        informers.artifacts.subscribe(self._artifact_changed)
+        informers.bindings.subscribe(self._binding_changed)
+        informers.warm_ups.subscribe(self._pod_changed)
+        self._targets.subscribe(self._controller.enqueue)
+        self._digest_index.subscribe(self._entry_changed)
+        self._settings.subscribe(self._enqueue_all)
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
@@ -101,16 +107,6 @@ class Prefetches:
         """Stop, and wait for running reconciles."""
         self._controller.stop()
         self._pins.stop()
-
-    def _subscribe(self) -> None:
-        informers = self._informers
-        informers.prefetches.subscribe(self._prefetch_changed)
-        informers.artifacts.subscribe(self._artifact_changed)
-        informers.bindings.subscribe(self._binding_changed)
-        informers.warm_ups.subscribe(self._pod_changed)
-        self._targets.subscribe(self._controller.enqueue)
-        self._digest_index.subscribe(self._entry_changed)
-        self._settings.subscribe(self._enqueue_all)
 
     def _enqueue_all(self) -> None:
         self._controller.enqueue_all(self._informers.prefetches.items())
@@ -139,9 +135,9 @@ class Prefetches:
                 self._controller.enqueue(name)
 
     def _pod_changed(self, _key: Key, old: WarmUpPod | None, new: WarmUpPod | None) -> None:
-        for pod in (old, new):
-            for owner in pod.metadata.owners if pod else ():
-                if owner.kind == MODEL_PREFETCHES.kind and pod:
+        for pod in filter(None, (old, new)):
+            for owner in pod.metadata.owners:
+                if owner.kind == MODEL_PREFETCHES.kind:
                     self._controller.enqueue((pod.metadata.namespace, owner.name), REPORT_SECONDS)
 
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from gpustack_delivery.decisions.placement import Labels, Nodes, derive, expand, fault_of, matcher
 from gpustack_delivery.informer import Key
@@ -51,17 +51,13 @@ class Targets:
         # Holds the lock throughout, so that a concurrent node change invalidates the result.
         with self._lock:
             expansion = self._expansions.get(key)
-            if expansion is None or (expansion.placement, expansion.artifact_name) != (
-                spec.placement,
-                spec.artifact_name,
-            ):
-                expansion = _Expansion(spec.placement, spec.artifact_name, self._matcher(prefetch))
+            inputs = spec.placement, spec.artifact_name
+            if expansion is None or (expansion.placement, expansion.artifact_name) != inputs:
+                expansion = _Expansion(*inputs, self._matcher(prefetch))
             names = expansion.names
             if names is None:
                 names = expand(expansion.matches, active_nodes(self._informers.nodes.items()))
-            self._expansions[key] = _Expansion(
-                expansion.placement, expansion.artifact_name, expansion.matches, names
-            )
+            self._expansions[key] = replace(expansion, names=names)
             return names, ""
 
     def drop(self, key: Key) -> None:
@@ -88,9 +84,7 @@ class Targets:
             for key, expansion in self._expansions.items():
                 if _matches(expansion, was) != _matches(expansion, now):
                     changed.append(key)
-                    self._expansions[key] = _Expansion(
-                        expansion.placement, expansion.artifact_name, expansion.matches
-                    )
+                    self._expansions[key] = replace(expansion, names=None)
         self._notify(changed)
 
     def _invalidate(self, namespace: str | None = None) -> None:

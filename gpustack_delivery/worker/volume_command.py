@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import re
+from contextlib import closing
 from typing import Final
 
 from gpustack_delivery.adapters.cluster_flags import add_cluster_arguments, open_cluster
@@ -49,10 +50,8 @@ def run(args: argparse.Namespace) -> int:
             "--name must be a volume's name: at most 63 lowercase letters, digits and '-'"
         )
     kube, namespace = open_cluster(args)
-    try:
+    with closing(kube):
         artifact = find_mountable(kube, namespace, args.artifact)
-    finally:
-        kube.close()
     write_data([mounted(artifact, args.name)], args.output or "yaml")
     return 0
 

@@ -38,7 +38,7 @@ from gpustack_delivery.decisions.completing import (
     incomplete_volumes,
     name_fault,
 )
-from gpustack_delivery.errors import ApiFault, NotFound
+from gpustack_delivery.errors import ApiFault
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
@@ -46,6 +46,7 @@ from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, PODS, Json
 from gpustack_delivery.worker.deletions import deletion_warnings
 from gpustack_delivery.worker.lookups import LookupGroup, Lookups, PendingResult
+from gpustack_delivery.worker.objects import get_or_none
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.reviews import REVIEW_VERSION, Review, response_timeout_seconds
 
@@ -213,11 +214,8 @@ def _start_completion(
         return lambda: fault
 
     def lookup(kube: Kube) -> list[Json] | Denial:
-        try:
-            body = kube.get(MODEL_ARTIFACTS, volume.artifact, namespace)
-        except NotFound:
-            return complete(volume, None, namespace)
-        return complete(volume, ModelArtifact.from_wire(body), namespace)
+        body = get_or_none(kube, MODEL_ARTIFACTS, volume.artifact, namespace)
+        return complete(volume, ModelArtifact.from_wire(body) if body else None, namespace)
 
     return lookups.submit(lookup)
 
@@ -233,9 +231,7 @@ def _mounts_images(kube: Kube) -> bool:
 
 def _find_pod(kube: Kube, name: str, namespace: str) -> PodFacts | None:
     """Read a Pod from the API server, since it may be newer than any cache."""
-    try:
-        pod = kube.get(PODS, name, namespace)
-    except NotFound:
+    if (pod := get_or_none(kube, PODS, name, namespace)) is None:
         return None
     metadata, spec = pod.get("metadata") or {}, pod.get("spec") or {}
     return PodFacts(metadata.get("uid", ""), spec.get("nodeName", ""))

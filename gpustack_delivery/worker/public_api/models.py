@@ -11,6 +11,7 @@ Rules: VW-RES-01, VW-RES-02, NS-OWN-09.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -18,7 +19,7 @@ import msgspec
 
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedReply, ForwardedRequest
-from gpustack_delivery.vocabulary.resources import STORED_VERSION, Json, Resource
+from gpustack_delivery.vocabulary.resources import STORED_VERSION, Json
 from gpustack_delivery.worker.public_api.rewriting import (
     APPLY_PATCH,
     delete_options,
@@ -26,7 +27,7 @@ from gpustack_delivery.worker.public_api.rewriting import (
     stored_object,
     stored_patch,
 )
-from gpustack_delivery.worker.public_api.statuses import JSON, StatusError
+from gpustack_delivery.worker.public_api.statuses import JSON, StatusError, unavailable
 from gpustack_delivery.worker.public_api.tables import (
     INCLUDE_OBJECT_VALUES,
     LAYOUTS,
@@ -84,8 +85,8 @@ class ModelsApi:
             headers["Content-Type"] = content_type if target.verb == "patch" else _JSON
         elif target.verb == "delete":
             body = delete_options(request.body, content_type)
-            headers["Content-Type"] = "application/json"
-        path = stored(target.served.resource).path(target.namespace, target.name)
+            headers["Content-Type"] = _JSON
+        path = _stored_path(target)
         hidden = ("includeObject",) if layout else ()
         if target.verb == "watch":
             forwarded = ForwardedRequest(request.method, path, headers)
@@ -115,15 +116,15 @@ class ModelsApi:
         return msgspec.json.encode(patch)
 
     def _stored(self, target: RequestTarget) -> Json:
-        path = stored(target.served.resource).path(target.namespace, target.name)
-        forwarded = ForwardedRequest("GET", path, {"Accept": "application/json"})
+        path = _stored_path(target)
+        forwarded = ForwardedRequest("GET", path, {"Accept": _JSON})
         reply = self._forwarder.forward(forwarded, timeout_seconds=TIMEOUT_SECONDS)
         raw = reply.read()
         if reply.status == 404:
             message = f'"{target.name}" does not exist, and applying it needs the right to create'
             raise StatusError(403, "Forbidden", message)
         if reply.status >= 300:
-            raise StatusError(503, "ServiceUnavailable", "the object cannot be read now; try again")
+            raise unavailable("the object cannot be read now; try again")
         body: Json = msgspec.json.decode(raw)
         return body
 
@@ -137,9 +138,7 @@ class ModelsApi:
             body = published(msgspec.json.decode(raw))
         except (msgspec.DecodeError, AttributeError, TypeError, ValueError):
             # Probably a proxy's error page, or a server that is shutting down.
-            raise StatusError(
-                503, "ServiceUnavailable", f"the API server answered {reply.status} without JSON"
-            ) from None
+            raise unavailable(f"the API server answered {reply.status} without JSON") from None
         if layout and reply.status < 300 and target.verb in {"get", "list"}:
             items = body.get("items") if target.verb == "list" else [body]
             body = layout.table(
@@ -185,8 +184,6 @@ def _accept(wanted: ResponseFormat, verb: str) -> str:
     return f"{_JSON};as={kind};g=meta.k8s.io;v=v1"
 
 
-def stored(resource: Resource) -> Resource:
-    """Return the stored version of a public resource."""
-    return Resource(
-        resource.group, STORED_VERSION, resource.plural, resource.kind, resource.namespaced
-    )
+def _stored_path(target: RequestTarget) -> str:
+    resource = replace(target.served.resource, version=STORED_VERSION)
+    return resource.path(target.namespace, target.name)

@@ -21,7 +21,10 @@ from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedRequest
 from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
 from gpustack_delivery.waiting import ClockEvent
 from gpustack_delivery.worker.public_api.documents import documents
-from gpustack_delivery.worker.public_api.statuses import StatusError, no_such_path
+from gpustack_delivery.worker.public_api.statuses import (
+    no_such_path,
+    unavailable,
+)
 from gpustack_delivery.worker.public_api.swagger import swagger
 
 ROOT: Final = "/openapi/"
@@ -80,7 +83,7 @@ class OpenApi:
         pages = self._documents.pages
         if not pages:
             message = "the worker has not read yet what the API server stores; try again"
-            raise StatusError(503, "ServiceUnavailable", message)
+            raise unavailable(message)
         page = pages.get(request.path.removeprefix(ROOT).rstrip("/"))
         if page is None or request.method != "GET":
             raise no_such_path()

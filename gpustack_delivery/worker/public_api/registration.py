@@ -11,10 +11,10 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from gpustack_delivery.errors import NotFound
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.resources import Resource
 from gpustack_delivery.worker.certificates import bundle_with
+from gpustack_delivery.worker.objects import get_or_none
 from gpustack_delivery.worker.public_api.targets import SERVED, VERSION
 
 API_SERVICES: Final = Resource(
@@ -32,9 +32,7 @@ def inject_ca(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
     """
     for group in SERVED:
         name = f"{VERSION}.{group}"
-        try:
-            found = kube.get(API_SERVICES, name)
-        except NotFound:
+        if (found := get_or_none(kube, API_SERVICES, name)) is None:
             continue
         spec = found.get("spec") or {}
         target = spec.get("service") or {}

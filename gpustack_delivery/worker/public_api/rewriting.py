@@ -15,7 +15,7 @@ import msgspec
 import yaml
 
 from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION, Json
-from gpustack_delivery.worker.public_api.statuses import StatusError
+from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
 from gpustack_delivery.worker.public_api.targets import VERSION
 
 PUBLIC: Final = f"{GROUP}/{VERSION}"
@@ -59,10 +59,10 @@ def stored_object(raw: bytes, content_type: str) -> Json:
         raise _unsupported("application/json, application/yaml")
     body = decode_body(raw)
     if not isinstance(body, dict):
-        raise _malformed("the body must be an object")
+        raise bad_request("the body must be an object")
     found = body.get("apiVersion", "")
     if found != PUBLIC:
-        raise _malformed(
+        raise bad_request(
             f"the API version in the data ({found}) does not match the expected API version "
             f"({PUBLIC})"
         )
@@ -81,12 +81,12 @@ def stored_patch(raw: bytes, content_type: str) -> Any:
     body = decode_body(raw)
     if media == JSON_PATCH:
         if not isinstance(body, list) or not all(isinstance(step, dict) for step in body):
-            raise _malformed("a JSON patch must be a list of operations")
+            raise bad_request("a JSON patch must be a list of operations")
         return [_step(step) for step in body]
     if not isinstance(body, dict):
-        raise _malformed("the patch must be an object")
+        raise bad_request("the patch must be an object")
     if media == APPLY_PATCH and body.get("apiVersion") != PUBLIC:
-        raise _malformed(f"an applied object must say apiVersion: {PUBLIC}")
+        raise bad_request(f"an applied object must say apiVersion: {PUBLIC}")
     return _renamed(body, PUBLIC, STORED)
 
 
@@ -102,7 +102,7 @@ def delete_options(raw: bytes, content_type: str) -> bytes:
         raise _unsupported("application/json, application/yaml")
     body = decode_body(raw)
     if not isinstance(body, dict):
-        raise _malformed("the body of a deletion must be DeleteOptions")
+        raise bad_request("the body of a deletion must be DeleteOptions")
     return msgspec.json.encode(body | {"apiVersion": "v1", "kind": "DeleteOptions"})
 
 
@@ -110,7 +110,7 @@ def _step(step: Json) -> Json:
     """Rename the versions in one operation of a JSON patch."""
     path, value = step.get("path", ""), step.get("value")
     if not isinstance(path, str):
-        raise _malformed("the path of a JSON patch operation must be a string")
+        raise bad_request("the path of a JSON patch operation must be a string")
     if path == "" and isinstance(value, dict):
         return step | {"value": _renamed(value, PUBLIC, STORED)}
     if path == "/metadata" and isinstance(value, dict):
@@ -166,11 +166,7 @@ def decode_body(raw: bytes) -> Any:
     try:
         return yaml.load(raw, _PlainLoader)  # noqa: S506 - a SafeLoader
     except (yaml.YAMLError, UnicodeDecodeError, RecursionError):
-        raise _malformed("the body is neither JSON nor YAML") from None
-
-
-def _malformed(message: str) -> StatusError:
-    return StatusError(400, "BadRequest", message)
+        raise bad_request("the body is neither JSON nor YAML") from None
 
 
 def _unsupported(accepted: str) -> StatusError:

@@ -10,7 +10,6 @@ Rules: VW-RES-01, VW-AUT-01, NS-OWN-09.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -32,7 +31,6 @@ from gpustack_delivery.worker.public_api.access import AccessReviewer
 from gpustack_delivery.worker.public_api.front_proxy import (
     CONFIG_MAP,
     CONFIG_MAP_NAMESPACE,
-    AuthenticatedUser,
     FrontProxy,
 )
 from gpustack_delivery.worker.public_api.models import ModelsApi
@@ -46,8 +44,9 @@ from gpustack_delivery.worker.public_api.statuses import (
     document,
     no_such_path,
     status_response,
+    unavailable,
 )
-from gpustack_delivery.worker.public_api.targets import PROGRESS, RequestTarget
+from gpustack_delivery.worker.public_api.targets import PROGRESS
 
 # The API server's own bound on a request is 3 MiB.
 _LIMITS: Final = ServerLimits(body_bytes=3 * 1024 * 1024, connections=2048)
@@ -162,7 +161,7 @@ class PublicApi:
     def _route(self, request: Request) -> Response:
         proxy = self._proxy
         if proxy is None:
-            raise StatusError(503, "ServiceUnavailable", "the public API is starting; try again")
+            raise unavailable("the public API is starting; try again")
         caller = proxy.caller(request)
         if request.method == "GET" and (found := discovery.find(request.path)) is not None:
             return document(found)
@@ -176,18 +175,15 @@ class PublicApi:
             return document(self._deliveries.progress(target.namespace, target.name))
         if target.served.resource == targets.SETTINGS:
             return self._settings.handle(target, request)
-        return self._models.handle(target, request, self._may_create(caller, target))
-
-    def _may_create(self, caller: AuthenticatedUser, target: RequestTarget) -> Callable[[], bool]:
-        action = replace(target.action, verb="create")
-        return lambda: self._access.allows(caller, action)
+        create = replace(target.action, verb="create")
+        return self._models.handle(target, request, lambda: self._access.allows(caller, create))
 
 
 def _as_status_error(fault: ApiFault) -> StatusError:
     """Map a failure of the worker's own API request to the client's error."""
     match fault:
         case Unreachable():
-            return StatusError(503, "ServiceUnavailable", f"{fault}; try again")
+            return unavailable(f"{fault}; try again")
         case Conflict():
             return StatusError(409, "Conflict", f"{fault}; read it again")
         case Invalid():

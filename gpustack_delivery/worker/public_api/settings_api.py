@@ -7,8 +7,8 @@ Rule: OP-SET-01.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from typing import Final
 
 import msgspec
 
@@ -20,17 +20,25 @@ from gpustack_delivery.vocabulary.settings import read_secret
 from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.settings_edits import read_edit
 from gpustack_delivery.worker.public_api.settings_store import SettingsSecret, SettingsStore
-from gpustack_delivery.worker.public_api.statuses import JSON, StatusError, document, not_found
+from gpustack_delivery.worker.public_api.statuses import (
+    JSON,
+    StatusError,
+    bad_request,
+    document,
+    not_found,
+)
 from gpustack_delivery.worker.public_api.tables import INCLUDE_OBJECT_VALUES, LAYOUTS, bad_include
 from gpustack_delivery.worker.public_api.targets import (
     RequestTarget,
     ResponseFormat,
     negotiate_format,
 )
+from gpustack_delivery.worker.public_api.watching import encode_event
 
 _RESOURCE: Final = targets.SETTINGS
 _LAYOUT: Final = LAYOUTS[_RESOURCE.plural]
 _META: Final = {"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata"}
+_EXPIRED: Final = StatusError(410, "Expired", "too old resource version").to_wire()
 
 
 class SettingsApi:
@@ -86,14 +94,14 @@ class SettingsApi:
     def _selected(self, target: RequestTarget, current: SettingsSecret) -> list[Json]:
         """Return the Settings that a list or watch is about."""
         if target.parameter("labelSelector"):
-            raise StatusError(400, "BadRequest", "settings have no labels: name one instead")
+            raise bad_request("settings have no labels: name one instead")
         objects = self._store.objects(current)
         if target.namespace not in {"", self._store.namespace}:
             return []
         selector = target.parameter("fieldSelector")
         key, _, name = selector.partition("=")
         if selector and key != "metadata.name":
-            raise StatusError(400, "BadRequest", "settings can be selected by metadata.name alone")
+            raise bad_request("settings can be selected by metadata.name alone")
         return [one for each, one in objects.items() if not selector or each == name.lstrip("=")]
 
     def _formatted(
@@ -133,7 +141,12 @@ class SettingsApi:
 class _SettingsWatchBody:
     """The body of a watch on Settings: one event per Setting that changes in the Secret."""
 
-    def __init__(self, watch: Watch, selected: Any, show: Any) -> None:
+    def __init__(
+        self,
+        watch: Watch,
+        selected: Callable[[SettingsSecret], dict[str, Json]],
+        show: Callable[[Json], Json],
+    ) -> None:
         self._watch = watch
         self._changes = iter(watch)
         self._selected = selected
@@ -163,7 +176,7 @@ class _SettingsWatchBody:
                 change = next(self._changes)
             except Gone:
                 self._changes = iter(())
-                return _encode("ERROR", _EXPIRED)
+                return encode_event("ERROR", _EXPIRED)
             except ApiFault:
                 raise StopIteration from None
             if change.type != "BOOKMARK":
@@ -186,22 +199,7 @@ class _SettingsWatchBody:
         self._known = found
 
     def _line(self, kind: str, one: Json) -> bytes:
-        return _encode(kind, self._show(one))
-
-
-_EXPIRED: Final = {
-    "kind": "Status",
-    "apiVersion": "v1",
-    "metadata": {},
-    "status": "Failure",
-    "message": "too old resource version",
-    "reason": "Expired",
-    "code": 410,
-}
-
-
-def _encode(kind: str, body: Json) -> bytes:
-    return msgspec.json.encode({"type": kind, "object": body}) + b"\n"
+        return encode_event(kind, self._show(one))
 
 
 def _unchanged_since(current: SettingsSecret, since: str) -> bool:

@@ -15,7 +15,7 @@ from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.rewriting import APPLY_PATCH, decode_body, media_type
 from gpustack_delivery.worker.public_api.settings_store import Edit
-from gpustack_delivery.worker.public_api.statuses import StatusError
+from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
 from gpustack_delivery.worker.public_api.targets import RequestTarget
 
 _RESOURCE: Final = targets.SETTINGS
@@ -44,15 +44,15 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]
         wanted = msgspec.convert(body, type=_EditBody)
     except msgspec.ValidationError as error:
         hint = "; write every value in quotes, as text" if "spec.value" in str(error) else ""
-        raise StatusError(400, "BadRequest", f"the edit is no Setting: {error}{hint}") from None
+        raise bad_request(f"the edit is no Setting: {error}{hint}") from None
     warnings = _unknown(body, target)
     version, name = wanted.apiVersion, wanted.metadata.name
     if version not in {"", _RESOURCE.api_version} or name not in {"", target.name}:
         message = f"the edit must be of {_RESOURCE.api_version} and of the Setting {target.name}"
-        raise StatusError(400, "BadRequest", message)
+        raise bad_request(message)
     if target.verb == "patch" and wanted.spec.value is msgspec.UNSET:
         message = "a patch of a Setting must have spec.value: a text, or null for the default"
-        raise StatusError(400, "BadRequest", message)
+        raise bad_request(message)
     value = None if wanted.spec.value is msgspec.UNSET else wanted.spec.value
     dry_run = bool(target.parameter("dryRun"))
     return Edit(target.name, value, wanted.metadata.resourceVersion, dry_run), warnings
@@ -71,7 +71,7 @@ def _unknown(body: Json, target: RequestTarget) -> list[str]:
     found = [f'unknown field "{name}"' for name in unknown]
     mode = target.parameter("fieldValidation")
     if found and mode == "Strict":
-        raise StatusError(400, "BadRequest", f"strict decoding error: {', '.join(found)}")
+        raise bad_request(f"strict decoding error: {', '.join(found)}")
     return [] if mode == "Ignore" else found
 
 

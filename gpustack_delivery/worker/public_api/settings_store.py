@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from gpustack_delivery.decisions.settings import (
@@ -33,6 +33,7 @@ from gpustack_delivery.vocabulary.settings import (
     read_unknown_seeds,
 )
 from gpustack_delivery.vocabulary.wire import present
+from gpustack_delivery.worker.objects import get_or_none
 from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.statuses import StatusError, not_found
 
@@ -132,9 +133,7 @@ class SettingsStore:
             self._validate(edit, current)
             after = edited(current.stored, edit.name, edit.value)
             if edit.dry_run:
-                return self.objects(SettingsSecret(after, current.version, current.secret_version))[
-                    edit.name
-                ]
+                return self.objects(replace(current, stored=after))[edit.name]
             try:
                 secret = self._write(edit.name, after.get(edit.name), current)
             except (Conflict, AlreadyExists, NotFound):
@@ -161,11 +160,7 @@ class SettingsStore:
         after = effective(edited(current.stored, edit.name, edit.value), self._environment)
         if after[edit.name] != NODE_DELIVERY:
             return False
-        try:
-            self._kube.get(CSI_DRIVERS, DRIVER_NAME)
-        except NotFound:
-            return True
-        return False
+        return get_or_none(self._kube, CSI_DRIVERS, DRIVER_NAME) is None
 
     def _write(self, name: str, value: str | None, current: SettingsSecret) -> Json:
         encoded = None if value is None else base64.b64encode(value.encode()).decode()

@@ -42,26 +42,38 @@ class StatusError(Exception):
         self.details = details
         self.headers = headers
 
+    def to_wire(self) -> Json:
+        """Return the Status object."""
+        status: Json = {
+            "kind": "Status",
+            "apiVersion": "v1",
+            "metadata": {},
+            "status": "Failure",
+            "message": str(self),
+            "reason": self.reason,
+            "code": self.code,
+        }
+        return status | {"details": self.details} if self.details else status
+
 
 def status_response(error: StatusError) -> Response:
     """Return an error as a Status response."""
-    body = {
-        "kind": "Status",
-        "apiVersion": "v1",
-        "metadata": {},
-        "status": "Failure",
-        "message": str(error),
-        "reason": error.reason,
-        "code": error.code,
-    }
-    if error.details:
-        body["details"] = error.details
-    return document(body, error.code, [*JSON, *error.headers])
+    return document(error.to_wire(), error.code, [*JSON, *error.headers])
 
 
 def document(body: Json, code: int = 200, headers: list[tuple[str, str]] | None = None) -> Response:
     """Return a JSON document."""
     return Response(code, headers or list(JSON), msgspec.json.encode(body))
+
+
+def bad_request(message: str) -> StatusError:
+    """Return the 400 for a malformed request."""
+    return StatusError(400, "BadRequest", message)
+
+
+def unavailable(message: str) -> StatusError:
+    """Return the 503 for a request that the client should retry."""
+    return StatusError(503, "ServiceUnavailable", message)
 
 
 def not_found(group: str, plural: str, name: str) -> StatusError:

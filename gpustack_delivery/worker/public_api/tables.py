@@ -16,7 +16,7 @@ from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.vocabulary.conditions import find, read_conditions
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import optional_time
-from gpustack_delivery.worker.public_api.statuses import StatusError
+from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
 
 _TABLE_VERSION: Final = "meta.k8s.io/v1"
 _REVISION_LENGTH: Final = 12
@@ -97,7 +97,7 @@ def bad_include(include: str) -> StatusError:
         f'Unable to convert to Table as requested: includeObject: Invalid value: "{include}": '
         "must be 'Metadata', 'Object', 'None', or empty"
     )
-    return StatusError(400, "BadRequest", message)
+    return bad_request(message)
 
 
 def age(seconds: float) -> str:

@@ -127,8 +127,7 @@ class PublicWatchBody:
                 _log.info("a proxied watch failed: %s", error)
                 raise StopIteration from None
             if kind != BOOKMARK or self._bookmarks:
-                shown = self._show(kind, published(body))
-                return msgspec.json.encode({"type": kind, "object": shown}) + b"\n"
+                return encode_event(kind, self._show(kind, published(body)))
 
     def close(self) -> None:
         """End the watch; thread-safe and idempotent."""
@@ -152,6 +151,11 @@ class PublicWatchBody:
         """Keep the highest resourceVersion, since initial events are ordered by name."""
         if _number(version) >= _number(self._version):
             self._version = version or self._version
+
+
+def encode_event(kind: str, body: Json) -> bytes:
+    """Return a watch event as one line of JSON."""
+    return msgspec.json.encode({"type": kind, "object": body}) + b"\n"
 
 
 def _number(version: str) -> int:
