@@ -85,6 +85,7 @@ class EmulatedKube:
         self.calls: list[str] = []
         self.writes: list[Json] = []  # the body of every update
         self.trouble: list[ApiFault | None] = []  # what the next calls meet
+        self.failing: dict[str, ApiFault] = {}  # raised by each call that has the prefix
         self.missing: set[str] = set()  # kinds that nobody has installed
         self.raw: dict[str, Any] = {}
         self.reviews: dict[str, Json | ApiFault] = {}
@@ -125,6 +126,12 @@ class EmulatedKube:
         """Return an object, None if it is not there; no call."""
         return copied(self._api.store.get((resource.group, resource.plural), namespace, name))
 
+    def stored(self, resource: Resource, name: str, namespace: str = "") -> Json:
+        """Like `find`, for an object that must exist."""
+        found = self.find(resource, name, namespace)
+        assert found is not None, f"there is no {resource.kind} {name}"
+        return found
+
     def all(self, resource: Resource) -> list[Json]:
         """Return every object of a kind; no call."""
         return copied(self._api.store.all((resource.group, resource.plural)))
@@ -154,9 +161,13 @@ class EmulatedKube:
 
     def _called(self, verb: str, resource: Resource, more: str = "") -> Json:
         """Note a call, and let it meet what is planned; return how the server names the kind."""
-        self.calls.append(f"{verb} {resource.plural}{more}")
+        call = f"{verb} {resource.plural}{more}"
+        self.calls.append(call)
         if self.trouble and (fault := self.trouble.pop(0)) is not None:
             raise fault
+        for prefix, error in self.failing.copy().items():
+            if call.startswith(prefix):
+                raise error
         if resource.plural in self.missing:
             raise NotFound("no such resource", code=404)
         return {"apiVersion": resource.api_version, "kind": resource.kind}

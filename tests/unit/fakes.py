@@ -5,16 +5,18 @@ Each satisfies a Protocol of `gpustack_delivery.ports`.
 
 from __future__ import annotations
 
+import base64
 import errno
 import json
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.ports import FilesystemUsage, Mount
+from spec_tests.waiting import eventually
 
 
 @contextmanager
@@ -36,6 +38,11 @@ def write_kubeconfig(folder: Path, server: str, user: object = None) -> Path:
     path = folder / "kubeconfig"
     path.write_text(json.dumps(config))
     return path
+
+
+def secret_data(texts: Mapping[str, str]) -> dict[str, str]:
+    """Encode texts as a Secret's `data`."""
+    return {key: base64.b64encode(text.encode()).decode() for key, text in texts.items()}
 
 
 class ManualClock:
@@ -80,6 +87,25 @@ class ManualClock:
         # A condition takes a thread off its list at the moment of the notification, long before
         # that thread runs.
         return sum(len(getattr(condition, "_waiters", ())) for condition in conditions)
+
+
+class SteppedClock(ManualClock):
+    """A manual clock whose steps can be waited on: until every thread has seen one, and is done."""
+
+    def advance(self, seconds: float) -> None:
+        """Move time, and return when everyone who waited has woken."""
+        before = set(self._waits)
+        super().advance(seconds)
+        eventually(lambda: not before & set(self._waits), "the waking of every thread")
+
+    @property
+    def waking(self) -> bool:
+        """Whether a thread was notified, and does not run yet."""
+        return self.waiting != len(self._waits)
+
+    def settle(self, threads: int) -> None:
+        """Return when this many threads wait on the clock."""
+        eventually(lambda: self.waiting == threads, f"the wait of {threads} threads")
 
 
 class FakeMounts:

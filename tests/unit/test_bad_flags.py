@@ -19,9 +19,10 @@ from gpustack_delivery.commands import COMMANDS
 from gpustack_delivery.node import process as node_process
 from gpustack_delivery.node import registrar
 from gpustack_delivery.terminal import Parser
-from gpustack_delivery.worker import operator
+from gpustack_delivery.worker import manifest_command, operator
 from gpustack_delivery.worker import process as worker_process
 from tests.unit.fakes import refusing_address, write_kubeconfig
+from tests.unit.worker.fake_hub import FakeHub
 
 HUGE: Final = "9" * 5000
 ODD: Final = "\N{CJK UNIFIED IDEOGRAPH-6A21}\n\x1b[31m\N{RIGHT-TO-LEFT OVERRIDE}\udcff"
@@ -39,6 +40,7 @@ PAIR: Final = (
     *("", "team", "=a", "/x=a", "a b=c", f"a={ODD}"),
     *("worker.gpustack.ai/model-prefetch=a", "kueue.x-k8s.io/queue-name=a"),
 )
+CACHE_ROOT: Final = ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD)
 PATTERN: Final = ("", "x" * 300, "a\nb", ODD)
 
 FLAGS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
@@ -66,13 +68,13 @@ FLAGS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
         "--plugins-registry": (*PATH, "{file}/below", "/proc/none", "/" + "x" * 300),
     },
     "verify": {
-        "--cache-root": ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD),
+        "--cache-root": CACHE_ROOT,
         "DIGEST": ("", "sha256:", "sha256:" + "A" * 64, "../x", HUGE, ODD, "sha256:" + "0" * 64),
         "--output": CHOICE,
     },
     "gc": {
         "--dry-run": (),
-        "--cache-root": ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD),
+        "--cache-root": CACHE_ROOT,
         "--kubelet-dir": PATH,
         "--node-name": OPTIONAL_NAME,
         "--kubeconfig": KUBECONFIG,
@@ -81,12 +83,12 @@ FLAGS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
         "--output": CHOICE,
     },
     "export": {
-        "--cache-root": ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD),
+        "--cache-root": CACHE_ROOT,
         "TARGET": ("", "{file}/below"),
         "DIGEST": ("sha256:", "sha256:" + "A" * 64, "../x", HUGE, ODD, "sha256:" + "0" * 64),
     },
     "import": {
-        "--cache-root": ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD),
+        "--cache-root": CACHE_ROOT,
         "SOURCE": ("{missing}", "{file}", "{loop}", HUGE, ODD),
     },
     "worker": {
@@ -182,7 +184,7 @@ GOOD: Final[dict[str, tuple[str, ...]]] = {
     "manifest": (),
     "volume": ("--kubeconfig", "{tmp}/kubeconfig"),
     "free-artifacts": ("--kubeconfig", "{tmp}/kubeconfig"),
-    "doctor": ("--kubeconfig", "{tmp}/kubeconfig"),
+    "doctor": ("--kubeconfig", "{tmp}/kubeconfig", "--kubelet-dir", "{tmp}/kubelet"),
     "demo": (),
     "conformance": (),
     "completion": (),
@@ -241,6 +243,8 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
     monkeypatch.setattr(registrar, "DRIVER_SECONDS", 0.1)
     monkeypatch.setattr(operator, "_START_ATTEMPTS", 0)
+    monkeypatch.setattr(manifest_command, "open_hub", FakeHub().open)
+    monkeypatch.setenv("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1")
     for module in (node_process, worker_process):
         monkeypatch.setattr(module, "shutdown_signals", lambda: nullcontext(accepted))
     with refusing_address() as address:

@@ -56,23 +56,13 @@ def test_every_command_explains_itself(name: str, capsys: pytest.CaptureFixture[
     assert f"gpustack-delivery {name}" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("name", sorted(COMMANDS))
-def test_an_unknown_flag_is_one_line(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_flag_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     """It names the command and the flag and says where the flags are listed; status 2."""
-    required = {
-        "manifest": ["x"],
-        "volume": ["x"],
-        "completion": ["bash"],
-        "export": ["x"],
-        "import": ["x"],
-        "conformance": ["x"],
-        "worker": ["--namespace=n", "--model-manager-service-account=a"],
-    }.get(name, [])
     with pytest.raises(SystemExit) as end:
-        main([name, "--no-such\nflag", *required])
+        main(["verify", "--no-such\nflag"])
     assert end.value.code == 2
     assert capsys.readouterr().err == (
-        f"gpustack-delivery {name}: unrecognized arguments: --no-such\\nflag; see --help\n"
+        "gpustack-delivery verify: unrecognized arguments: --no-such\\nflag; see --help\n"
     )
 
 

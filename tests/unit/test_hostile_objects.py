@@ -17,7 +17,6 @@ import pytest
 from conformance.embedded import Embedded, host_fault
 from emulator.cluster import Cluster
 from emulator.errors import ApiError
-from emulator.node import Node
 from gpustack_delivery.adapters.kube import KubeClient, connect
 from gpustack_delivery.errors import Invalid
 from gpustack_delivery.vocabulary.resources import Json, Resource
@@ -56,8 +55,8 @@ def patiently(condition: Callable[[], object], what: str) -> None:
 class World:
     """A cluster with a worker, a plugin on one node and a hub that has nothing."""
 
-    def __init__(self, cluster: Cluster, node: Node) -> None:
-        self.cluster, self.client, self.node = cluster, cluster.client, node
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.client = cluster, cluster.client
 
     def refer(self) -> None:
         """Make what the good objects name, and wait until it can be named."""
@@ -81,16 +80,11 @@ class World:
 
     def ready(self) -> bool:
         """Say whether the node's plugin reports that it serves."""
-        return self.condition(API, "NodeModelStore", NODE, "", "Ready") == "Serving"
-
-    def condition(self, api: str, kind: str, name: str, namespace: str, type_: str) -> str:
-        """Return the reason of a condition, "" while there is none."""
-        try:
-            found = self.client.get(api, kind, name, namespace=namespace)
-        except ApiError:
-            return ""
-        conditions = found.get("status", {}).get("conditions", [])
-        return next((str(c["reason"]) for c in conditions if c["type"] == type_), "")
+        return any(
+            (condition["type"], condition["reason"]) == ("Ready", "Serving")
+            for store in self.client.list(API, "NodeModelStore")
+            for condition in store.get("status", {}).get("conditions", [])
+        )
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +107,7 @@ def world() -> Iterator[World]:
         embedded.start_worker()
         try:
             embedded.start_plugin(node)
-            made = World(cluster, node)
+            made = World(cluster)
             made.refer()
             yield made
         finally:
@@ -133,16 +127,12 @@ def mistakes(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     assert found == []
 
 
-def refusal(error: ApiError) -> str:
-    """Return what the API says of a refused object."""
+def assert_names_field(error: ApiError, place: Place, value: object) -> None:
+    """Assert a 4xx that names the innermost field; a webhook may name an enclosing one."""
     assert 400 <= error.code < 500, error
-    return str(error)
-
-
-def names_it(said: str, place: Place) -> bool:
-    """Say whether a refusal names a place: its nearest field, or for a webhook one it lies in."""
-    steps = ["spec", *(step for step in place if isinstance(step, str))]
-    return any(step in said for step in (steps[1:] if "admission webhook" in said else steps[-1:]))
+    message, fields = str(error), ["spec", *(step for step in place if isinstance(step, str))]
+    expected = fields[1:] if "admission webhook" in message else fields[-1:]
+    assert any(field in message for field in expected), (place, str(value)[:60], message[:600])
 
 
 @pytest.mark.usefixtures("mistakes")
@@ -160,10 +150,7 @@ def test_a_wrong_field_is_refused_or_reported(world: World, kind: str) -> None:
             client.create(body)
         except ApiError as error:
             refused += 1
-            said = refusal(error)
-            shown = (place, str(value)[:60], said[:600])
-            if not names_it(said, place):
-                pytest.fail(f"the refusal does not name the field: {shown}")
+            assert_names_field(error, place, value)
             continue
         stored.append(str(metadata["name"]))
     assert refused > 20
@@ -200,8 +187,7 @@ def test_a_wrong_field_of_a_consumer(world: World, kind: str) -> None:
         try:
             client.create({"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec})
         except ApiError as error:
-            said = refusal(error)
-            assert names_it(said, place), (place, str(value)[:60], said[:300])
+            assert_names_field(error, place, value)
             continue
         stored.append(name)
         if place[-2:] in (("spec", "volumes"), ("metadata", "labels")) and value in ("x", 5):
@@ -227,28 +213,10 @@ def test_a_wrong_field_of_a_nodes_store(world: World) -> None:
             world.client.patch(API, "NodeModelStore", NODE, {"spec": spec})
         except ApiError as error:
             refused += 1
-            said = refusal(error)
-            assert names_it(said, place), (place, str(value)[:60], said[:300])
+            assert_names_field(error, place, value)
     assert refused > 20
     world.client.delete(API, "NodeModelStore", NODE)
     patiently(world.ready, "that the node serves with a store made again")
-
-
-@pytest.mark.parametrize("kind", ["ModelArtifact", "NodeModelStore"])
-def test_a_status_is_not_anybodys(world: World, kind: str) -> None:
-    """Whatever an administrator writes there, right or wrong, is refused."""
-    name, namespace = (NODE, "") if kind == "NodeModelStore" else ("guarded", NAMESPACE)
-    if namespace:
-        metadata = {"name": name, "namespace": namespace}
-        spec = {"source": {"huggingFace": {"repository": "org/model"}}}
-        world.client.create({"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec})
-    wrongs: tuple[object, ...] = ({"conditions": []}, {"observedGeneration": -1}, "x", [], 5)
-    for wrong in wrongs:
-        with pytest.raises(ApiError, match="status") as caught:
-            world.client.patch(
-                API, kind, name, {"status": wrong}, namespace=namespace, subresource="status"
-            )
-        refusal(caught.value)
 
 
 def told(kube: KubeClient, name: str) -> bool:

@@ -6,10 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from threading import Thread
 from typing import Final
 
 import pytest
@@ -18,6 +15,7 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.redaction import Token, describe_defect, withhold
 from gpustack_delivery.worker import manifest_command, operator
 from tests.unit.fakes import refusing_address, write_kubeconfig
+from tests.unit.origin import Origin
 from tests.unit.worker.fake_hub import FakeHub
 
 SECRET: Final = "Plant3d-value/with+odd=ends"
@@ -37,6 +35,13 @@ USERS: Final = {
     "plugin's argument": {"exec": PLUGIN | {"command": "no-such-program", "args": [SECRET]}},
     "old provider": {"auth-provider": {"name": "oidc", "config": {"id-token": SECRET}}},
 }
+
+
+@pytest.fixture(autouse=True)
+def no_stored_login(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep `manifest` from reading the developer's own token."""
+    monkeypatch.delenv("HF_TOKEN", raising=False)
+    monkeypatch.setenv("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1")
 
 
 @pytest.fixture
@@ -72,7 +77,7 @@ def test_a_kubeconfigs_credential_stays(
             "--webhook-port=0",
         ],
     }
-    assert said(capfd, *given[command], f"--kubeconfig={file}")
+    assert_fails_without_leak(capfd, *given[command], f"--kubeconfig={file}")
 
 
 @pytest.mark.parametrize(
@@ -94,7 +99,7 @@ def test_an_environments_credential_stays(
     for name, value in environment.items():
         monkeypatch.setenv(name, value.replace("{refusing}", refusing))
         monkeypatch.setenv(name.lower(), value.replace("{refusing}", refusing))
-    assert said(capfd, "manifest", "org/model", f"--endpoint=http://{refusing}")
+    assert_fails_without_leak(capfd, "manifest", "org/model", f"--endpoint=http://{refusing}")
 
 
 @pytest.mark.parametrize(
@@ -114,42 +119,15 @@ def test_a_flags_credential_stays(
     """No flag takes one, the complaint does not repeat it, and no hub is asked."""
     hub = FakeHub()
     monkeypatch.setattr(manifest_command, "open_hub", hub.open)
-    assert said(capfd, "manifest", "org/model", *flags)
+    assert_fails_without_leak(capfd, "manifest", "org/model", *flags)
     assert not hub.opened
 
 
-class _Signed(BaseHTTPRequestHandler):
-    """A hub that sends every question on to a signed URL that refuses the connection."""
-
-    refusing = ""
-
-    def do_GET(self) -> None:
-        self.send_response(302)
-        self.send_header(
-            "Location", f"http://{self.refusing}/file?X-Amz-Signature={SECRET}&Expires=1"
-        )
-        self.end_headers()
-
-    def log_message(self, *_: object) -> None:
-        """Say nothing."""
-
-
-@contextmanager
-def signing_hub() -> Iterator[str]:
-    """Serve such a hub."""
-    with HTTPServer(("127.0.0.1", 0), _Signed) as server:
-        Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
-
-
-def test_a_signed_url_stays(
-    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], refusing: str
-) -> None:
-    """The place that the hub names does not answer."""
-    monkeypatch.setattr(_Signed, "refusing", refusing)
-    with signing_hub() as url:
-        assert said(capfd, "manifest", "org/model", f"--endpoint={url}")
+def test_a_signed_url_is_not_printed(capfd: pytest.CaptureFixture[str], refusing: str) -> None:
+    """The hub redirects to a signed URL that refuses connections."""
+    signed = f"http://{refusing}/file?X-Amz-Signature={SECRET}&Expires=1"
+    with Origin(lambda _request, wire: wire.respond(302, Location=signed)) as hub:
+        assert_fails_without_leak(capfd, "manifest", "org/model", f"--endpoint={hub.url}")
 
 
 CRASH: Final = """
@@ -216,7 +194,7 @@ def test_a_token_that_is_gone_is_forgotten() -> None:
     assert withhold(value) == value
 
 
-def said(capfd: pytest.CaptureFixture[str], *arguments: str) -> str:
+def assert_fails_without_leak(capfd: pytest.CaptureFixture[str], *arguments: str) -> None:
     """Run a command that fails; return its one line, in which no part of the secret stands."""
     try:
         status = main(arguments)
@@ -227,7 +205,6 @@ def said(capfd: pytest.CaptureFixture[str], *arguments: str) -> str:
     for part in (SECRET, SECRET.partition("/")[0], SECRET.rpartition("/")[2]):
         assert part not in out + err
     assert err.count("\n") == 1, err
-    return err
 
 
 @pytest.mark.parametrize(

@@ -107,7 +107,7 @@ def _pods(facts: ClusterFacts) -> Iterator[str]:
     by_uid = {prefetch["metadata"]["uid"]: prefetch for prefetch in facts.prefetches.values()}
     live: Counter[tuple[str, str]] = Counter()
     for pod in facts.pods:
-        name, node = pod["metadata"]["name"], _node_of(pod)
+        name, node = pod["metadata"]["name"], node_of(pod)
         owner = by_uid.get(pod["metadata"]["ownerReferences"][0]["uid"])
         (csi,) = (volume["csi"] for volume in pod["spec"]["volumes"] if "csi" in volume)
         digest = csi["volumeAttributes"]["manifestDigest"]
@@ -124,7 +124,8 @@ def _pods(facts: ClusterFacts) -> Iterator[str]:
             yield f"{count} Pods of {prefetch} are at work on {node}"
 
 
-def _node_of(pod: Json) -> str:
+def node_of(pod: Json) -> str:
+    """Return the node that a warm-up Pod's affinity requires."""
     required = pod["spec"]["affinity"]["nodeAffinity"]
     (term,) = required["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"]
     return str(term["matchFields"][0]["values"][0])

@@ -7,7 +7,6 @@ update that was lost stays lost, and the walk ends with it.
 
 from __future__ import annotations
 
-import base64
 import random
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -22,9 +21,10 @@ from gpustack_delivery.vocabulary.settings import (
     HUGGING_FACE_ENDPOINT,
     SECRET_NAME,
 )
+from tests.unit.fakes import secret_data
 from tests.unit.worker.replica import ACCOUNT, NAMESPACE, RELEASE, Replica
+from tests.writers.actions import GRANT, MODELS, NODES, People, source
 from tests.writers.invariants import API, DRIVER, TEAM, ClusterFacts, faults
-from tests.writers.people import GRANT, MODELS, NODES, People, source
 
 STEP_SECONDS: Final = 20.0
 # Mirrors pause for half a minute at most, controllers after many failures for five.
@@ -113,10 +113,10 @@ class Walk:
 
     def _configure(self) -> str:
         self._concurrency = self._concurrency % 20 + 1
-        value = base64.b64encode(b"%d" % self._concurrency).decode()
+        data = secret_data({DOWNLOAD_CONCURRENCY.name: str(self._concurrency)})
         metadata = {"name": SECRET_NAME, "namespace": NAMESPACE}
         secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
-        self._cluster.apply({**secret, "data": {DOWNLOAD_CONCURRENCY.name: value}})
+        self._cluster.apply({**secret, "data": data})
         return "configure"
 
     def _restart(self) -> str:

@@ -30,6 +30,7 @@ from gpustack_delivery.ports import (
 )
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState, NodeModelStore
+from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR
 from gpustack_delivery.vocabulary.resources import (
     GROUP,
     MODEL_ARTIFACTS,
@@ -45,7 +46,6 @@ LIVE_SECONDS: Final = 2.0
 # With the review's 2 seconds, and four waves of 2, the whole stays within 13.
 _ARTIFACT_SECONDS: Final = 3.0
 _DEFAULT_PORT: Final = 32444
-_SELECTOR: Final = "app.kubernetes.io/component=model-manager"
 
 _log = logging.getLogger(__name__)
 
@@ -104,7 +104,7 @@ class Deliveries:
         self._stores = Informer(
             kube, clock, ListSelection(NODE_MODEL_STORES), NodeModelStore.from_wire
         )
-        pods = ListSelection(PODS, namespace, label_selector=_SELECTOR)
+        pods = ListSelection(PODS, namespace, label_selector=COMPONENT_SELECTOR)
         self._pods = Informer(kube, clock, pods, PluginEndpoint.from_wire)
 
     def start(self) -> None:

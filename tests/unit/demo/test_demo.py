@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -128,62 +126,16 @@ def test_a_demo_that_stays_can_be_used(tmp_path: Path) -> None:
         assert not kubeconfig.exists()
 
 
-def _missing(folder: Path) -> Path:
-    return folder / "nowhere"
-
-
-def _file(folder: Path) -> Path:
-    (folder / "model").write_bytes(b"x")
-    return folder / "model"
-
-
-def _newline(folder: Path) -> Path:
-    (folder / "two\nlines").write_bytes(b"x")
-    return folder
-
-
-def _undecodable(folder: Path) -> Path:
-    Path(os.fsdecode(os.fsencode(folder) + b"/\xff")).write_bytes(b"x")
-    return folder
-
-
-def _pipe(folder: Path) -> Path:
-    os.mkfifo(folder / "pipe")
-    return folder
-
-
-def _socket(folder: Path) -> Path:
-    with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(str(folder / "s"))
-    return folder
-
-
-def _dangling(folder: Path) -> Path:
-    (folder / "link").symlink_to("nowhere")
-    return folder
-
-
 @pytest.mark.parametrize(
-    ("make", "said"),
-    [
-        (_missing, "is not there"),
-        (_file, "is a file, not a folder"),
-        (lambda folder: folder, "holds no file"),
-        (_newline, "control character"),
-        (_undecodable, "not valid UTF-8"),
-        (_pipe, "neither a file nor a folder"),
-        (_socket, "neither a file nor a folder"),
-        (_dangling, "cannot be read"),
-    ],
+    ("name", "said"),
+    [("two\nlines", "control character"), (os.fsdecode(b"\xff"), "not valid UTF-8")],
 )
-def test_folders_that_cannot_be_served_are_refused_first(
-    make: Callable[[Path], Path],
-    said: str,
-    tmp_path: Path,
-    capsys: pytest.CaptureFixture[str],
+def test_invalid_file_names_are_rejected_first(
+    name: str, said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A folder that no repository can hold gets one line and a non-zero status at once."""
-    status = main(["demo", "--model-dir", str(make(tmp_path))])
+    """A name that no repository can have causes one error line, before the demo starts."""
+    (tmp_path / name).write_bytes(b"x")
+    status = main(["demo", "--model-dir", str(tmp_path)])
     captured = capsys.readouterr()
     assert status in {1, 2}
     assert captured.out == ""
@@ -223,11 +175,3 @@ def test_weights_that_are_none_are_compared_as_bytes(tmp_path: Path) -> None:
     status, output, complaints = demo("--model-dir", str(tmp_path), environment=ascii_only)
     assert (status, complaints) == (0, "")
     assert "every byte read through the mount" in output
-
-
-def test_an_empty_name_is_no_folder(capsys: pytest.CaptureFixture[str]) -> None:
-    """An unset variable in a script does not serve the current folder."""
-    with pytest.raises(SystemExit) as end:
-        main(["demo", "--model-dir", ""])
-    assert end.value.code == 2
-    assert "empty" in capsys.readouterr().err

@@ -19,7 +19,6 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.doctor import cluster as checks
 from gpustack_delivery.doctor.finding import check
 from gpustack_delivery.terminal import Parser
-from spec_tests.waiting import eventually
 from tests.unit.fakes import write_kubeconfig
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed
 from tests.unit.origin import Origin
@@ -54,6 +53,15 @@ def pod(name: str, component: str, node: str = "n") -> dict[str, Any]:
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
 
 
+def set_daemon_set_status(cluster: Cluster, pods: int) -> None:
+    """Write the model-manager's status as the DaemonSet controller would."""
+    name = "gpustack-delivery-model-manager"
+    found = cluster.client.get("apps/v1", "DaemonSet", name, namespace=NAMESPACE)
+    counts = ("desiredNumberScheduled", "currentNumberScheduled", "numberReady")
+    status = {"numberMisscheduled": 0, "observedGeneration": found["metadata"]["generation"]}
+    cluster.client.update_status(found | {"status": status | dict.fromkeys(counts, pods)})
+
+
 READY = {"conditions": [{"type": "Ready", "status": "True"}]}
 APPLY = "kubectl apply --server-side --force-conflicts -f chart/crds/"
 CONTAINER = {"name": "main", "image": "x", "imageID": "", "ready": False, "restartCount": 0}
@@ -67,12 +75,7 @@ def env() -> Iterator[Installation]:
         env.embedded.start_plugin(cluster.add_node("node-a"))
         for number in range(2):
             cluster.client.create(pod(f"worker-{number}", "worker", "node-a"))
-        name = "gpustack-delivery-model-manager"
-        found = cluster.client.get("apps/v1", "DaemonSet", name, namespace=NAMESPACE)
-        counts = {"desiredNumberScheduled": 1, "currentNumberScheduled": 1}
-        counts |= {"numberMisscheduled": 0, "numberReady": 1}
-        counts |= {"observedGeneration": found["metadata"]["generation"]}
-        cluster.client.update_status(found | {"status": counts})
+        set_daemon_set_status(cluster, pods=1)
         env.clock.advance(60)
         cluster.settle()
         yield env
@@ -103,12 +106,11 @@ def test_an_unreachable_hub(env: Installation, capsys: pytest.CaptureFixture[str
     env.artifact("qwen", "team-a")
 
     def waits() -> bool:
-        env.clock.advance(1)
         found = env.cluster.client.get(API, "ModelArtifact", "qwen", namespace="team-a")
         conditions = (found.get("status") or {}).get("conditions") or ()
         return any(one["reason"] == "SourceUnavailable" for one in conditions)
 
-    eventually(waits)
+    env.until(waits, "SourceUnavailable")
     output = run_doctor(env.cluster, capsys)["hubs"]
     assert output.startswith("the worker does not reach them for team-a/qwen: ")
     assert "HTTP 503" in output
@@ -206,12 +208,7 @@ def test_values_that_do_not_do_what_was_meant(capsys: pytest.CaptureFixture[str]
     values = {"worker": {"env": [{"name": "GPUSTACK_HIGH_WATERMARK", "value": "85"}]}}
     with Cluster() as cluster:
         Embedded(cluster, values=values).install()
-        name = "gpustack-delivery-model-manager"
-        found = cluster.client.get("apps/v1", "DaemonSet", name, namespace=NAMESPACE)
-        names = ("desiredNumberScheduled", "currentNumberScheduled", "numberMisscheduled")
-        status = dict.fromkeys((*names, "numberReady"), 0)
-        status["observedGeneration"] = found["metadata"]["generation"]
-        cluster.client.update_status(found | {"status": status})
+        set_daemon_set_status(cluster, pods=0)
         output = run_doctor(cluster, capsys)
         assert output["model-manager"].startswith("it selects no node; correct the chart's value ")
         remedy = "GPUSTACK_MODEL_STORE_HIGH_WATERMARK; correct the chart's value worker.env"

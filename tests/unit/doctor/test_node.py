@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from base64 import b64encode
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,7 +15,6 @@ from emulator.node import Node
 from gpustack_delivery import doctor
 from gpustack_delivery.adapters.host import KernelDisk, KernelMounts
 from gpustack_delivery.ports import FilesystemUsage
-from spec_tests.waiting import eventually
 from tests.unit.doctor.test_cluster import arguments, run_doctor
 from tests.unit.fakes import refusing_address
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed
@@ -47,21 +45,19 @@ class DoctorOnNode:
 
     def set_hub_settings(self, endpoint: str, ca_bundle: str = "") -> None:
         """Change the hub Settings, and wait until the node has applied them."""
-        client, clock = self.installation.cluster.client, self.installation.clock
+        client = self.installation.cluster.client
         settings = {
             "model-artifact-huggingface-endpoint": endpoint,
             "model-artifact-ca-bundle": ca_bundle,
         }
-        data = {name: b64encode(text.encode()).decode() for name, text in settings.items()}
-        client.patch("v1", "Secret", "gpustack-settings", {"data": data}, namespace=NAMESPACE)
+        self.installation.set_settings(settings)
 
         def in_force() -> bool:
-            clock.advance(1)
             found = client.get(API, "NodeModelStore", self.node.name)["spec"]["hub"]
             named = found["huggingFaceEndpoint"], found.get("caBundleConfigMap", "")
             return named == (endpoint, ca_bundle)
 
-        eventually(in_force)
+        self.installation.until(in_force, "the new hub Settings")
 
 
 @pytest.fixture(scope="module")
@@ -176,7 +172,8 @@ def test_a_machine_without_a_kubeconfig(
 ) -> None:
     """What needs none is checked all the same."""
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.delenv("KUBECONFIG", raising=False)
+    for name in ("KUBECONFIG", "KUBERNETES_SERVICE_HOST"):
+        monkeypatch.delenv(name, raising=False)
     given = [flag for flag in doctor_on_node.flags() if not flag.startswith("--kubeconfig")]
     findings = run_doctor(doctor_on_node.installation.cluster, capsys, *given)
     assert findings.pop("API server").endswith("; give --kubeconfig")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import ssl
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -17,6 +16,7 @@ from emulator.hubs import HuggingFaceHub
 from gpustack_delivery.decisions.pods import volume
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from spec_tests.waiting import eventually
+from tests.unit.fakes import secret_data
 
 NAMESPACE = "gpustack-system"
 API = "worker.gpustack.ai/v1alpha1"
@@ -40,6 +40,20 @@ class Installation:
     hub: HuggingFaceHub
     embedded: Embedded
 
+    def until(self, condition: Callable[[], object], what: str, step_seconds: float = 1) -> None:
+        """Advance the clock in steps until a condition holds."""
+
+        def step() -> object:
+            self.clock.advance(step_seconds)
+            return condition()
+
+        eventually(step, what)
+
+    def set_settings(self, values: Mapping[str, str]) -> None:
+        """Write values directly into the Settings Secret."""
+        patch = {"data": secret_data(values)}
+        self.cluster.client.patch("v1", "Secret", "gpustack-settings", patch, namespace=NAMESPACE)
+
     def artifact(self, name: str, namespace: str, repository: str = "acme/tiny") -> Json:
         """Create an artifact of a repository; return it as the server does."""
         source = {"huggingFace": {"repository": repository, "revision": "main"}}
@@ -51,12 +65,11 @@ class Installation:
         """Wait until an artifact is resolved; return its digest."""
 
         def digest() -> str:
-            self.clock.advance(1)
             found = self.cluster.client.get(API, "ModelArtifact", name, namespace=namespace)
             resolved: Json = (found.get("status") or {}).get("resolved") or {}
             return str(resolved.get("manifestDigest", ""))
 
-        eventually(lambda: bool(digest()))
+        self.until(digest, "the artifact resolves")
         return digest()
 
     def refused(self, body: Json) -> ApiError:
@@ -88,11 +101,10 @@ class Installation:
         client, metadata = self.cluster.client, pod["metadata"]
 
         def running() -> bool:
-            self.clock.advance(10)
             read = client.get("v1", "Pod", metadata["name"], namespace=metadata["namespace"])
             return bool((read.get("status") or {}).get("phase") == "Running")
 
-        eventually(running, "the Pod runs")
+        self.until(running, "the Pod runs", 10)
         (node,) = (one for one in self.cluster.nodes if one.name == pod["spec"]["nodeName"])
         mount = node.pod_mount(pod)
         return {path: mount.read(path) for path in mount.files()}
@@ -120,17 +132,13 @@ def installed(
             for namespace in ("team-a", "team-b"):
                 named = {"metadata": {"name": namespace}}
                 cluster.client.create({"apiVersion": "v1", "kind": "Namespace", **named})
-            cluster.client.create(_settings(hub.url, settings or {}))
+            texts = {"model-artifact-huggingface-endpoint": hub.url, **(settings or {})}
+            metadata = {"name": "gpustack-settings", "namespace": NAMESPACE}
+            secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
+            cluster.client.create({**secret, "data": secret_data(texts)})
             before_start(cluster)
             embedded.start_worker()
             cluster.settle()
             yield Installation(cluster, clock, hub, embedded)
         finally:
             embedded.close()
-
-
-def _settings(hub: str, more: Mapping[str, str]) -> Json:
-    texts = {"model-artifact-huggingface-endpoint": hub, **more}
-    data = {name: base64.b64encode(text.encode()).decode() for name, text in texts.items()}
-    metadata = {"name": "gpustack-settings", "namespace": NAMESPACE}
-    return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}

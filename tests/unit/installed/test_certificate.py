@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import ssl
 
 from emulator import Cluster
@@ -11,6 +10,7 @@ from gpustack_delivery.worker.certificates import generate_identity
 from spec_tests.observe import ApiAs
 from spec_tests.waiting import eventually
 from tests.unit.installed.installation import NAMESPACE, PUBLIC, Installation, installed
+from tests.unit.worker.replica import tls_secret_data
 
 SECRET = "gpustack-delivery-webhook"
 SERVICES = ("gpustack-delivery-worker", "gpustack-delivery-public-api")
@@ -19,11 +19,7 @@ SERVICES = ("gpustack-delivery-worker", "gpustack-delivery-public-api")
 def keep_from_before(cluster: Cluster) -> None:
     """Leave the Secret of a worker that served no public API."""
     made = generate_identity([f"{SERVICES[0]}.{NAMESPACE}.svc", "old.example.io"])
-    texts = (made.pair.certificate_pem, made.pair.key_pem, made.ca_pem)
-    data = {
-        key: base64.b64encode(text.encode()).decode()
-        for key, text in zip(("tls.crt", "tls.key", "ca.crt"), texts, strict=True)
-    }
+    data = tls_secret_data(made)
     metadata = {"name": SECRET, "namespace": NAMESPACE}
     cluster.client.create(
         {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}

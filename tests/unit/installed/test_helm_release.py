@@ -5,9 +5,8 @@ from __future__ import annotations
 import base64
 import json
 import subprocess
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -16,22 +15,20 @@ import pytest
 from emulator import Cluster
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.adapters.kube import KubeClient, connect
-from gpustack_delivery.errors import NotFound
 from gpustack_delivery.vocabulary.artifact import FINALIZER
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, Resource
-from gpustack_delivery.worker.ca_bundles import inject_ca_into_webhooks
+from gpustack_delivery.worker.ca_bundles import (
+    MUTATING_WEBHOOKS,
+    VALIDATING_WEBHOOKS,
+    inject_ca_into_webhooks,
+)
+from gpustack_delivery.worker.objects import get_or_none
 from gpustack_delivery.worker.public_api.registration import API_SERVICES, inject_ca
 from spec_tests.waiting import eventually
 from tests.clients import helm
 from tests.house.charts import CHART, HELMS, NAMESPACE, RELEASE, VALUES
 
-_CONFIGURATIONS = [
-    Resource("admissionregistration.k8s.io", "v1", plural, kind, namespaced=False)
-    for plural, kind in (
-        ("mutatingwebhookconfigurations", "MutatingWebhookConfiguration"),
-        ("validatingwebhookconfigurations", "ValidatingWebhookConfiguration"),
-    )
-]
+_CONFIGURATIONS = (MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS)
 _NAMESPACES = Resource("", "v1", "namespaces", "Namespace", namespaced=False)
 _JOBS = Resource("batch", "v1", "jobs", "Job")
 _ROLES = Resource(
@@ -113,33 +110,19 @@ def test_upgrade_keeps_the_ca_bundles(kube: KubeClient, release: Release) -> Non
         assert _bundles(kube) == {base64.b64encode(_CA.encode()).decode()}, name
 
 
-@contextmanager
-def _jobs(cluster: Cluster, kube: KubeClient) -> Iterator[None]:
-    """Run the Job of the hook as its Pod would: with its arguments, as its ServiceAccount."""
-    ended = threading.Event()
-
-    def run() -> None:
-        while not ended.wait(0.1):
-            with suppress(NotFound):
-                job = kube.get(_JOBS, f"{RELEASE}-uninstall", NAMESPACE)
-                pod = job["spec"]["template"]["spec"]
-                account = f"system:serviceaccount:{NAMESPACE}:{pod['serviceAccountName']}"
-                (container,) = pod["containers"]
-                kubeconfig = f"--kubeconfig={cluster.kubeconfig(account)}"
-                if main([*container["args"], kubeconfig]) == 0:
-                    done = {"type": "Complete", "status": "True"}
-                    kube.update(
-                        _JOBS, job | {"status": {"conditions": [done]}}, subresource="status"
-                    )
-                return
-
-    thread = threading.Thread(target=run)
-    thread.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        thread.join()
+def _run_uninstall_job(cluster: Cluster, kube: KubeClient) -> None:
+    """Wait for the hook's Job and run it with its arguments, as its ServiceAccount."""
+    job = eventually(
+        lambda: get_or_none(kube, _JOBS, f"{RELEASE}-uninstall", NAMESPACE),
+        "the Job",
+        patience_seconds=120,
+    )
+    pod = job["spec"]["template"]["spec"]
+    account = f"system:serviceaccount:{NAMESPACE}:{pod['serviceAccountName']}"
+    (container,) = pod["containers"]
+    assert main([*container["args"], f"--kubeconfig={cluster.kubeconfig(account)}"]) == 0
+    status = {"conditions": [{"type": "Complete", "status": "True"}]}
+    kube.update(_JOBS, job | {"status": status}, subresource="status")
 
 
 def test_uninstall_leaves_nothing_blocking(
@@ -155,24 +138,17 @@ def test_uninstall_leaves_nothing_blocking(
     named = {"apiVersion": MODEL_ARTIFACTS.api_version, "kind": MODEL_ARTIFACTS.kind}
     kube.create(MODEL_ARTIFACTS, named | body, "team-a")
     release.run("install", "--create-namespace")
-    with _jobs(cluster, kube):
-        release.run("uninstall")
+    with ThreadPoolExecutor() as pool:
+        uninstall = pool.submit(release.run, "uninstall")
+        _run_uninstall_job(cluster, kube)
+    uninstall.result()
     for resource in _CONFIGURATIONS:
-        with pytest.raises(NotFound):
-            kube.get(resource, RELEASE)
+        assert not get_or_none(kube, resource, RELEASE)
     for name in ("v1.worker.gpustack.ai", "v1.gpustack.ai"):
-        with pytest.raises(NotFound):
-            kube.get(API_SERVICES, name)
+        assert not get_or_none(kube, API_SERVICES, name)
     for resource in (_JOBS, _ROLES):
-        with pytest.raises(NotFound):
-            kube.get(resource, f"{RELEASE}-uninstall", NAMESPACE if resource.namespaced else "")
+        assert not get_or_none(
+            kube, resource, f"{RELEASE}-uninstall", NAMESPACE if resource.namespaced else ""
+        )
     kube.delete(_NAMESPACES, "team-a")
-    eventually(lambda: _gone(kube, "team-a"))
-
-
-def _gone(kube: KubeClient, namespace: str) -> bool:
-    try:
-        kube.get(_NAMESPACES, namespace)
-    except NotFound:
-        return True
-    return False
+    eventually(lambda: not get_or_none(kube, _NAMESPACES, "team-a"))

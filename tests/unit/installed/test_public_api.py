@@ -110,16 +110,8 @@ def test_kubectl_applies_and_patches_without_a_warning(kubectl: Kubectl) -> None
         kubectl(*apply, sent=artifact(name))
         kubectl(*apply, sent=artifact(name, team="a"))
         kubectl(*apply, "--dry-run=server", sent=artifact(name, team="b"))
-        kubectl(
-            "patch",
-            "mart",
-            name,
-            "-n",
-            "team-a",
-            "--type=merge",
-            "-p",
-            '{"metadata":{"labels":{"x":"y"}}}',
-        )
+        patch = '{"metadata":{"labels":{"x":"y"}}}'
+        kubectl("patch", "mart", name, "-n", "team-a", "--type=merge", "-p", patch)
         found = json.loads(kubectl("get", "mart", name, "-n", "team-a", "-o", "json"))
         assert found["apiVersion"] == PUBLIC
         assert found["metadata"]["labels"] == {"team": "a", "x": "y"}

@@ -30,9 +30,8 @@ ON = {"volumeWebhook": {"enabled": True}}
 def installation() -> Iterator[Installation]:
     """An installation with the webhook, a node with its plugin, and one resolved artifact."""
     with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
-        patch.setattr(
-            operator, "LOOKUP_TIMEOUT_SECONDS", 60.0
-        )  # a slow machine is no silent API server
+        # Lookups must not time out on a busy machine.
+        patch.setattr(operator, "LOOKUP_TIMEOUT_SECONDS", 60.0)
         installation = stack.enter_context(installed(ON))
         installation.embedded.start_plugin(installation.cluster.add_node("node-a"))
         installation.artifact("tiny", "team-a")

@@ -2,14 +2,8 @@
 
 from __future__ import annotations
 
-from emulator.client import Client
 from emulator.contracts import Json
 from tests.unit.installed.installation import API, installed
-
-
-def stored(client: Client) -> Json:
-    """Return the artifact as it is now."""
-    return client.get(API, "ModelArtifact", "model", namespace="team-a")
 
 
 def test_only_a_new_spec_waits_for_the_worker() -> None:
@@ -18,7 +12,7 @@ def test_only_a_new_spec_waits_for_the_worker() -> None:
         client = installation.cluster.client
         installation.artifact("model", "team-a")
         installation.embedded.close()
-        found = stored(client)
+        found = client.get(API, "ModelArtifact", "model", namespace="team-a")
         changes: list[Json] = [
             {"labels": {"team": "a"}},
             {"finalizers": ["example.io/x"]},

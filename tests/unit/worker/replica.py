@@ -10,13 +10,23 @@ from emulator.cluster import Cluster
 from gpustack_delivery.adapters.kube import connect
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.redaction import Token
+from gpustack_delivery.worker.certificates import ServingIdentity
 from gpustack_delivery.worker.operator import Worker
 from gpustack_delivery.worker.options import WorkerOptions
+from tests.unit.fakes import secret_data
 
 NAMESPACE = "gpustack-system"
 RELEASE = "gpustack-delivery"
 ACCOUNT = f"{RELEASE}-worker"
 USER = f"system:serviceaccount:{NAMESPACE}:{ACCOUNT}"
+
+
+def tls_secret_data(identity: ServingIdentity) -> dict[str, str]:
+    """Return the `data` of the replicas' certificate Secret."""
+    pair = identity.pair
+    return secret_data(
+        {"tls.crt": pair.certificate_pem, "tls.key": pair.key_pem, "ca.crt": identity.ca_pem}
+    )
 
 
 class Replica:

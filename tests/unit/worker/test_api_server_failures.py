@@ -6,12 +6,11 @@ arrived, nothing was done twice, and nothing has grown: no thread, no connection
 
 from __future__ import annotations
 
-import base64
 import re
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from logging import INFO
 from pathlib import Path
 from typing import Any
@@ -27,13 +26,11 @@ from gpustack_delivery.adapters import kube as adapter
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from gpustack_delivery.vocabulary.settings import (
     DOWNLOAD_CONCURRENCY,
-    HUGGING_FACE_ENDPOINT,
-    SECRET_NAME,
 )
 from spec_tests.waiting import eventually
+from tests.unit.installed.installation import API, Installation, installed
 from tests.unit.worker.replica import ACCOUNT, NAMESPACE, Replica
 
-API = "worker.gpustack.ai/v1alpha1"
 RESTARTS = 20
 EVERY = 5
 _PASSING = re.compile(r":\d{4,}$|\.sock_\d+$|^pod:")
@@ -42,14 +39,14 @@ _PASSING = re.compile(r":\d{4,}$|\.sock_\d+$|^pod:")
 class Site:
     """A cluster with one node, its plugin and its worker, seen from outside."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        self.hub = cluster.add_hub()
+    def __init__(self, installation: Installation) -> None:
+        self._installation = installation
+        self.cluster, self.hub = installation.cluster, installation.hub
         self._value = 3
 
     def pass_time(self, seconds: float) -> None:
         """Let pauses that are under way end."""
-        self.cluster.clock.advance(seconds)  # type: ignore[union-attr]  # the fixture's is manual
+        self._installation.clock.advance(seconds)
         self.cluster.settle()
 
     def until(self, condition: Callable[[], bool], what: str) -> None:
@@ -69,29 +66,8 @@ class Site:
     def configure(self) -> Callable[[], bool]:
         """Change a Setting; return what says whether it has reached the node."""
         self._value = value = self._value + 1
-        texts = {
-            DOWNLOAD_CONCURRENCY.name: str(value),
-            HUGGING_FACE_ENDPOINT.name: self.hub.url,
-        }
-        data = {name: base64.b64encode(text.encode()).decode() for name, text in texts.items()}
-        metadata = {"name": SECRET_NAME, "namespace": NAMESPACE}
-        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
-        self.cluster.apply(secret)
+        self._installation.set_settings({DOWNLOAD_CONCURRENCY.name: str(value)})
         return lambda: bool(self.store()["spec"]["download"]["concurrency"] == value)
-
-    def resolve(self) -> None:
-        """Have an artifact made and resolved."""
-        self.hub.add_repository("org/model", {"config.json": b"{}"})
-        client, metadata = self.cluster.client, {"name": "model", "namespace": "default"}
-        spec = {"source": {"huggingFace": {"repository": "org/model"}}}
-        artifact = {"apiVersion": API, "kind": "ModelArtifact", "metadata": metadata, "spec": spec}
-        client.create(artifact)
-
-        def resolved() -> bool:
-            found = client.get(API, "ModelArtifact", "model", namespace="default")
-            return "resolved" in found.get("status", {})
-
-        self.until(resolved, "the artifact's resolution")
 
 
 def threads() -> Counter[str]:
@@ -112,17 +88,13 @@ def sockets() -> int:
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
     """Give a cluster at work, on a clock that the tests move."""
-    with Cluster(clock=ManualClock(), translate=host_fault) as cluster, ExitStack() as stack:
-        site = Site(cluster)
-        installation = Embedded(cluster)
-        stack.callback(installation.close)
-        installation.install()
-        node = cluster.add_node("node-a")
-        arrived = site.configure()
-        installation.start_worker()
-        installation.start_plugin(node)
-        site.until(lambda: bool(site.store()) and arrived(), "the node's object")
-        site.resolve()
+    with installed() as installation:
+        site = Site(installation)
+        installation.embedded.start_plugin(site.cluster.add_node("node-a"))
+        installation.artifact("model", "team-a")
+        installation.resolved("model", "team-a")
+        site.until(lambda: bool(site.store()), "the NodeModelStore")
+        site.until(site.configure(), "the first change")
         yield site
 
 

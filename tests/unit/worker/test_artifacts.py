@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Iterator
 from typing import Any
 
@@ -21,31 +20,31 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
 )
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.artifacts_run import (
+from tests.unit.fakes import secret_data
+from tests.unit.worker.artifact_harness import (
     DAY,
     DENIED,
     DEPLOYMENT,
     HEALTHY,
     HUB_SOURCE,
-    PRIVATE,
-    Run,
-    started,
+    ArtifactHarness,
 )
 from tests.unit.worker.fake_hub import FakeHub
-from tests.unit.worker.world import NAMESPACE
+from tests.unit.worker.harness import NAMESPACE, set_setting
 
 
 @pytest.fixture
-def run() -> Iterator[Run]:
+def run() -> Iterator[ArtifactHarness]:
     """Return a running controller on an empty cluster."""
-    with started() as running:
+    with ArtifactHarness() as running:
         yield running
 
 
-def test_events_and_counts_tell_of_resolution_and_refusal(run: Run) -> None:
+def test_events_and_counts_tell_of_resolution_and_refusal(run: ArtifactHarness) -> None:
     """One Event for each change, and a count of what the hub was asked."""
     run.create()
-    assert run.statuses() == ["Resolving", "Resolved"]
+    written = [write["status"]["conditions"][0]["reason"] for write in run.kube.writes]
+    assert written == ["Resolving", "Resolved"]
     run.hub.probe_fault = DENIED
     run.advance(DAY)
     run.advance(61)
@@ -56,7 +55,7 @@ def test_events_and_counts_tell_of_resolution_and_refusal(run: Run) -> None:
     assert 'gpustack_worker_hub_questions_total{result="AccessDenied"} 2.0' in counted
 
 
-def test_pattern_without_a_file_is_named(run: Run) -> None:
+def test_pattern_without_a_file_is_named(run: ArtifactHarness) -> None:
     """The message says so from the resolution on, through checks, a revocation and its end."""
     run.create(allowPatterns=["*.json", "./model.bin"])
     said = '"./model.bin" in allowPatterns matches no file'
@@ -78,11 +77,13 @@ def test_pattern_without_a_file_is_named(run: Run) -> None:
     assert said in message()
 
 
-def test_a_rejected_token_is_an_event(run: Run) -> None:
+def test_a_rejected_token_is_an_event(run: ArtifactHarness) -> None:
     """A public repository resolves whatever the token; the bad token is an Event of its own."""
     run.hub.accepted = False
-    run.put_secret("hf_expired")
-    run.create(PRIVATE)
+    metadata = {"name": "hf", "namespace": "team"}
+    run.kube.put(SECRETS, {"metadata": metadata, "data": secret_data({"token": "hf_expired"})})
+    run.settle()
+    run.create({"huggingFace": HUB_SOURCE["huggingFace"] | {"secretRef": {"name": "hf"}}})
     assert run.condition_summary == HEALTHY
     (event,) = (event for event in run.kube.all(EVENTS) if event["reason"] == "InvalidToken")
     assert event["type"] == "Warning"
@@ -92,25 +93,25 @@ def test_a_rejected_token_is_an_event(run: Run) -> None:
 def test_restart_of_the_worker() -> None:
     """A new leader believes what is stored and does not ask about everything at once."""
     kube, hub = EmulatedKube(), FakeHub()
-    with started(kube, hub) as run:
+    with ArtifactHarness(kube, hub) as run:
         run.create()
         before, calls = run.body, len(hub.calls)
-    with started(kube, hub) as run:
+    with ArtifactHarness(kube, hub) as run:
         assert run.body == before
         assert len(hub.calls) == calls
 
 
-def test_unknown_status_members_survive(run: Run) -> None:
+def test_unknown_status_members_survive(run: ArtifactHarness) -> None:
     """A member of a newer schema is carried along by every write."""
     metadata = {"name": "model", "namespace": "team"}
     body = {"metadata": metadata, "spec": {"source": HUB_SOURCE}, "status": {"newer": {"x": 1}}}
     run.kube.put(MODEL_ARTIFACTS, body)
-    run.rest()
+    run.settle()
     assert run.condition_summary == HEALTHY
     assert run.kube.writes[0]["status"]["newer"] == {"x": 1}
 
 
-def test_images_and_unknown_sources(run: Run) -> None:
+def test_images_and_unknown_sources(run: ArtifactHarness) -> None:
     """An image needs no request; a source of a newer version is reported."""
     run.create({"image": {"reference": "x@sha256:" + "0" * 64}})
     assert run.condition_summary == HEALTHY
@@ -120,22 +121,10 @@ def test_images_and_unknown_sources(run: Run) -> None:
     assert run.hub.calls == []
 
 
-def put_setting(kube: EmulatedKube, setting: settings.Setting, value: str) -> None:
-    """Store one Setting, and no other."""
-    data = {setting.name: base64.b64encode(value.encode()).decode()}
-    metadata = {"name": settings.SECRET_NAME, "namespace": NAMESPACE}
-    kube.put(SECRETS, {"metadata": metadata, "data": data})
-
-
-def set_bundle(kube: EmulatedKube, value: str) -> None:
-    """Store the CA bundle's Setting."""
-    put_setting(kube, settings.CA_BUNDLE, value)
-
-
-def test_a_bad_ca_bundle_is_reported(run: Run) -> None:
+def test_a_bad_ca_bundle_is_reported(run: ArtifactHarness) -> None:
     """A missing CA bundle, or one without its key, is named; once mended the artifact resolves."""
-    set_bundle(run.kube, "corp-ca")
-    run.rest()
+    set_setting(run.kube, settings.CA_BUNDLE, "corp-ca")
+    run.settle()
     run.create()
     assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
     said = [condition["message"] for condition in run.body["status"]["conditions"]]
@@ -153,18 +142,18 @@ def test_a_bad_ca_bundle_is_reported(run: Run) -> None:
     assert run.hub.opened[-1][2] == "MIIB"
 
 
-def test_corrected_hub_settings_apply_at_once(run: Run) -> None:
+def test_corrected_hub_settings_apply_at_once(run: ArtifactHarness) -> None:
     """A failed artifact is retried without waiting for its next due time."""
-    set_bundle(run.kube, "corp-ca")
-    run.rest()
+    set_setting(run.kube, settings.CA_BUNDLE, "corp-ca")
+    run.settle()
     run.create()
     assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
-    set_bundle(run.kube, "")
-    run.rest()
+    set_setting(run.kube, settings.CA_BUNDLE, "")
+    run.settle()
     assert run.condition_summary == HEALTHY
 
 
-def test_an_unexpected_hub_client_error_is_reported(run: Run) -> None:
+def test_an_unexpected_hub_client_error_is_reported(run: ArtifactHarness) -> None:
     """The status shows the error without its text, which may hold a secret."""
     run.hub.fault = TypeError("secret")  # type: ignore[assignment]
     run.create()
@@ -176,8 +165,8 @@ def test_an_unexpected_hub_client_error_is_reported(run: Run) -> None:
 def test_bad_setting_from_the_start_is_named() -> None:
     """Without a last valid value the artifact says which Setting keeps it from its hub."""
     kube = EmulatedKube()
-    set_bundle(kube, "Not A Name")
-    with started(kube) as run:
+    set_setting(kube, settings.CA_BUNDLE, "Not A Name")
+    with ArtifactHarness(kube) as run:
         run.create()
         assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
         message = run.body["status"]["conditions"][1]["message"]
@@ -185,7 +174,7 @@ def test_bad_setting_from_the_start_is_named() -> None:
         assert run.hub.calls == []
 
 
-def test_a_failed_status_write_repeats_the_query(run: Run) -> None:
+def test_a_failed_status_write_repeats_the_query(run: ArtifactHarness) -> None:
     """A verdict that could not be stored is not remembered as if it had been."""
     update = run.kube.update
     refused: list[Json] = []
@@ -204,18 +193,18 @@ def test_a_failed_status_write_repeats_the_query(run: Run) -> None:
     assert run.hub.calls.count("resolve org/model@main") == 2
 
 
-def put_report(run: Run, node: str, *entries: Json) -> None:
+def put_report(run: ArtifactHarness, node: str, *entries: Json) -> None:
     """Store a node's report."""
     spec: Json = {"watermarks": {}, "download": {}, "hub": {}}
     status = {"models": list(entries)}
     run.kube.put(NODE_MODEL_STORES, {"metadata": {"name": node}, "spec": spec, "status": status})
-    run.rest()
+    run.settle()
 
 
 @pytest.mark.parametrize(("chosen", "said"), [("Keep", "SourceRefused"), ("Revoke", "Healthy")])
-def test_a_denied_node_triggers_revalidation(run: Run, chosen: str, said: str) -> None:
+def test_a_denied_node_triggers_revalidation(run: ArtifactHarness, chosen: str, said: str) -> None:
     """The node need not wait a day until it may download from its peers."""
-    put_setting(run.kube, settings.REFUSED_SOURCE, chosen)
+    set_setting(run.kube, settings.REFUSED_SOURCE, chosen)
     run.create()
     run.hub.fault = DENIED
     denied = {"state": "Failed", "reason": "AccessDenied"}
@@ -225,7 +214,7 @@ def test_a_denied_node_triggers_revalidation(run: Run, chosen: str, said: str) -
     assert run.body["status"]["conditions"][1]["reason"] == said
 
 
-def test_nodes_are_counted_at_most_every_thirty_seconds(run: Run) -> None:
+def test_nodes_are_counted_at_most_every_thirty_seconds(run: ArtifactHarness) -> None:
     """Counts follow the nodes' reports, in steps, and never faster than the window."""
     run.create()
     digest = run.resolved["manifestDigest"]
@@ -249,12 +238,12 @@ def test_nodes_are_counted_at_most_every_thirty_seconds(run: Run) -> None:
     assert "nodes" not in run.body["status"]
 
 
-def test_other_finalizers_are_kept(run: Run) -> None:
+def test_other_finalizers_are_kept(run: ArtifactHarness) -> None:
     """Only our own finalizer is ours to add and to take, also from what an older worker left."""
     metadata = {"name": "model", "namespace": "team", "finalizers": ["other/one", FINALIZER]}
     run.kube.put(MODEL_ARTIFACTS, {"metadata": metadata, "spec": {"source": HUB_SOURCE}})
-    run.rest()
+    run.settle()
     assert run.body["metadata"]["finalizers"] == ["other/one"]
     run.kube.put(MODEL_DEPLOYMENTS, DEPLOYMENT)
-    run.rest()
+    run.settle()
     assert run.body["metadata"]["finalizers"] == ["other/one", FINALIZER]

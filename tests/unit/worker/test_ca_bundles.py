@@ -8,21 +8,14 @@ import pytest
 
 from gpustack_delivery.errors import Conflict
 from gpustack_delivery.vocabulary.resources import Json, Resource
-from gpustack_delivery.worker.ca_bundles import CaBundleWriter, inject_ca_into_webhooks
+from gpustack_delivery.worker.ca_bundles import (
+    MUTATING_WEBHOOKS,
+    VALIDATING_WEBHOOKS,
+    CaBundleWriter,
+    inject_ca_into_webhooks,
+)
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import ControllerRun
-
-GROUP = "admissionregistration.k8s.io"
-VALIDATING = Resource(
-    GROUP,
-    "v1",
-    "validatingwebhookconfigurations",
-    "ValidatingWebhookConfiguration",
-    namespaced=False,
-)
-MUTATING = Resource(
-    GROUP, "v1", "mutatingwebhookconfigurations", "MutatingWebhookConfiguration", namespaced=False
-)
+from tests.unit.worker.harness import ControllerHarness
 
 
 def pem(text: str) -> str:
@@ -35,8 +28,7 @@ FIRST, SECOND = pem("first"), pem("second")
 
 def bundles(kube: EmulatedKube, resource: Resource) -> list[str]:
     """Return the decoded CA bundles of a configuration."""
-    found = kube.find(resource, "gpustack")
-    assert found is not None
+    found = kube.stored(resource, "gpustack")
     configs = [webhook["clientConfig"] for webhook in found["webhooks"]]
     assert all(config["service"]["path"] == "/validate" for config in configs)
     return [base64.b64decode(config.get("caBundle", "")).decode() for config in configs]
@@ -53,22 +45,22 @@ def configuration() -> Json:
 def test_bundles_follow_the_certificate() -> None:
     """Every webhook of both configurations is kept true, also after an upgrade emptied it."""
     kube, ca = EmulatedKube(), [FIRST]
-    kube.put(VALIDATING, configuration())
-    run = ControllerRun(kube)
+    kube.put(VALIDATING_WEBHOOKS, configuration())
+    run = ControllerHarness(kube)
     run.controllers.append(CaBundleWriter(kube, run.clock, run, "gpustack", lambda: ca[0]))
     with run:
-        assert bundles(kube, VALIDATING) == [FIRST, FIRST]
-        kube.put(MUTATING, configuration())
+        assert bundles(kube, VALIDATING_WEBHOOKS) == [FIRST, FIRST]
+        kube.put(MUTATING_WEBHOOKS, configuration())
         ca[0] = SECOND
         run.advance(61)
-        assert bundles(kube, MUTATING) == [SECOND, SECOND]
-        assert bundles(kube, VALIDATING) == [SECOND + FIRST, SECOND + FIRST]
+        assert bundles(kube, MUTATING_WEBHOOKS) == [SECOND, SECOND]
+        assert bundles(kube, VALIDATING_WEBHOOKS) == [SECOND + FIRST, SECOND + FIRST]
         patches = kube.count("patch")
         run.advance(61)
         assert kube.count("patch") == patches
-        kube.put(VALIDATING, configuration())
+        kube.put(VALIDATING_WEBHOOKS, configuration())
         run.advance(61)
-        assert bundles(kube, VALIDATING) == [SECOND, SECOND]
+        assert bundles(kube, VALIDATING_WEBHOOKS) == [SECOND, SECOND]
 
 
 @pytest.mark.parametrize("held", [b"\xff\xfe no text", b"no certificate"])
@@ -78,39 +70,43 @@ def test_what_is_no_certificate_is_left_out(held: bytes) -> None:
     for webhook in found["webhooks"]:
         bundle = base64.b64encode(held + SECOND.encode()).decode()
         webhook["clientConfig"] = webhook["clientConfig"] | {"caBundle": bundle}
-    kube.put(VALIDATING, found)
+    kube.put(VALIDATING_WEBHOOKS, found)
     inject_ca_into_webhooks(kube, "gpustack", FIRST)
-    assert bundles(kube, VALIDATING) == [FIRST + SECOND] * 2
+    assert bundles(kube, VALIDATING_WEBHOOKS) == [FIRST + SECOND] * 2
 
 
 def test_replicas_with_two_certificates_do_not_undo_each_other() -> None:
     """Each finds its own trusted, in whatever order they look, and writes no more."""
     kube = EmulatedKube()
-    for resource in (VALIDATING, MUTATING):
+    for resource in (VALIDATING_WEBHOOKS, MUTATING_WEBHOOKS):
         kube.put(resource, configuration())
     for ca_pem in (FIRST, SECOND, FIRST, SECOND):
         inject_ca_into_webhooks(kube, "gpustack", ca_pem)
-    assert bundles(kube, VALIDATING) == bundles(kube, MUTATING) == [SECOND + FIRST] * 2
+    assert (
+        bundles(kube, VALIDATING_WEBHOOKS)
+        == bundles(kube, MUTATING_WEBHOOKS)
+        == [SECOND + FIRST] * 2
+    )
     assert kube.count("patch") == 4
 
 
 def test_what_was_trusted_long_ago_is_dropped() -> None:
     """However often the certificate is replaced, a bundle stays short: ours and three others."""
     kube = EmulatedKube()
-    kube.put(VALIDATING, configuration())
+    kube.put(VALIDATING_WEBHOOKS, configuration())
     made = [pem(name) for name in "abcdef"]
     for ca_pem in made:
         inject_ca_into_webhooks(kube, "gpustack", ca_pem)
-    assert bundles(kube, VALIDATING) == ["".join(reversed(made[-4:]))] * 2
+    assert bundles(kube, VALIDATING_WEBHOOKS) == ["".join(reversed(made[-4:]))] * 2
 
 
 def test_conflicts_are_retried() -> None:
     """The number of retries is bounded."""
     kube, late = EmulatedKube(), Conflict("moved on", code=409)
-    kube.put(VALIDATING, configuration())
+    kube.put(VALIDATING_WEBHOOKS, configuration())
     kube.trouble = [None, None, late]
     inject_ca_into_webhooks(kube, "gpustack", FIRST)
-    assert bundles(kube, VALIDATING) == [FIRST, FIRST]
+    assert bundles(kube, VALIDATING_WEBHOOKS) == [FIRST, FIRST]
     kube.trouble = [late] * 5
     with pytest.raises(Conflict):
         inject_ca_into_webhooks(kube, "gpustack", SECOND)

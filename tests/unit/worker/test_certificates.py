@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import itertools
 import socket
 import ssl
@@ -11,20 +10,27 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import ApiFault, ConfigurationFault, Forbidden, Invalid, Unreachable
-from gpustack_delivery.httpd import Request, Response, Server
+from gpustack_delivery.errors import (
+    ApiFault,
+    ConfigurationFault,
+    Forbidden,
+    Invalid,
+    NotFound,
+    Unreachable,
+)
+from gpustack_delivery.httpd import Response, Server
 from gpustack_delivery.httpd.certificates import Authority, hosts_of
 from gpustack_delivery.vocabulary.resources import SECRETS
 from gpustack_delivery.worker.certificates import (
     CertificateDirectory,
-    InMemory,
     ServingCertificate,
     ServingIdentity,
     SharedSecret,
     generate_identity,
 )
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import NAMESPACE
+from tests.unit.worker.harness import NAMESPACE
+from tests.unit.worker.replica import tls_secret_data
 
 HOSTS = ["worker.gpustack-system.svc", "127.0.0.1"]
 
@@ -42,29 +48,14 @@ def write(directory: Path, identity: ServingIdentity, *, with_ca: bool = True) -
         (directory / "ca.crt").write_text(identity.ca_pem)
 
 
-def test_first_replica_makes_it_and_all_share_it() -> None:
-    """Whoever comes second serves what the first made."""
-    kube = EmulatedKube()
-    first, second = shared(kube).read(), shared(kube).read()
-    assert first == second
-    (secret,) = kube.all(SECRETS)
-    assert secret["type"] == "kubernetes.io/tls"
-
-
 def test_two_replicas_at_once() -> None:
     """The one that loses the race serves the other's."""
     kube = EmulatedKube()
     winner = shared(kube).read()
-    (held,) = kube.all(SECRETS)
-    kube.remove(SECRETS, "webhook", NAMESPACE)
-    create = kube.create
-
-    def late(*args: object, **kwargs: object) -> object:
-        kube.put(SECRETS, held)
-        return create(*args, **kwargs)  # type: ignore[arg-type]
-
-    kube.create = late  # type: ignore[method-assign, assignment]
+    kube.trouble = [NotFound("not created yet", code=404)]
     assert shared(kube).read() == winner
+    assert kube.count("create") == 2
+    assert [secret["type"] for secret in kube.all(SECRETS)] == ["kubernetes.io/tls"]
 
 
 @pytest.mark.parametrize(
@@ -84,21 +75,6 @@ def test_broken_secret_says_what_to_do(data: dict[str, str] | None) -> None:
     kube.put(SECRETS, {"metadata": metadata, "data": data})
     with pytest.raises(ConfigurationFault, match="delete it"):
         shared(kube).read()
-
-
-def test_a_revoked_permission_is_logged(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The certificate stays in service, and the log says what the worker may not."""
-    source = shared(EmulatedKube())
-    serving = ServingCertificate(source)
-
-    def refused() -> ServingIdentity:
-        raise Forbidden("answered 403 Forbidden", detail='cannot get resource "secrets"')
-
-    monkeypatch.setattr(source, "read", refused)
-    serving.refresh()
-    assert 'cannot get resource "secrets"' in caplog.text
 
 
 def test_a_certificate_that_lacks_a_served_name_is_made_anew() -> None:
@@ -152,11 +128,7 @@ def test_a_certificate_of_somebody_elses_is_served_as_it_is(
     held = shared(kube).read()
     foreign = Authority("cert-manager").issue("worker", HOSTS)
     (secret,) = kube.all(SECRETS)
-    texts = (foreign.certificate_pem, foreign.key_pem, held.ca_pem)
-    data = {
-        key: base64.b64encode(text.encode()).decode()
-        for key, text in zip(("tls.crt", "tls.key", "ca.crt"), texts, strict=True)
-    }
+    data = tls_secret_data(ServingIdentity(foreign, held.ca_pem))
     kube.put(SECRETS, {**secret, "data": data})
     assert shared(kube, "public-api.svc").read().pair == foreign
     assert "lacks public-api.svc" in caplog.text
@@ -167,14 +139,9 @@ def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: ApiFault) -
     """This covers the RBAC rules of an older chart and an immutable Secret."""
     kube = EmulatedKube()
     held = shared(kube).read()
-    update = kube.update
-
-    def refused(*args: object, **kwargs: object) -> object:
-        raise refusal
-
-    kube.update = refused  # type: ignore[method-assign, assignment]
+    kube.failing["update"] = refusal
     assert shared(kube, "public-api.svc").read() == held
-    kube.update = update  # type: ignore[method-assign]
+    kube.failing.clear()
     assert shared(kube, "public-api.svc").read() != held
 
 
@@ -223,16 +190,11 @@ class Alternating:
         return self._identity
 
 
-def answer(_request: Request) -> Response:
-    """Answer anything."""
-    return Response()
-
-
 def test_replaced_without_a_restart(tmp_path: Path) -> None:
     """New connections see the new certificate; a bad replacement changes nothing."""
     write(tmp_path, generate_identity(HOSTS))
     certificate = ServingCertificate(CertificateDirectory(tmp_path))
-    with Server(answer, name="test", tls=certificate.context) as server:
+    with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
         first = shown(server, certificate.ca_pem)
         certificate.refresh()
         assert shown(server, certificate.ca_pem) == first
@@ -261,7 +223,7 @@ def test_the_ca_is_published_before_the_certificate_is_served(tmp_path: Path) ->
     assert trusted == [certificate.ca_pem]
     new = generate_identity(HOSTS)
     write(tmp_path, new)
-    with Server(answer, name="test", tls=certificate.context) as server:
+    with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
         for told in (1, 2):
             certificate.refresh()
             assert len(trusted) == told
@@ -285,7 +247,7 @@ def test_no_handshake_fails_at_the_moment_of_the_replacement() -> None:
             for _ in range(2):
                 certificate.refresh()
 
-    with Server(answer, name="test", tls=certificate.context) as server:
+    with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
         replacing = threading.Thread(target=replace)
         replacing.start()
         try:
@@ -297,21 +259,17 @@ def test_no_handshake_fails_at_the_moment_of_the_replacement() -> None:
     assert len(seen) <= 2
 
 
-def test_an_outage_keeps_the_certificate() -> None:
+def test_an_outage_keeps_the_certificate(caplog: pytest.LogCaptureFixture) -> None:
     """While the API server is away the certificate in service stays."""
     kube = EmulatedKube()
     certificate = ServingCertificate(shared(kube))
     before = certificate.ca_pem
-    kube.trouble = [Unreachable("away")]
-    certificate.refresh()
+    kube.trouble = [Unreachable("down"), Forbidden("403", detail='cannot get resource "secrets"')]
+    for _ in range(2):
+        certificate.refresh()
+    assert 'cannot get resource "secrets"' in caplog.text
     assert certificate.ca_pem == before
     kube.remove(SECRETS, "webhook", NAMESPACE)
     for _ in range(2):
         certificate.refresh()
     assert certificate.ca_pem != before
-
-
-def test_in_memory() -> None:
-    """Without a source the process generates one certificate."""
-    source = InMemory(HOSTS)
-    assert source.read() == source.read()

@@ -5,6 +5,8 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+import pytest
+
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.worker import command, process
 from gpustack_delivery.worker.options import WorkerOptions
@@ -28,6 +30,8 @@ def test_own_token(tmp_path: Path) -> None:
     assert own_token() is None
 
 
-def test_a_token_is_not_needed() -> None:
+def test_a_token_is_not_needed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Outside a Pod there is none in the usual place, and most API servers never ask for it."""
+    for module in (command, process):
+        monkeypatch.setattr(module, "TOKEN_FILE", tmp_path / "token")
     assert options().own_token() is None

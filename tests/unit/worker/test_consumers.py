@@ -8,7 +8,7 @@ from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
 from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_ARTIFACTS, Json
 from gpustack_delivery.worker.consumers import Consumers
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import ControllerRun
+from tests.unit.worker.harness import ControllerHarness
 
 GOOD = {"spec": {"containers": [{"name": "main", "image": "x"}]}}
 REFUSED = {
@@ -46,7 +46,7 @@ def test_a_deployment_that_makes_no_pods_says_why(
     spec = {"model": {"artifactRef": {"name": artifact}}, "roles": [role]}
     kube.put(MODEL_DEPLOYMENTS, {"metadata": {"name": "d", "namespace": "team"}, "spec": spec})
     kube.put(MODEL_ARTIFACTS, REFUSED)
-    run = ControllerRun(kube)
+    run = ControllerHarness(kube)
     run.controllers.append(Consumers(kube, run.clock, run, run.informers, run.settings))
     with run:
         (event,) = kube.all(EVENTS)

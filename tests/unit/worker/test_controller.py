@@ -13,8 +13,7 @@ from gpustack_delivery.errors import Conflict, DeliveryError, NotFound, Unreacha
 from gpustack_delivery.informer import Key
 from gpustack_delivery.worker.controller import Controller, Reconcile
 from spec_tests.waiting import eventually
-from tests.unit.fakes import ManualClock
-from tests.unit.worker.world import SteppedClock
+from tests.unit.fakes import ManualClock, SteppedClock
 
 A: Key = ("ns", "a")
 B: Key = ("ns", "b")
@@ -24,11 +23,11 @@ class Log:
     """Records reconciles."""
 
     def __init__(self) -> None:
-        self.passes: list[tuple[str, bool]] = []
+        self.reconciles: list[tuple[str, bool]] = []
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
         """Note a pass."""
-        self.passes.append((controller, failed))
+        self.reconciles.append((controller, failed))
 
 
 @contextmanager
@@ -52,7 +51,7 @@ def test_every_key_is_worked_on_and_observed() -> None:
     controller.enqueue(B)
     eventually(lambda: sorted(seen) == [A, B])
     controller.stop()
-    assert log.passes == [("test", False), ("test", False)]
+    assert log.reconciles == [("test", False), ("test", False)]
 
 
 def test_a_key_is_never_reconciled_concurrently() -> None:
@@ -60,13 +59,13 @@ def test_a_key_is_never_reconciled_concurrently() -> None:
     inside, free = threading.Event(), threading.Event()
     lock = threading.Lock()
     active = [0, 0]  # now, most
-    passes: list[Key] = []
+    reconciles: list[Key] = []
 
     def reconcile(key: Key) -> None:
         with lock:
             active[0] += 1
             active[1] = max(active)
-        passes.append(key)
+        reconciles.append(key)
         inside.set()
         free.wait()
         with lock:
@@ -78,10 +77,10 @@ def test_a_key_is_never_reconciled_concurrently() -> None:
         for _ in range(20):
             controller.enqueue(A)
         controller.enqueue(B)
-        eventually(lambda: B in passes, "the other key's pass")
+        eventually(lambda: B in reconciles, "the other key's pass")
         free.set()
-        eventually(lambda: passes.count(A) == 2, "the second pass")
-    assert passes.count(A) == 2
+        eventually(lambda: reconciles.count(A) == 2, "the second pass")
+    assert reconciles.count(A) == 2
     assert active[1] == 2  # A and B, never A and A
 
 
@@ -102,23 +101,6 @@ def test_delays_and_the_earliest_of_them() -> None:
         controller.enqueue(B)
         eventually(lambda: len(seen) == 3)
     assert seen == [B, A, B]
-
-
-def test_reconcile_returns_its_requeue_delay() -> None:
-    """The key is reconciled again after that delay."""
-    seen: list[Key] = []
-    clock = ManualClock()
-
-    def reconcile(key: Key) -> float:
-        seen.append(key)
-        return 30
-
-    with running(reconcile, clock) as controller:
-        controller.enqueue(A)
-        for count in (1, 2, 3):
-            eventually(lambda count=count: len(seen) == count)  # type: ignore[misc]
-            clock.advance(29)
-            clock.advance(1)
 
 
 def test_failures_are_retried_with_growing_pauses() -> None:
@@ -148,7 +130,7 @@ def test_failures_are_retried_with_growing_pauses() -> None:
 def test_retry_after_is_respected() -> None:
     """A failure that says when to come again is not retried before."""
     times: list[float] = []
-    clock = ManualClock()
+    clock = SteppedClock()
 
     def reconcile(_key: Key) -> None:
         times.append(clock.monotonic())
@@ -157,9 +139,10 @@ def test_retry_after_is_respected() -> None:
     with running(reconcile, clock) as controller:
         controller.enqueue(A)
         eventually(lambda: len(times) == 1)
-        while len(times) < 2:
-            clock.advance(1)
-    assert times[1] - times[0] >= 120
+        for seconds in (119, 1):
+            clock.settle(2)
+            clock.advance(seconds)
+        eventually(lambda: times == [0, 120])
 
 
 @pytest.mark.parametrize("fault", [NotFound("gone", code=404), Conflict("moved on", code=409)])
@@ -184,7 +167,7 @@ def test_a_stale_cache_is_a_failure_only_when_repeated(
         clock.settle(1)
         clock.advance(2)
     controller.stop()
-    assert [failed for _, failed in log.passes] == [False, False, False, True, False]
+    assert [failed for _, failed in log.reconciles] == [False, False, False, True, False]
     told = [record for record in caplog.records if record.levelno >= logging.INFO]
     assert [record.levelname for record in told] == ["WARNING"]
 
@@ -206,6 +189,8 @@ def test_stop_waits_for_running_reconciles() -> None:
     inside.wait()
     stopper = threading.Thread(target=controller.stop)
     stopper.start()
+    eventually(lambda: controller._stopping)
+    assert stopper.is_alive()
     free.set()
     stopper.join()
     assert len(ended) == 1

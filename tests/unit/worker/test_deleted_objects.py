@@ -24,21 +24,21 @@ from gpustack_delivery.vocabulary.resources import (
 )
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker import artifacts_run, node_stores_run, warming_run
+from tests.unit.worker import artifact_harness, node_store_harness, prefetch_harness
 
 REFUSALS = [NotFound("not there", code=404), Conflict("another object by now", code=409)]
 
 
 def pool() -> EmulatedKube:
     """Return a cluster with one node of a granted pool."""
-    return warming_run.cluster("node-a")
+    return prefetch_harness.cluster("node-a")
 
 
 def warmed(kube: EmulatedKube) -> None:
     """Warm a node, pinned, to the end of its Pod."""
-    with warming_run.running(kube) as run:
-        warming_run.add_prefetch(kube, retention={"pinned": True})
-        run.rest()
+    with prefetch_harness.running(kube) as run:
+        prefetch_harness.add_prefetch(kube, retention={"pinned": True})
+        run.settle()
         for pod in kube.all(PODS):
             kube.put(PODS, pod | {"status": {"phase": "Succeeded"}})
         run.advance(60)
@@ -47,21 +47,21 @@ def warmed(kube: EmulatedKube) -> None:
 
 def resolved(kube: EmulatedKube) -> None:
     """Resolve an artifact that a deployment names, until neither is there."""
-    kube.put(MODEL_DEPLOYMENTS, artifacts_run.DEPLOYMENT)
-    with artifacts_run.started(kube) as run:
+    kube.put(MODEL_DEPLOYMENTS, artifact_harness.DEPLOYMENT)
+    with artifact_harness.ArtifactHarness(kube) as run:
         run.create()
         kube.delete(MODEL_DEPLOYMENTS, "chat", "team")
         if kube.find(MODEL_ARTIFACTS, "model", "team"):
             kube.delete(MODEL_ARTIFACTS, "model", "team")
-        run.rest()
+        run.settle()
         run.advance(2)
 
 
 def configured(kube: EmulatedKube) -> None:
     """Give a node its object, and remove the driver."""
-    with node_stores_run.running(kube) as run:
+    with node_store_harness.running(kube) as run:
         kube.remove(CSI_DRIVERS, DRIVER_NAME)
-        run.rest()
+        run.settle()
         run.advance(2)
 
 
@@ -86,7 +86,7 @@ WRITES = {
     "an artifact's status": Write(EmulatedKube, resolved, "update", MODEL_ARTIFACTS),
     "the going finalizer": Write(EmulatedKube, resolved, "patch", MODEL_ARTIFACTS, earlier=1),
     "the end of a node's object": Write(
-        node_stores_run.cluster, configured, "delete", NODE_MODEL_STORES
+        node_store_harness.cluster, configured, "delete", NODE_MODEL_STORES
     ),
 }
 

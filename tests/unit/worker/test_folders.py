@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -116,24 +117,20 @@ def test_links_to_files_are_followed(tmp_path: Path) -> None:
     assert read(snapshot) == [ManifestEntry("model.bin", 7, sha(b"weights"))]
 
 
-def test_a_pipe(tmp_path: Path) -> None:
-    """What is neither a file nor a folder is named and refused."""
-    os.mkfifo(tmp_path / "odd")
-    with pytest.raises(ConfigurationFault, match="'odd' is neither a file nor a folder"):
-        read(tmp_path)
-
-
-def test_a_link_to_a_folder(tmp_path: Path) -> None:
-    """It is refused for what it is."""
-    (tmp_path / "odd").symlink_to("/etc")
-    with pytest.raises(ConfigurationFault, match="'odd' is a link to a folder"):
-        read(tmp_path)
-
-
-def test_dangling_link(tmp_path: Path) -> None:
-    """A link to nothing cannot be read."""
-    (tmp_path / "odd").symlink_to("nowhere")
-    with pytest.raises(HostFault, match="'odd' cannot be read: No such file"):
+@pytest.mark.parametrize(
+    ("create", "error", "message"),
+    [
+        (os.mkfifo, ConfigurationFault, "is neither a file nor a folder"),
+        (lambda path: path.symlink_to("."), ConfigurationFault, "is a link to a folder"),
+        (lambda path: path.symlink_to("nowhere"), HostFault, "cannot be read: No such file"),
+    ],
+)
+def test_special_files_are_rejected(
+    tmp_path: Path, create: Callable[[Path], None], error: type[Exception], message: str
+) -> None:
+    """The error names the file and the reason."""
+    create(tmp_path / "odd")
+    with pytest.raises(error, match=f"'odd' {message}"):
         read(tmp_path)
 
 

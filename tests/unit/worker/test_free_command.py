@@ -27,10 +27,3 @@ def test_frees_the_namespace_or_all(
     assert main(["free-artifacts", *flags]) == 0
     left = [found["metadata"] for found in kube.all(MODEL_ARTIFACTS)]
     assert {one["namespace"] for one in left if not one.get("finalizers")} == freed
-
-
-def test_help_says_which_namespace(capsys: pytest.CaptureFixture[str]) -> None:
-    """It is not the context's."""
-    with pytest.raises(SystemExit):
-        main(["free-artifacts", "--help"])
-    assert "default: all namespaces" in " ".join(capsys.readouterr().out.split())

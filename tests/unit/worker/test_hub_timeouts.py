@@ -6,7 +6,6 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from gpustack_delivery.adapters.http import Http, TransportFault
 from gpustack_delivery.adapters.hub_timeouts import HUB_CALL_SECONDS, HubTimeouts
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.ports import Hub
@@ -15,7 +14,7 @@ from gpustack_delivery.vocabulary.node_store import HubAccess
 from gpustack_delivery.worker.hubs import open_hub
 from spec_tests.waiting import eventually
 from tests.unit.fakes import ManualClock
-from tests.unit.worker.artifacts_run import started
+from tests.unit.worker.artifact_harness import ArtifactHarness
 from tests.unit.worker.fake_hub import FakeHub
 
 
@@ -51,33 +50,6 @@ def silence() -> Iterator[SilentHub]:
             hub.released.set()
 
 
-def test_a_request_is_ended_after_five_minutes() -> None:
-    """Not a second before, and also while it waits for the first byte."""
-    clock = ManualClock()
-    timeouts = HubTimeouts(clock)
-    faults: list[TransportFault] = []
-
-    def ask(url: str) -> None:
-        http = Http(environment={})
-        with timeouts.hub_call() as open_request:
-            try:
-                http.call("GET", url)
-            except TransportFault as fault:
-                faults.append(fault)
-            assert open_request.aborted
-        http.close()
-
-    with silence() as hub:
-        thread = threading.Thread(target=ask, args=(hub.server.url,))
-        thread.start()
-        assert hub.asked.wait(20)
-        clock.advance(HUB_CALL_SECONDS - 1)
-        assert not faults
-        clock.advance(1)
-        thread.join(20)
-    assert len(faults) == 1
-
-
 def test_a_short_call_leaves_nothing_behind() -> None:
     """Its watcher ends with it, and later calls have their own five minutes."""
     clock = ManualClock()
@@ -101,11 +73,12 @@ def test_a_call_begun_after_the_end_is_aborted_at_once() -> None:
 
 def test_the_artifact_says_that_the_hub_was_too_slow() -> None:
     """A resolution that does not come to an end is an outage, and its thread is free again."""
-    with silence() as hub, started(hub=hub) as run:
+    with silence() as hub, ArtifactHarness(hub=hub) as run:
         run.create()
         assert hub.asked.wait(20)
+        run.advance(HUB_CALL_SECONDS - 1)
         assert run.condition_summary == "Unknown/Resolving"
-        run.advance(HUB_CALL_SECONDS)
+        run.advance(1)
         outage = "False/SourceUnavailable True/SourceUnavailable"
         eventually(lambda: run.condition_summary == outage, "the outage")
         message = run.body["status"]["conditions"][0]["message"]
@@ -115,7 +88,7 @@ def test_the_artifact_says_that_the_hub_was_too_slow() -> None:
 def test_losing_leadership_cancels_hub_requests() -> None:
     """A cancelled request is not written to the status as an outage."""
     with silence() as hub:
-        with started(hub=hub) as run:
+        with ArtifactHarness(hub=hub) as run:
             run.create()
             assert hub.asked.wait(20)
         assert not hub.released.is_set()

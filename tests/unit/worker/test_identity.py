@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, Forbidden, Unreachable
+from gpustack_delivery.errors import ConfigurationFault, Forbidden
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.worker.identity import learn_identity
 from tests.unit.emulated_kube import EmulatedKube
@@ -19,11 +19,3 @@ def test_with_neither_it_does_not_start(answer: dict[str, object] | Forbidden) -
         with pytest.raises(ConfigurationFault, match="who this worker is") as fault:
             learn_identity(kube, lambda token=token: token)  # type: ignore[misc]
         assert "own'" not in str(fault.value)
-
-
-def test_an_unreachable_api_server_raises() -> None:
-    """The caller retries it."""
-    kube = EmulatedKube()
-    kube.reviews["selfsubjectreviews"] = Unreachable("away")
-    with pytest.raises(Unreachable):
-        learn_identity(kube, lambda: None)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.vocabulary.resources import NODES
-from tests.unit.worker.node_stores_run import PATH, cluster, running, spec
+from tests.unit.worker.node_store_harness import PATH, cluster, running, spec
 
 
 def test_a_kubelet_with_configz_permission_is_called_directly() -> None:
@@ -15,8 +15,7 @@ def test_a_kubelet_with_configz_permission_is_called_directly() -> None:
         "addresses": [{"type": "InternalIP", "address": "fd00::7"}],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}},
     }
-    node = kube.find(NODES, "node-a")
-    assert node is not None
+    node = kube.stored(NODES, "node-a")
     kube.put(NODES, {**node, "status": status})
     own = "https://[fd00::7]:10250/configz"
     kube.raw[own] = {"kubeletconfig": {"imageGCHighThresholdPercent": 70}}

@@ -11,7 +11,8 @@ from gpustack_delivery.vocabulary.resources import LEASES
 from gpustack_delivery.worker.leader import MAX_LEASE_SECONDS, Elector
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import NAMESPACE, SteppedClock
+from tests.unit.fakes import SteppedClock
+from tests.unit.worker.harness import NAMESPACE
 
 LONGEST_RETRY = 2.4
 
@@ -69,8 +70,7 @@ def test_the_first_replica_leads_and_releases_the_lease() -> None:
     assert holder(kube) == ""
     clock.advance(LONGEST_RETRY)
     eventually(lambda: second.transitions == ["won"])
-    lease = kube.find(LEASES, "worker", NAMESPACE)
-    assert lease is not None
+    lease = kube.stored(LEASES, "worker", NAMESPACE)
     assert lease["spec"]["leaseTransitions"] == 1
     second.elector.stop()
 

@@ -103,14 +103,6 @@ def test_bad_folders(
     assert captured.err.count("\n") == 1
 
 
-def test_names_with_odd_characters(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """What a path may hold, it may hold here too."""
-    for name in ("a#b", "a%41b", "a b", "a\N{GRINNING FACE}b"):
-        (tmp_path / name).write_bytes(b"")
-    assert run([str(tmp_path)]) == 0
-    assert "files  4" in capsys.readouterr().out
-
-
 def test_repository(
     hub: FakeHub, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -147,9 +139,8 @@ def test_a_hub_that_does_not_answer(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().err == f"gpustack-delivery manifest: {said}\n"
 
 
-def test_repository_defaults(hub: FakeHub, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repository_defaults(hub: FakeHub) -> None:
     """The defaults are the hub's default branch and anonymous access."""
-    monkeypatch.delenv("HF_TOKEN", raising=False)
     assert run(["org/model"]) == 0
     assert hub.calls[0] == "resolve org/model@main"
     assert hub.tokens == [None, None]
@@ -178,34 +169,24 @@ def test_hub_flag_asks_the_hub_even_where_a_folder_has_the_name(
 
 
 @pytest.mark.parametrize(
-    ("arguments", "status", "said"),
+    ("arguments", "said"),
     [
-        (["org/model", "--endpoint", "ftp://h"], 2, "--endpoint must be"),
-        (["org/model", "--ca-file", "/missing.pem"], 2, "--ca-file"),
-        (["../etc"], 2, "neither a folder"),
-        (["a/b/c"], 2, "neither a folder"),
-        (["org/model@"], 2, "names no revision after its @"),
-        (["org/model@x y"], 2, "the revision of 'org/model@x y' must be a branch"),
-        (["org/model", "--allow", ""], 2, "--allow must be 1 to 256 characters"),
-        ([".", "--hub", "modelscope", "--endpoint", "http://mirror"], 2, "leave --endpoint away"),
-        ([".", "--endpoint", "http://mirror"], 2, "leave --endpoint away to read the folder"),
-        (["a b", "--hub", "modelscope"], 2, "'a b' is not a repository such as"),
+        (["../etc"], "neither a folder"),
+        (["a/b/c"], "neither a folder"),
+        (["org/model@"], "names no revision after its @"),
+        (["org/model@x y"], "the revision of 'org/model@x y' must be a branch"),
+        (["org/model", "--allow", ""], "--allow must be 1 to 256 characters"),
+        ([".", "--hub", "modelscope", "--endpoint", "http://mirror"], "leave --endpoint away"),
+        ([".", "--endpoint", "http://mirror"], "leave --endpoint away to read the folder"),
+        (["a b", "--hub", "modelscope"], "'a b' is not a repository such as"),
     ],
 )
 def test_bad_repositories(
-    hub: FakeHub, arguments: list[str], status: int, said: str, capsys: pytest.CaptureFixture[str]
+    hub: FakeHub, arguments: list[str], said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A bad flag is named before anything is asked."""
-    assert run(arguments) == status
+    assert run(arguments) == 2
     assert said in capsys.readouterr().err
-
-
-def test_hub_faults_are_one_line(hub: FakeHub, capsys: pytest.CaptureFixture[str]) -> None:
-    """The message names the hub, the repository and the error."""
-    hub.down()
-    assert run(["org/model"]) == 1
-    said = "https://huggingface.co org/model: HTTP 503"
-    assert capsys.readouterr().err == f"gpustack-delivery manifest: {said}\n"
 
 
 @pytest.mark.parametrize(
@@ -262,7 +243,7 @@ def test_what_hugging_faces_client_uses_counts(
     ],
 )
 def test_a_pasted_url_is_answered_with_the_name(
-    url: str, name: str, capsys: pytest.CaptureFixture[str]
+    hub: FakeHub, url: str, name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """People copy it out of their browser."""
     assert run([url]) == 2

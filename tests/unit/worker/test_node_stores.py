@@ -8,14 +8,13 @@ from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.resources import EVENTS, NODE_MODEL_STORES, NODES
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.node_stores_run import cluster, running, set_setting, spec
-from tests.unit.worker.world import add_node
+from tests.unit.worker.harness import add_node, set_setting
+from tests.unit.worker.node_store_harness import cluster, running, spec
 
 
 def owners(kube: EmulatedKube) -> list[str]:
     """Return the UIDs of whoever owns the node's object."""
-    found = kube.find(NODE_MODEL_STORES, "node-a")
-    assert found is not None
+    found = kube.stored(NODE_MODEL_STORES, "node-a")
     return [owner["uid"] for owner in found["metadata"]["ownerReferences"]]
 
 
@@ -65,13 +64,13 @@ def test_last_valid_value_outlives_the_worker() -> None:
     with running(kube) as run:
         run.until(lambda: spec(kube)["download"]["concurrency"] == 5)
         set_setting(kube, settings.DOWNLOAD_CONCURRENCY, "many")
-        run.rest()
+        run.settle()
     with running(kube) as run:
         set_setting(kube, settings.DOWNLOAD_CONCURRENCY, "more")
-        run.rest()
+        run.settle()
         assert spec(kube)["download"]["concurrency"] == 5
         add_node(kube, "node-b")
-        run.rest()
+        run.settle()
         assert spec(kube, "node-b") == {}
         set_setting(kube, settings.DOWNLOAD_CONCURRENCY, "6")
         run.until(lambda: spec(kube, "node-b"))
@@ -87,10 +86,10 @@ def test_node_that_leaves() -> None:
         run.until(lambda: spec(kube))
         eventually(lambda: kube.find(NODE_MODEL_STORES, "ghost") is None)
         kube.remove(NODES, "node-a")
-        run.rest()
+        run.settle()
         assert spec(kube)
         kube.delete(NODE_MODEL_STORES, "node-a")
-        run.rest()
+        run.settle()
         assert spec(kube) == {}
 
 
@@ -102,7 +101,7 @@ def test_node_that_comes_back_under_its_name() -> None:
         kube.remove(NODES, "node-a")
         again = {"name": "node-a", "uid": "another", "labels": {"pool": "gpu"}}
         kube.put(NODES, {"metadata": again})
-        run.rest()
+        run.settle()
         assert owners(kube) == ["another"]
         kube.delete(NODE_MODEL_STORES, "node-a")
         run.until(lambda: spec(kube))
@@ -118,5 +117,5 @@ def test_terminating_things_are_left_alone() -> None:
     held = {"name": "node-a", "deletionTimestamp": "2026-09-25T06:00:00Z", "finalizers": ["x/y"]}
     kube.put(NODE_MODEL_STORES, {"metadata": held, "spec": {}})
     with running(kube) as run:
-        run.rest()
+        run.settle()
     assert kube.count("apply") == 0

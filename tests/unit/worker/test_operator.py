@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import ssl
-import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from http.client import HTTPSConnection
@@ -14,15 +14,16 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.errors import ConfigurationFault, Unreachable
-from gpustack_delivery.vocabulary.resources import LEASES, NODE_MODEL_STORES
+from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from gpustack_delivery.worker.controller import Controller
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.operator import Worker
 from gpustack_delivery.worker.options import WorkerOptions
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
+from tests.unit.fakes import SteppedClock
 from tests.unit.worker.fake_hub import FakeHub
-from tests.unit.worker.world import NAMESPACE, SteppedClock, add_driver, add_node
+from tests.unit.worker.harness import NAMESPACE, add_driver, add_node
 
 WORKER = f"system:serviceaccount:{NAMESPACE}:worker"
 OPTIONS = WorkerOptions(
@@ -83,19 +84,12 @@ def test_lost_lead_ends_the_term() -> None:
     kube, clock = cluster(), SteppedClock()
     with running(kube, clock) as worker:
         eventually(lambda: worker.leading)
-        get = kube.get
-
-        def cut(resource: Any, name: str, namespace: str = "") -> Any:
-            if resource is LEASES:
-                raise Unreachable("away")
-            return get(resource, name, namespace)
-
-        kube.get = cut  # type: ignore[method-assign]
+        kube.failing["get leases"] = Unreachable("down")
         for _ in range(11):
             clock.advance(1)
         eventually(lambda: not worker.leading)
         assert call(worker, "/readyz") == (200, b"ok\n"), "it judges reviews all the same"
-        kube.get = get  # type: ignore[method-assign]
+        kube.failing.clear()
         clock.advance(3)
         eventually(lambda: worker.leading)
         add_node(kube, "node-a")
@@ -105,11 +99,7 @@ def test_lost_lead_ends_the_term() -> None:
 def test_stop_before_the_informers_have_synced() -> None:
     """A term whose API has gone away ends at once."""
     kube, clock = cluster(), SteppedClock()
-
-    def away(*_args: object, **_kwargs: object) -> Any:
-        raise Unreachable("away")
-
-    kube.list_page = away  # type: ignore[method-assign]
+    kube.failing["list"] = Unreachable("down")
     with running(kube, clock) as worker:
         eventually(lambda: worker.leading)
     assert not worker.leading
@@ -120,20 +110,11 @@ def test_waits_for_the_api_and_then_gives_up() -> None:
     kube, clock = cluster(), SteppedClock()
     kube.reviews["selfsubjectreviews"] = Unreachable("away")
     worker = Worker(OPTIONS, clock, kube)
-    failures: list[Exception] = []
-
-    def start() -> None:
-        try:
-            worker.start()
-        except Unreachable as fault:
-            failures.append(fault)
-
-    thread = threading.Thread(target=start)
-    thread.start()
-    while thread.is_alive():
-        clock.advance(2)
-    thread.join()
-    assert len(failures) == 1
+    with ThreadPoolExecutor() as pool:
+        start = pool.submit(worker.start)
+        while not start.done():
+            clock.advance(2)
+    assert isinstance(start.exception(), Unreachable)
     assert kube.count("create selfsubjectreviews") == 31
     worker.stop()
     with pytest.raises(ConfigurationFault, match="not started"):

@@ -12,7 +12,7 @@ from gpustack_delivery.vocabulary.consumers import INSTANCE_TYPES, InstanceType
 from gpustack_delivery.worker.optional import RELIST_SECONDS, OptionalKinds
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube, gone
-from tests.unit.worker.world import SteppedClock
+from tests.unit.fakes import SteppedClock
 
 
 @contextmanager

@@ -8,13 +8,13 @@ from gpustack_delivery.vocabulary.resources import DRIVER_NAME, EVENTS, PODS
 from gpustack_delivery.vocabulary.wire import format_time
 from gpustack_delivery.worker.pods_without_plugin import PodsWithoutPlugin
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import ControllerRun, add_node, register
+from tests.unit.worker.harness import ControllerHarness, add_node, register
 
 
 def test_a_pod_that_cannot_end_says_why() -> None:
     """Only one that was deleted, mounts a model, and has had the time to end."""
     kube = EmulatedKube()
-    run = ControllerRun(kube)
+    run = ControllerHarness(kube)
     add_node(kube, "node-a")
 
     def pod(name: str, driver: str, deleted_at: float | None) -> None:

@@ -11,7 +11,7 @@ from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.pools import Pools
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import SteppedClock
+from tests.unit.fakes import SteppedClock
 
 NAMES = ("a", "b", "c")
 SELECTORS: tuple[Json, ...] = ({}, {"matchLabels": {"pool": "x"}}, {"matchLabels": {"pool": "y"}})
@@ -29,27 +29,27 @@ def expected(kube: EmulatedKube) -> set[tuple[str, str]]:
     }
 
 
-def change(kube: EmulatedKube, dice: random.Random) -> None:
+def change(kube: EmulatedKube, rng: random.Random) -> None:
     """Add, change or remove a node or a store."""
-    resource, name = dice.choice([NODES, MODEL_STORES]), dice.choice(NAMES)
-    if kube.find(resource, name) and dice.random() < 0.3:
+    resource, name = rng.choice([NODES, MODEL_STORES]), rng.choice(NAMES)
+    if kube.find(resource, name) and rng.random() < 0.3:
         kube.remove(resource, name)
     elif resource is NODES:
-        metadata: Json = {"name": name, "labels": {"pool": dice.choice("xyz")}}
-        if dice.random() < 0.2:
+        metadata: Json = {"name": name, "labels": {"pool": rng.choice("xyz")}}
+        if rng.random() < 0.2:
             metadata["deletionTimestamp"] = "2026-09-25T06:00:00Z"
         kube.put(NODES, {"metadata": metadata})
     else:
-        spec = {"nodeSelector": dice.choice(SELECTORS)}
+        spec = {"nodeSelector": rng.choice(SELECTORS)}
         kube.put(MODEL_STORES, {"metadata": {"name": name}, "spec": spec})
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_index_follows_every_change(seed: int) -> None:
     """Both ways round, from what the lists hold and through every change that follows."""
-    dice, kube = random.Random(seed), EmulatedKube()  # noqa: S311 - dice, not secrets
+    rng, kube = random.Random(seed), EmulatedKube()  # noqa: S311 - dice, not secrets
     for _ in range(6):
-        change(kube, dice)
+        change(kube, rng)
     informers = Informers(kube, SteppedClock())
     pools = Pools(informers)
 
@@ -63,7 +63,7 @@ def test_the_index_follows_every_change(seed: int) -> None:
     try:
         for _ in range(60):
             eventually(as_expected, "the index")
-            change(kube, dice)
+            change(kube, rng)
     finally:
         informers.nodes.stop()
         informers.stores.stop()

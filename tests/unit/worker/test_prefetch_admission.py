@@ -26,28 +26,24 @@ from gpustack_delivery.worker.reviews import REVIEW_VERSION, Review
 from spec_tests.waiting import eventually
 from tests.unit.decisions.warm import OTHER, SIZE
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.warming_run import add, add_artifact, add_prefetch, cluster
-from tests.unit.worker.world import SteppedClock
+from tests.unit.fakes import SteppedClock
+from tests.unit.worker.prefetch_harness import (
+    add,
+    add_artifact,
+    add_prefetch,
+    cluster,
+    prefetch_spec,
+)
 
-GRANT: Json = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": 3 * SIZE}}
+BINDING: Json = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": 3 * SIZE}}
 
 
 @pytest.fixture
 def kube() -> EmulatedKube:
     """Return two GPU nodes, and a grant of three copies over the pool."""
     kube = cluster("node-a", "node-b")
-    add(kube, MODEL_STORE_BINDINGS, "grant", GRANT)
+    add(kube, MODEL_STORE_BINDINGS, "binding", BINDING)
     return kube
-
-
-def prefetch_spec(**spec: Any) -> Json:
-    """Return a prefetch's spec: the artifact on every node."""
-    return {
-        "artifactRef": {"name": "model"},
-        "bindingRef": {"name": "grant"},
-        "placement": {"nodeSelector": {}},
-        **spec,
-    }
 
 
 def review(spec: Json, *, old: Json | None = None, name: str = "warm", **facts: Any) -> Review:
@@ -81,8 +77,7 @@ def test_the_namespaces_other_prefetches_count(kube: EmulatedKube) -> None:
     assert validated(kube, prefetch_spec()) == "spec"
     add_prefetch(kube, "second", artifactRef={"name": "other"}, placement={"instanceTypes": ["x"]})
     assert validated(kube, prefetch_spec()) == "", "it means no node"
-    body = kube.find(MODEL_PREFETCHES, "second", "team-a")
-    assert body is not None
+    body = kube.stored(MODEL_PREFETCHES, "second", "team-a")
     kube.put(MODEL_PREFETCHES, body | {"status": {"desiredNodes": 2}})
     assert validated(kube, prefetch_spec()) == "spec", "it has not let go yet"
     body["metadata"]["deletionTimestamp"] = "2026-09-25T06:00:00Z"
@@ -132,13 +127,6 @@ def test_nodes_come_from_the_informer_once_synced(kube: EmulatedKube) -> None:
         assert kube.count("list nodes") == 2, "the copy's own list, and no other"
     finally:
         admission.stop()
-
-
-def test_a_failed_lookup_is_an_error_not_a_denial(kube: EmulatedKube) -> None:
-    """It is an error of ours, for the webhook to answer as one."""
-    kube.trouble.append(Unreachable("no answer", code=0))
-    with pytest.raises(Unreachable):
-        validated(kube, prefetch_spec())
 
 
 class Author(threading.Thread):

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from gpustack_delivery.errors import Forbidden
 from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_PREFETCHES, PODS
 from tests.unit.decisions.warm import DIGEST
-from tests.unit.worker.warming_run import (
+from tests.unit.worker.prefetch_harness import (
     add_prefetch,
     add_report,
     cluster,
-    held,
+    model_entry,
     pinned,
     pods,
     reason,
@@ -25,13 +23,13 @@ PINNED = {"pinned": True}
 def test_a_cluster_at_rest_is_not_written() -> None:
     """Hours without a change, and reports that change nothing that counts, cost no write."""
     kube = cluster("node-a")
-    add_report(kube, "node-a", held("Downloading", downloadedBytes=1))
+    add_report(kube, "node-a", model_entry("Downloading", downloadedBytes=1))
     with running(kube) as run:
         add_prefetch(kube, retention=PINNED)
         run.until(lambda: pinned(kube, "node-a") == [DIGEST])
         run.advance(60)
         before = kube.count("apply"), kube.count("create")
-        add_report(kube, "node-a", held("Downloading", downloadedBytes=500))
+        add_report(kube, "node-a", model_entry("Downloading", downloadedBytes=500))
         run.advance(3600)
         assert (kube.count("apply"), kube.count("create")) == before
 
@@ -71,16 +69,7 @@ def test_an_unfinished_creation_is_not_repeated() -> None:
 def test_a_rejected_pod_is_an_event_and_the_plan_continues() -> None:
     """After a quota error the status is still written, and the Pod is retried."""
     kube = cluster("node-a")
-
-    refused = Forbidden("exceeded quota", code=403)
-    create = kube.create
-
-    def refuse(resource: Any, body: Any, namespace: str = "") -> Any:
-        if resource is PODS:
-            raise refused
-        return create(resource, body, namespace)
-
-    kube.create = refuse  # type: ignore[method-assign]  # a policy for a while
+    kube.failing["create pods"] = Forbidden("exceeded quota", code=403)
     with running(kube) as run:
         add_prefetch(kube)
         run.until(lambda: kube.all(EVENTS))
@@ -89,7 +78,7 @@ def test_a_rejected_pod_is_an_event_and_the_plan_continues() -> None:
         assert "node-a" in event["message"]
         assert "quota" in event["message"]
         assert status(kube, MODEL_PREFETCHES, "warm")["desiredNodes"] == 1
-        kube.create = create  # type: ignore[method-assign]  # the end of it
+        kube.failing.clear()
         run.advance(30)
         assert pods(kube) == ["node-a"]
 

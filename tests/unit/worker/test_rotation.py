@@ -15,7 +15,7 @@ from emulator.cluster import Cluster
 from emulator.contracts import WriteOptions
 from gpustack_delivery.worker.certificates import generate_identity
 from spec_tests.waiting import eventually
-from tests.unit.worker.replica import ACCOUNT, NAMESPACE, RELEASE, Replica
+from tests.unit.worker.replica import ACCOUNT, NAMESPACE, RELEASE, Replica, tls_secret_data
 
 API = "worker.gpustack.ai/v1alpha1"
 SECRET = f"{RELEASE}-webhook"
@@ -60,14 +60,8 @@ class Service:
 
     def replace(self) -> None:
         """Put a certificate of somebody else's there."""
-        identity = generate_identity(HOSTS)
-        texts = {
-            "tls.crt": identity.pair.certificate_pem,
-            "tls.key": identity.pair.key_pem,
-            "ca.crt": identity.ca_pem,
-        }
         secret = self.cluster.client.get("v1", "Secret", SECRET, namespace=NAMESPACE)
-        data = {key: base64.b64encode(text.encode()).decode() for key, text in texts.items()}
+        data = tls_secret_data(generate_identity(HOSTS))
         self.cluster.client.update(secret | {"data": data})
 
     def join(self) -> None:

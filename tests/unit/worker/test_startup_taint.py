@@ -5,7 +5,7 @@ from __future__ import annotations
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, NODES
 from gpustack_delivery.worker.startup_taint import StartupTaint
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import ControllerRun, register
+from tests.unit.worker.harness import ControllerHarness, register
 
 KEY = "model.csi.gpustack.ai/agent-not-ready"
 
@@ -16,13 +16,12 @@ def test_the_taint_goes_when_the_plugin_is_registered_and_has_reported() -> None
     other = {"key": "nvidia.com/gpu", "effect": "NoSchedule"}
     taints = [{"key": KEY, "effect": "NoExecute"}, other]
     kube.put(NODES, {"metadata": {"name": "new", "uid": "u"}, "spec": {"taints": taints}})
-    run = ControllerRun(kube)
+    run = ControllerHarness(kube)
     run.controllers.append(StartupTaint(kube, run.clock, run, run.informers, KEY))
 
     def left() -> list[object]:
-        run.rest()
-        node = kube.find(NODES, "new")
-        assert node is not None
+        run.settle()
+        node = kube.stored(NODES, "new")
         return list(node["spec"]["taints"])
 
     with run:

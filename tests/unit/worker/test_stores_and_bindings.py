@@ -12,12 +12,12 @@ from gpustack_delivery.vocabulary.resources import (
 )
 from tests.unit.decisions.warm import OTHER, SIZE
 from tests.unit.emulated_kube import gone
-from tests.unit.worker.warming_run import (
+from tests.unit.worker.prefetch_harness import (
     add,
     add_prefetch,
     add_report,
     cluster,
-    held,
+    model_entry,
     reason,
     running,
     status,
@@ -41,28 +41,26 @@ def test_node_changes_of_a_large_pool_are_batched() -> None:
     names = [f"node-{number}" for number in range(30)]
     kube = cluster(*names)
     with running(kube) as run:
-        before = run.passes["stores"]
+        before = run.reconciles["stores"]
         for name in names:
-            stored = kube.find(NODE_MODEL_STORES, name)
-            assert stored is not None
+            stored = kube.stored(NODE_MODEL_STORES, name)
             kube.put(NODE_MODEL_STORES, stored | {"spec": stored["spec"] | {"store": "another"}})
             run.advance(0.3)
         run.advance(3)
         assert reason(kube, MODEL_STORES, "pool", "Ready") == "Applying"
-        assert run.passes["stores"] - before <= 4
+        assert run.reconciles["stores"] - before <= 4
 
 
 def test_unrelated_spec_changes_cause_no_reconcile() -> None:
     """Pins, and Settings that the store does not override, do not requeue it."""
     kube = cluster("node-a")
     with running(kube) as run:
-        passes = run.passes["stores"]
-        stored = kube.find(NODE_MODEL_STORES, "node-a")
-        assert stored is not None
+        reconciles = run.reconciles["stores"]
+        stored = kube.stored(NODE_MODEL_STORES, "node-a")
         other = stored["spec"] | {"download": {"concurrency": 3}, "pinned": [OTHER]}
         kube.put(NODE_MODEL_STORES, stored | {"spec": other})
         run.advance(5)
-        assert run.passes["stores"] == passes
+        assert run.reconciles["stores"] == reconciles
         kube.put(NODE_MODEL_STORES, stored | {"spec": other | {"store": "another"}})
         run.advance(5)
         assert reason(kube, MODEL_STORES, "pool", "Ready") == "Applying"
@@ -72,18 +70,18 @@ def test_a_binding_reports_a_missing_store() -> None:
     """Its status also follows the store's return and a changed quota."""
     kube = cluster("node-a")
     with running(kube) as run:
-        assert status(kube, MODEL_STORE_BINDINGS, "grant")["phase"] == "Ready"
+        assert status(kube, MODEL_STORE_BINDINGS, "binding")["phase"] == "Ready"
         kube.remove(MODEL_STORES, "pool")
-        run.until(lambda: reason(kube, MODEL_STORE_BINDINGS, "grant", "Ready") == "StoreMissing")
-        assert status(kube, MODEL_STORE_BINDINGS, "grant")["phase"] == "Error"
+        run.until(lambda: reason(kube, MODEL_STORE_BINDINGS, "binding", "Ready") == "StoreMissing")
+        assert status(kube, MODEL_STORE_BINDINGS, "binding")["phase"] == "Error"
         add(kube, MODEL_STORES, "pool", {"nodeSelector": {}}, namespace="")
-        run.until(lambda: reason(kube, MODEL_STORE_BINDINGS, "grant", "Ready") == "Accounted")
-        add_report(kube, "node-a", held())
-        run.rest()
+        run.until(lambda: reason(kube, MODEL_STORE_BINDINGS, "binding", "Ready") == "Accounted")
+        add_report(kube, "node-a", model_entry())
+        run.settle()
         add_prefetch(kube)
         small = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": SIZE - 1}}
-        add(kube, MODEL_STORE_BINDINGS, "grant", small, generation=2)
-        run.until(lambda: status(kube, MODEL_STORE_BINDINGS, "grant")["phase"] == "OverQuota")
+        add(kube, MODEL_STORE_BINDINGS, "binding", small, generation=2)
+        run.until(lambda: status(kube, MODEL_STORE_BINDINGS, "binding")["phase"] == "OverQuota")
 
 
 @pytest.mark.parametrize("resource", [MODEL_STORES, MODEL_STORE_BINDINGS], ids=lambda r: r.kind)

@@ -10,14 +10,13 @@ import pytest
 
 from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.httpd import Headers, Request
-from gpustack_delivery.ports import ForwardedRequest
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.public_api.documents import documents
 from gpustack_delivery.worker.public_api.openapi import STORED_PATH, OpenApi
 from gpustack_delivery.worker.public_api.statuses import StatusError
 from gpustack_delivery.worker.public_api.swagger import swagger
 from tests.unit.fakes import ManualClock
-from tests.unit.worker.public_api.replies import Reply
+from tests.unit.worker.public_api.fake_forwarder import FakeForwarder, Reply
 
 META = "io.k8s.apimachinery.pkg.apis.meta.v1."
 STORED = "/apis/worker.gpustack.ai/v1alpha1"
@@ -188,24 +187,12 @@ def test_version_2_says_the_same_and_is_never_stricter() -> None:
     assert patch["consumes"] == sorted([MEDIA[0], MEDIA[1], MEDIA[3]])
 
 
-class FakeApiServer:
-    """An API server that stores a version, and may fail."""
-
-    def __init__(self) -> None:
-        self.note, self.sent = "one", 0
-
-    def forward(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
-        """Answer for the stored document, and with 304 to who has it already."""
-        assert (hub_call.method, hub_call.target) == ("GET", STORED_PATH)
-        assert timeout_seconds <= 5
-        etag = f'"{self.note}"'
-        if hub_call.headers.get("If-None-Match") == etag:
-            return Reply(304, b"", etag)
-        self.sent += 1
-        return Reply(200, json.dumps(stored_document(self.note)).encode(), etag)
+def stored_reply(version: str) -> Reply:
+    """Return the stored version's document, with `version` as description and ETag."""
+    return Reply(200, stored_document(version), version)
 
 
-def following(front: FakeApiServer) -> OpenApi:
+def following(front: FakeForwarder) -> OpenApi:
     """Return an API that has read once what is stored."""
     api = OpenApi(front, ManualClock())
     api.read()
@@ -223,7 +210,7 @@ def ask(api: OpenApi, path: str, tag: str = "") -> tuple[int, str, Any]:
 
 def test_the_index_leads_to_documents_by_their_hash() -> None:
     """Who has a document by its hash is sent it again only when the stored version changed."""
-    front = FakeApiServer()
+    front = FakeForwarder(stored_reply("one"))
     api = following(front)
     index = ask(api, "/openapi/v3")[2]["paths"]
     assert set(index) == {GROUP_KEY, SETTINGS_KEY}
@@ -234,8 +221,11 @@ def test_the_index_leads_to_documents_by_their_hash() -> None:
     assert (status, tag) == (200, f'"{digest}"')
     assert "ai.gpustack.worker.v1.ModelArtifact" in document["components"]["schemas"]
     assert ask(api, path, tag) == (304, tag, None)
-    assert front.sent == 1
-    front.note = "two"
+    assert [request.target for request in front.requests] == [STORED_PATH]
+    front.reply = Reply(304)
+    assert api.read()
+    assert front.requests[-1].headers["If-None-Match"] == "one"
+    front.reply = stored_reply("two")
     assert api.read()
     status, changed, document = ask(api, path, tag)
     assert (status, changed != tag) == (200, True)
@@ -246,27 +236,18 @@ def test_the_index_leads_to_documents_by_their_hash() -> None:
     assert ask(api, "/openapi/v2")[2]["swagger"] == "2.0"
 
 
-@pytest.mark.parametrize("fails", ["silent", "refused", "broken"])
-def test_it_is_unavailable_until_the_first_fetch(fails: str) -> None:
-    """A client is told to try again at once; what was read stays when the next reading fails."""
-    front = FakeApiServer()
-    answer = front.forward
-
-    def fail(hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
-        if fails == "silent":
-            raise Unreachable("away")
-        answer(hub_call, timeout_seconds=timeout_seconds)
-        return Reply(403, b"{}", "") if fails == "refused" else Reply(200, b"[]", "")
-
-    front.forward = fail  # type: ignore[method-assign]  # the API server fails for a while
+@pytest.mark.parametrize("failure", [Unreachable("down"), Reply(403, {}), Reply(200, [])])
+def test_it_is_unavailable_until_the_first_fetch(failure: Reply | Unreachable) -> None:
+    """Clients get a 503 until then; a later failure keeps the last documents."""
+    front = FakeForwarder(failure, max_timeout_seconds=5)
     api = following(front)
     with pytest.raises(StatusError) as refused:
         ask(api, "/openapi/v3")
     assert refused.value.code == 503
-    front.forward = answer  # type: ignore[method-assign]
+    front.reply = stored_reply("one")
     assert api.read()
     assert ask(api, "/openapi/v3")[0] == 200
-    front.forward = fail  # type: ignore[method-assign]
+    front.reply = failure
     assert not api.read()
     assert ask(api, "/openapi/v3")[0] == 200
 
@@ -275,5 +256,5 @@ def test_other_paths_are_not_there() -> None:
     """Nothing lies beside the documents."""
     for path in ("/openapi/", "/openapi/v3/apis/apps/v1", "/openapi/v4", "/openapi/v2/x"):
         with pytest.raises(StatusError) as refused:
-            ask(following(FakeApiServer()), path)
+            ask(following(FakeForwarder(stored_reply("one"))), path)
         assert refused.value.code == 404

@@ -14,29 +14,16 @@ from gpustack_delivery.adapters.plugin_port import MAX_BYTES, PluginPort
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.httpd.certificates import self_signed, server_context
-from gpustack_delivery.ports import ForwardedRequest
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
 from gpustack_delivery.worker.public_api.progress import LIVE_AT_ONCE, LIVE_NODES, Deliveries
 from gpustack_delivery.worker.public_api.statuses import StatusError
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import ManualClock
-from tests.unit.worker.public_api.replies import Reply
+from tests.unit.worker.public_api.fake_forwarder import FakeForwarder, Reply
 
 DIGEST = "sha256:" + "12" * 32
 NAMESPACE = "gpustack-system"
-
-
-class OneArtifact:
-    """The way to an API server that holds one artifact."""
-
-    def __init__(self, status: int, body: Any) -> None:
-        self._told = Reply(status, body)
-
-    def forward(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> Reply:
-        """Answer with the artifact, whatever is asked."""
-        assert timeout_seconds <= 3
-        return self._told
 
 
 class Plugins:
@@ -98,8 +85,8 @@ def add_node(kube: EmulatedKube, number: int, downloaded: int, *, ready: bool = 
 @contextmanager
 def deliveries(kube: EmulatedKube, plugins: Plugins, status: int = 200) -> Iterator[Deliveries]:
     """Give deliveries whose informers are whole."""
-    clock = ManualClock()
-    found = Deliveries(kube, OneArtifact(status, artifact()), clock, plugins, NAMESPACE)
+    forwarder = FakeForwarder(Reply(status, artifact()), max_timeout_seconds=3)
+    found = Deliveries(kube, forwarder, ManualClock(), plugins, NAMESPACE)
     found.start()
     try:
         eventually(lambda: found.synced, "the informers")
@@ -153,7 +140,7 @@ def test_an_artifact_that_is_not_there_is_not_found() -> None:
 def test_before_the_reports_are_read_nothing_is_counted() -> None:
     """The client gets a 503 instead of wrong zeros."""
     found = Deliveries(
-        EmulatedKube(), OneArtifact(200, artifact()), ManualClock(), Plugins({}), "ns"
+        EmulatedKube(), FakeForwarder(Reply(200, artifact())), ManualClock(), Plugins({}), "ns"
     )
     with pytest.raises(StatusError) as refused:
         found.progress("team-a", "model")

@@ -15,7 +15,7 @@ from gpustack_delivery.worker.public_api.models import ModelsApi
 from gpustack_delivery.worker.public_api.targets import parse
 from gpustack_delivery.worker.public_api.watching import PublicWatchBody
 from tests.unit.fakes import ManualClock
-from tests.unit.worker.public_api.replies import Reply
+from tests.unit.worker.public_api.fake_forwarder import Reply
 
 PATH = "/apis/worker.gpustack.ai/v1/namespaces/team-a/modelartifacts"
 
@@ -58,9 +58,9 @@ class Server:
         self.asked: list[dict[str, str]] = []
         self._answers = list(answers)
 
-    def forward(self, hub_call: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
+    def forward(self, request: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
         """Note the query and give the next answer."""
-        self.asked.append(dict(parse_qsl(urlsplit(hub_call.target).query)))
+        self.asked.append(dict(parse_qsl(urlsplit(request.target).query)))
         answer = self._answers.pop(0)
         answer.before_the_end = lambda: self.clock.advance(timeout_seconds)
         return answer
@@ -150,9 +150,9 @@ def test_close_during_a_reconnect_closes_the_new_watch() -> None:
     events = server.watch("")
     forward = server.forward
 
-    def hang_up(hub_call: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
+    def hang_up(request: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
         events.close()
-        return forward(hub_call, timeout_seconds=timeout_seconds)
+        return forward(request, timeout_seconds=timeout_seconds)
 
     server.forward = hang_up  # type: ignore[method-assign]  # a client hangs up just then
     assert received(events) == []

@@ -20,7 +20,8 @@ from gpustack_delivery.worker.prefetches import Prefetches
 from gpustack_delivery.worker.stores import Stores
 from tests.unit.decisions.warm import DIGEST, SIZE
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import ControllerRun, add_driver, add_node
+from tests.unit.worker.harness import ControllerHarness, add_driver, add_node
+from tests.writers.invariants import node_of
 
 SPEC: Json = {
     "watermarks": {"highPercent": 80, "lowPercent": 70},
@@ -29,9 +30,9 @@ SPEC: Json = {
 }
 
 
-def running(kube: EmulatedKube) -> ControllerRun:
+def running(kube: EmulatedKube) -> ControllerHarness:
     """Return the controllers on a cluster."""
-    run = ControllerRun(kube)
+    run = ControllerHarness(kube)
     digest_index = DigestIndex(run.informers)
     run.controllers += [
         Stores(kube, run.clock, run, run.informers),
@@ -57,8 +58,8 @@ def cluster(*nodes: str, kube: EmulatedKube | None = None) -> EmulatedKube:
         add_node(kube, name, pool="gpu")
         add_report(kube, name)
     add(kube, MODEL_STORES, "pool", {"nodeSelector": {}}, namespace="")
-    grant = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": "1Gi"}, "allowPinned": True}
-    add(kube, MODEL_STORE_BINDINGS, "grant", grant)
+    binding = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": "1Gi"}, "allowPinned": True}
+    add(kube, MODEL_STORE_BINDINGS, "binding", binding)
     add_artifact(kube)
     return kube
 
@@ -82,14 +83,13 @@ def add(
 
 def add_artifact(kube: EmulatedKube, name: str = "model", *, digest: str = DIGEST) -> None:
     """Put an artifact; one without a digest has not resolved."""
-    status: Json = {"conditions": [{"type": "Resolved", "status": "True" if digest else "False"}]}
-    if digest:
-        status["resolved"] = {
-            "manifestDigest": digest,
-            "digestSource": "Hub",
-            "sizeBytes": SIZE,
-            "resolvedTime": "2026-09-25T06:00:00Z",
-        }
+    resolved = {
+        "manifestDigest": digest,
+        "digestSource": "Hub",
+        "sizeBytes": SIZE,
+        "resolvedTime": "2026-09-25T06:00:00Z",
+    }
+    status = {"conditions": [{"type": "Resolved", "status": "True"}], "resolved": resolved}
     source = {"huggingFace": {"repository": "org/model", "revision": "main"}}
     body = {
         "metadata": {"name": name, "namespace": "team-a"},
@@ -99,17 +99,19 @@ def add_artifact(kube: EmulatedKube, name: str = "model", *, digest: str = DIGES
     kube.put(MODEL_ARTIFACTS, body)
 
 
-def add_prefetch(
-    kube: EmulatedKube, name: str = "warm", *, generation: int = 1, **spec: Any
-) -> None:
-    """Put a prefetch of every node."""
-    body = {
+def prefetch_spec(**overrides: Any) -> Json:
+    """Return the spec of a prefetch of the artifact on every node."""
+    return {
         "artifactRef": {"name": "model"},
-        "bindingRef": {"name": "grant"},
+        "bindingRef": {"name": "binding"},
         "placement": {"nodeSelector": {}},
-        **spec,
+        **overrides,
     }
-    add(kube, MODEL_PREFETCHES, name, body, generation=generation)
+
+
+def add_prefetch(kube: EmulatedKube, name: str = "warm", **overrides: Any) -> None:
+    """Store a prefetch with `prefetch_spec`."""
+    add(kube, MODEL_PREFETCHES, name, prefetch_spec(**overrides))
 
 
 def add_report(kube: EmulatedKube, node: str, *models: Json, total: int = 100) -> None:
@@ -121,7 +123,7 @@ def add_report(kube: EmulatedKube, node: str, *models: Json, total: int = 100) -
     kube.put(NODE_MODEL_STORES, {"metadata": {"name": node}, "spec": spec, "status": status})
 
 
-def held(state: str = "Ready", **more: Any) -> Json:
+def model_entry(state: str = "Ready", **more: Any) -> Json:
     """Return an entry of the digest."""
     return {"digest": DIGEST, "state": state, "sizeBytes": SIZE, **more}
 
@@ -129,8 +131,7 @@ def held(state: str = "Ready", **more: Any) -> Json:
 def status(kube: EmulatedKube, resource: Resource, name: str) -> Json:
     """Return an object's status."""
     namespace = "" if resource is MODEL_STORES else "team-a"
-    found = kube.find(resource, name, namespace)
-    assert found is not None
+    found = kube.stored(resource, name, namespace)
     result: Json = found.get("status") or {}
     return result
 
@@ -146,16 +147,8 @@ def pods(kube: EmulatedKube) -> list[str]:
     return sorted(node_of(pod) for pod in kube.all(PODS))
 
 
-def node_of(pod: Json) -> str:
-    """Return the node that a warm-up Pod is for."""
-    required = pod["spec"]["affinity"]["nodeAffinity"]
-    (term,) = required["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"]
-    return str(term["matchFields"][0]["values"][0])
-
-
 def pinned(kube: EmulatedKube, node: str) -> list[str]:
     """Return what a node keeps."""
-    found = kube.find(NODE_MODEL_STORES, node)
-    assert found is not None
+    found = kube.stored(NODE_MODEL_STORES, node)
     result: list[str] = found["spec"].get("pinned", [])
     return result

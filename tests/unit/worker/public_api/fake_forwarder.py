@@ -6,6 +6,9 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
+from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.ports import ForwardedRequest
+
 
 class Reply:
     """An answer as `ports.ForwardedReply`; a body that is no bytes becomes JSON."""
@@ -29,3 +32,20 @@ class Reply:
 
     def close(self) -> None:
         """Do nothing."""
+
+
+class FakeForwarder:
+    """A `ports.ApiForwarder` that records each request, and returns or raises `reply`."""
+
+    def __init__(self, reply: Reply | ApiFault, *, max_timeout_seconds: float = 30.0) -> None:
+        self.reply = reply
+        self.requests: list[ForwardedRequest] = []
+        self._max_timeout_seconds = max_timeout_seconds
+
+    def forward(self, request: ForwardedRequest, *, timeout_seconds: float) -> Reply:
+        """Check the timeout and respond."""
+        assert timeout_seconds <= self._max_timeout_seconds
+        self.requests.append(request)
+        if isinstance(self.reply, ApiFault):
+            raise self.reply
+        return self.reply

@@ -2,27 +2,17 @@
 
 from __future__ import annotations
 
-import base64
-
-from gpustack_delivery.vocabulary import settings
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, SECRETS, Json
+from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, Json
 from gpustack_delivery.worker.node_stores import NodeStores
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import NAMESPACE, ControllerRun, add_driver, add_node
+from tests.unit.worker.harness import ControllerHarness, add_driver, add_node
 
 PATH = "/api/v1/nodes/node-a/proxy/configz"
 
 
-def set_setting(kube: EmulatedKube, setting: settings.Setting, value: str) -> None:
-    """Store one Setting's value."""
-    data = {setting.name: base64.b64encode(value.encode()).decode()}
-    metadata = {"name": settings.SECRET_NAME, "namespace": NAMESPACE}
-    kube.put(SECRETS, {"metadata": metadata, "data": data})
-
-
-def running(kube: EmulatedKube) -> ControllerRun:
+def running(kube: EmulatedKube) -> ControllerHarness:
     """Return the controller on a cluster."""
-    run = ControllerRun(kube)
+    run = ControllerHarness(kube)
     run.controllers.append(NodeStores(kube, run.clock, run, run.informers, run.settings))
     return run
 

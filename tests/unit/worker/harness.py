@@ -1,0 +1,109 @@
+"""The worker's controllers on the emulator's API server, on a clock that a test moves."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Self
+
+from emulator.stillness import wait_for_rest
+from gpustack_delivery.vocabulary.resources import (
+    CSI_DRIVERS,
+    CSI_NODES,
+    DRIVER_NAME,
+    NODES,
+    SECRETS,
+)
+from gpustack_delivery.vocabulary.settings import SECRET_NAME, Setting
+from gpustack_delivery.worker.events import EventRecorder
+from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.leader_term import LeaderComponent
+from gpustack_delivery.worker.settings import Settings
+from spec_tests.waiting import PATIENCE_SECONDS, eventually
+from tests.unit.emulated_kube import EmulatedKube
+from tests.unit.fakes import SteppedClock, secret_data
+
+NAMESPACE = "gpustack-system"
+CONFIGZ = {
+    "kubeletconfig": {
+        "evictionHard": {"nodefs.available": "10%"},
+        "imageGCHighThresholdPercent": 85,
+    }
+}
+
+
+def add_driver(kube: EmulatedKube) -> None:
+    """Install the CSIDriver."""
+    kube.put(CSI_DRIVERS, {"metadata": {"name": DRIVER_NAME}})
+
+
+def add_node(kube: EmulatedKube, name: str, **labels: str) -> None:
+    """Add a Node whose kubelet answers, with or without the plugin registered."""
+    kube.put(NODES, {"metadata": {"name": name, "uid": f"uid-{name}", "labels": labels}})
+    kube.raw[f"/api/v1/nodes/{name}/proxy/configz"] = CONFIGZ
+    register(kube, name)
+
+
+def register(kube: EmulatedKube, name: str, *, registered: bool = True) -> None:
+    """Write a node's CSINode, with or without the driver."""
+    drivers = [{"name": DRIVER_NAME, "nodeID": name}] if registered else []
+    kube.put(CSI_NODES, {"metadata": {"name": name}, "spec": {"drivers": drivers}})
+
+
+def set_setting(kube: EmulatedKube, setting: Setting, value: str) -> None:
+    """Replace the Settings Secret with one that has only this Setting."""
+    metadata = {"name": SECRET_NAME, "namespace": NAMESPACE}
+    kube.put(SECRETS, {"metadata": metadata, "data": secret_data({setting.name: value})})
+
+
+class ControllerHarness:
+    """A context manager that runs controllers and counts their reconciles."""
+
+    def __init__(self, kube: EmulatedKube) -> None:
+        self.kube, self.clock = kube, SteppedClock()
+        self.informers = Informers(kube, self.clock)
+        self.events = EventRecorder(kube, self.clock)
+        self.settings = Settings(kube, self.clock, NAMESPACE, {}, self.events)
+        self.controllers: list[LeaderComponent] = []
+        self.reconciles: Counter[str] = Counter()
+
+    def __enter__(self) -> Self:
+        """Start them."""
+        self.settings.start()
+        self.informers.start()
+        assert self.settings.wait_synced(20)
+        assert self.informers.wait_synced(20)
+        for controller in self.controllers:
+            controller.start()
+        self.settle()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Stop them."""
+        self.settings.stop()
+        self.informers.stop()
+        for controller in reversed(self.controllers):
+            controller.stop()
+
+    def settle(self) -> None:
+        """Return when every change was seen to, every thread waits on the clock, and none runs."""
+
+        def busy() -> bool:
+            return not self.kube.heard or self.clock.waking
+
+        assert wait_for_rest(busy, patience_seconds=PATIENCE_SECONDS), "there is no rest"
+
+    def until(self, condition: Callable[[], Any]) -> None:
+        """Wait for a condition, and then until everything rests."""
+        eventually(condition)
+        self.settle()
+
+    def advance(self, seconds: float) -> None:
+        """Let what is on its way arrive, time pass, and everything come to rest."""
+        self.settle()
+        self.clock.advance(seconds)
+        self.settle()
+
+    def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
+        """Count a pass."""
+        self.reconciles[controller] += 1
