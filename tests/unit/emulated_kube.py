@@ -1,6 +1,6 @@
 """The emulator's API server as `ports.Kube`, in the same process and without HTTP.
 
-A test puts objects as they lie in the store, reads which calls were made, and plans trouble.
+Tests can write to the store directly, inspect the calls and inject errors.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ NAMESPACES = ("gpustack-system", "ns", "team", "team-a", "team-b")
 
 @cache
 def definitions() -> tuple[Json, ...]:
-    """Return the chart's own definitions, and those that it brings beside them."""
+    """Return all CRDs of the chart, including the templated ones."""
     files = [*(CHART / "crds").glob("*.yaml"), *(CHART / "templates").glob("crd-*.yaml")]
     texts = ("\n".join(x for x in f.read_text().splitlines() if "{{" not in x) for f in files)
     return tuple(yaml.safe_load(text) for text in texts)
@@ -48,7 +48,7 @@ def _faults() -> Iterator[None]:
 
 
 class EmulatedWatch:
-    """One open watch; a test may end it with a fault, or say something of its own on it."""
+    """An open watch, to which a test can append events or an error."""
 
     def __init__(self, stream: ServerWatch) -> None:
         self._stream = stream
@@ -56,7 +56,7 @@ class EmulatedWatch:
         self.closed = self.silent = False
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        """Yield changes, and then what is planned."""
+        """Yield the server's events, then the planned ones."""
         for event in self._stream:
             if not self.silent:
                 yield read_change(event.line())
@@ -66,7 +66,7 @@ class EmulatedWatch:
             yield planned
 
     def close(self) -> None:
-        """End it."""
+        """Close the stream."""
         self.closed = True
         self._stream.close()
 
@@ -84,9 +84,9 @@ class EmulatedKube:
         self.watches: list[EmulatedWatch] = []
         self.calls: list[str] = []
         self.writes: list[Json] = []  # the body of every update
-        self.trouble: list[ApiFault | None] = []  # what the next calls meet
+        self.trouble: list[ApiFault | None] = []  # raised by the next calls, in order
         self.failing: dict[str, ApiFault] = {}  # raised by each call that has the prefix
-        self.missing: set[str] = set()  # kinds that nobody has installed
+        self.missing: set[str] = set()  # plurals of uninstalled CRDs
         self.raw: dict[str, Any] = {}
         self.reviews: dict[str, Json | ApiFault] = {}
         self._client = Client(self._api)
@@ -97,10 +97,10 @@ class EmulatedKube:
             account = {"metadata": {"name": "default", "namespace": name}}
             self.put(Resource("", "v1", "serviceaccounts", "ServiceAccount"), account)
 
-    # as a test sees it
+    # For tests; these methods record no call.
 
     def put(self, resource: Resource, body: Json) -> Json:
-        """Store an object as it is, whoever wrote it and whatever a server would say of it."""
+        """Store an object, bypassing validation and admission."""
         stored: Json = {"apiVersion": resource.api_version, "kind": resource.kind} | copied(body)
         metadata = stored["metadata"]
         defaults = {"uid": f"uid-{metadata['name']}", "generation": 1}
@@ -115,7 +115,7 @@ class EmulatedKube:
         return copied(stored)
 
     def remove(self, resource: Resource, name: str, namespace: str = "") -> None:
-        """Take an object away, whatever holds it."""
+        """Remove an object, ignoring its finalizers."""
         key, store = (resource.group, resource.plural), self._api.store
         with store.lock:
             found = store.get(key, namespace, name)
@@ -123,7 +123,7 @@ class EmulatedKube:
             store.remove(key, found)
 
     def find(self, resource: Resource, name: str, namespace: str = "") -> Json | None:
-        """Return an object, None if it is not there; no call."""
+        """Return an object, None if it is not there."""
         return copied(self._api.store.get((resource.group, resource.plural), namespace, name))
 
     def stored(self, resource: Resource, name: str, namespace: str = "") -> Json:
@@ -133,34 +133,34 @@ class EmulatedKube:
         return found
 
     def all(self, resource: Resource) -> list[Json]:
-        """Return every object of a kind; no call."""
+        """Return every object of a kind."""
         return copied(self._api.store.all((resource.group, resource.plural)))
 
     def count(self, call: str) -> int:
-        """Return how often a call was made, by its beginning."""
+        """Return the number of calls with this prefix."""
         return sum(made.startswith(call) for made in list(self.calls))
 
     @property
     def heard(self) -> bool:
-        """Whether every watch's reader has seen to every change, and waits for the next."""
+        """Whether every watcher has handled all events and waits for the next."""
         watching = sum(not watch.closed for watch in self.watches)
         return not self.clock.stirring() and len(self.clock.asleep()) >= watching
 
-    def forget(self) -> None:
-        """Know no version any more but the newest."""
+    def compact(self) -> None:
+        """Expire every resourceVersion but the newest."""
         self._api.compact()
 
     def break_watches(self, *planned: WatchEvent | ApiFault) -> None:
-        """End every open watch, with some last words."""
+        """End every open watch after these events or errors."""
         open_watches, self.watches = self.watches, []
         for watch in open_watches:
             watch.planned.extend(planned)
             watch._stream.close()
 
-    # as `ports.Kube`
+    # `ports.Kube`
 
     def _called(self, verb: str, resource: Resource, more: str = "") -> Json:
-        """Note a call, and let it meet what is planned; return how the server names the kind."""
+        """Record a call and raise any injected error; return `apiVersion` and `kind`."""
         call = f"{verb} {resource.plural}{more}"
         self.calls.append(call)
         if self.trouble and (fault := self.trouble.pop(0)) is not None:
@@ -173,11 +173,11 @@ class EmulatedKube:
         return {"apiVersion": resource.api_version, "kind": resource.kind}
 
     def within(self, seconds: float) -> EmulatedKube:
-        """Return the same: no answer takes any time."""
+        """Return this client, whose calls never time out."""
         return self
 
     def close(self) -> None:
-        """Note that a client would be closed."""
+        """Set `closed`."""
         self.closed = True
 
     def get(self, resource: Resource, name: str, namespace: str = "") -> Json:
@@ -278,5 +278,5 @@ class EmulatedKube:
 
 
 def gone() -> Gone:
-    """Return the fault of a version that the server forgot."""
+    """Return the 410 for an expired resourceVersion."""
     return Gone("too old", code=410)

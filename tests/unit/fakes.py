@@ -1,7 +1,4 @@
-"""Small worlds for unit tests: a clock that moves when told, mounts and disk as plain facts.
-
-Each satisfies a Protocol of `gpustack_delivery.ports`.
-"""
+"""Fakes of the clock, mounts and disk in `gpustack_delivery.ports`, and small test helpers."""
 
 from __future__ import annotations
 
@@ -21,14 +18,14 @@ from spec_tests.waiting import eventually
 
 @contextmanager
 def refusing_address() -> Iterator[str]:
-    """Hold a port of this machine at which connections are refused; return `host:port`."""
+    """Yield the `host:port` of a reserved loopback port that refuses connections."""
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{unused.getsockname()[1]}"
 
 
 def write_kubeconfig(folder: Path, server: str, user: object = None) -> Path:
-    """Write a kubeconfig of the server at a URL, for a user with a token unless told otherwise."""
+    """Write a kubeconfig for a server's URL; the default user has a token."""
     config = {
         "current-context": "c",
         "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
@@ -46,7 +43,7 @@ def secret_data(texts: Mapping[str, str]) -> dict[str, str]:
 
 
 class ManualClock:
-    """Time that stands still until `advance`."""
+    """A clock that moves only in `advance`."""
 
     def __init__(self, start: float = 1_800_000_000.0) -> None:
         self._now = self._start = start
@@ -74,7 +71,7 @@ class ManualClock:
             del self._waits[ticket]
 
     def advance(self, seconds: float) -> None:
-        """Move time and wake everyone who waits."""
+        """Advance the time and wake all waiting threads."""
         self._now += seconds
         for condition in self._waits.copy().values():
             with condition:
@@ -90,13 +87,13 @@ class ManualClock:
 
 
 class SteppedClock(ManualClock):
-    """A manual clock whose steps can be waited on: until every thread has seen one, and is done."""
+    """A manual clock that can wait for the threads that use it."""
 
     def advance(self, seconds: float) -> None:
-        """Move time, and return when everyone who waited has woken."""
+        """Advance the time, and return once all waiting threads have woken."""
         before = set(self._waits)
         super().advance(seconds)
-        eventually(lambda: not before & set(self._waits), "the waking of every thread")
+        eventually(lambda: not before & set(self._waits), "all threads wake up")
 
     @property
     def waking(self) -> bool:
@@ -105,7 +102,7 @@ class SteppedClock(ManualClock):
 
     def settle(self, threads: int) -> None:
         """Return when this many threads wait on the clock."""
-        eventually(lambda: self.waiting == threads, f"the wait of {threads} threads")
+        eventually(lambda: self.waiting == threads, f"{threads} waiting threads")
 
 
 class FakeMounts:
@@ -128,7 +125,7 @@ class FakeMounts:
             return tuple(self.mounts)
 
     def bind_read_only(self, source: Path, target: Path) -> None:
-        """Bind, as a line of the table."""
+        """Add a mount to the table."""
         self._check("bind")
         assert source.is_dir()
         assert target.is_dir()
@@ -136,7 +133,7 @@ class FakeMounts:
             self.mounts.append(Mount(target, str(source), self.device, read_only=True))
 
     def unmount(self, target: Path) -> None:
-        """Take the topmost line of a target."""
+        """Remove a target's topmost mount."""
         self._check("unmount")
         with self.lock:
             for index in reversed(range(len(self.mounts))):

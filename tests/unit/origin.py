@@ -1,7 +1,7 @@
-"""A small origin server for unit tests: what it answers, and how it misbehaves, is a function.
+"""A scriptable HTTP origin server for unit tests.
 
-The handler gets the request and the wire, and may write anything to it, broken things included; the
-server itself only accepts, reads heads and keeps a log. Use it as a context manager.
+The handler gets the request and the connection, and may write any bytes, even invalid HTTP. The
+server only accepts, parses headers and records requests. Use it as a context manager.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from gpustack_delivery.httpd.certificates import Authority, server_context
 
 @dataclass(frozen=True)
 class Seen:
-    """One request as it came; header names in lower case."""
+    """A received request; header names are in lower case."""
 
     method: str
     target: str
@@ -45,27 +45,27 @@ class Wire:
         self._sock.sendall(data)
 
     def respond(self, status: int, body: bytes = b"", **headers: str) -> None:
-        """Write a whole answer; header names have `_` for `-`; Content_Length="" leaves it out."""
+        """Write a response; `_` in a header name means `-`, and an empty value omits it."""
         headers.setdefault("Content_Length", str(len(body)))
-        lines = [f"HTTP/1.1 {status} Said"]
+        lines = [f"HTTP/1.1 {status} Reason"]
         lines += [f"{name.replace('_', '-')}: {value}" for name, value in headers.items() if value]
         self.send("\r\n".join([*lines, "", ""]).encode("latin-1") + body)
 
     def respond_range(self, seen: Seen, content: bytes) -> None:
-        """Answer a range request as a good server does."""
+        """Write a correct 206 response."""
         first, last = seen.byte_range
         part = content[first : last + 1]
         span = f"bytes {first}-{first + len(part) - 1}/{len(content)}"
         self.respond(206, part, Content_Range=span)
 
     def wait_for_hangup(self) -> None:
-        """Say nothing until the client is gone."""
+        """Block until the client disconnects."""
         with suppress(OSError):
             while self._sock.recv(4096):
                 pass
 
     def hung_up(self, seconds: float) -> bool:
-        """Wait a moment for the client to go; say whether it has."""
+        """Return whether the client disconnects within the timeout."""
         self._sock.settimeout(seconds)
         try:
             return not self._sock.recv(4096)
@@ -75,7 +75,7 @@ class Wire:
             self._sock.settimeout(None)
 
     def splice(self, port: int) -> None:
-        """Carry bytes both ways between this connection and a local port until one side ends."""
+        """Tunnel this connection to a local port until either side closes."""
         with socket.create_connection(("127.0.0.1", port)) as other:
             back = threading.Thread(target=_pump, args=(other, self._sock))
             back.start()
@@ -151,7 +151,7 @@ class Origin:
                 sock = self._tls.wrap_socket(plain, server_side=True)
                 with self._lock:
                     self._open.add(sock)
-            self._converse(sock)
+            self._handle_requests(sock)
         except OSError:
             pass  # the client went away, which many tests make it do
         finally:
@@ -160,7 +160,7 @@ class Origin:
             sock.close()
             plain.close()
 
-    def _converse(self, sock: socket.socket) -> None:
+    def _handle_requests(self, sock: socket.socket) -> None:
         with sock.makefile("rb") as reader:
             while line := reader.readline().decode("latin-1").strip():
                 method, target, _ = line.split(" ")

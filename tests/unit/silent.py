@@ -1,4 +1,4 @@
-"""A server that never says a word: it takes connections and what they say, or not even those."""
+"""A TCP server that never responds."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ _SYN_SENT: Final = "02"
 
 
 class Silent:
-    """A silent listener on loopback, from `with` to its end.
+    """A context manager that listens on loopback.
 
     Args:
-        accepts: whether it takes connections; one that does not leaves them half made.
+        accepts: whether to accept connections; if not, clients stay in SYN_SENT.
     """
 
     def __init__(self, *, accepts: bool = True) -> None:
         self._accepts = accepts
         self._stack = ExitStack()
-        self._asked = threading.Event()
+        self._received = threading.Event()
 
     def __enter__(self) -> Self:
         """Listen."""
@@ -29,11 +29,11 @@ class Silent:
         self.port: int = listener.getsockname()[1]
         self.address = f"127.0.0.1:{self.port}"
         if self._accepts:
-            thread = threading.Thread(target=self._take, args=(listener,))
+            thread = threading.Thread(target=self._accept, args=(listener,))
             thread.start()
             self._stack.callback(thread.join)
             self._stack.callback(listener.shutdown, socket.SHUT_RDWR)
-        else:  # one connection that nobody accepts fills its queue
+        else:  # one pending connection fills the backlog
             self._stack.enter_context(socket.create_connection(listener.getsockname()))
         return self
 
@@ -42,18 +42,18 @@ class Silent:
         self._stack.close()
 
     def waited_for(self) -> bool:
-        """Say whether somebody waits now: for an answer, or for a connection."""
-        return self._asked.is_set() if self._accepts else self._half_made()
+        """Return whether a client is waiting for a response or a connection."""
+        return self._received.is_set() if self._accepts else self._has_syn_sent()
 
-    def _half_made(self) -> bool:
+    def _has_syn_sent(self) -> bool:
         remote = f":{self.port:04X}"
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
         return any(row[2].endswith(remote) and row[3] == _SYN_SENT for row in rows)
 
-    def _take(self, listener: socket.socket) -> None:
+    def _accept(self, listener: socket.socket) -> None:
         with suppress(OSError):
             while True:
                 connection, _ = listener.accept()
                 self._stack.enter_context(connection)
                 if connection.recv(1):
-                    self._asked.set()
+                    self._received.set()

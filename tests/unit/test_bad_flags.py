@@ -1,4 +1,4 @@
-"""Every flag of every command with everything that is wrong for it: one line, and nothing done.
+"""Invalid values for every flag of every command: each gives one error line and no effect.
 
 `FLAGS` has a row for each flag; a flag without one fails, so that a new flag brings its row.
 """
@@ -223,13 +223,13 @@ def test_every_flag_has_its_row() -> None:
 
 
 def accepted() -> None:
-    """Stand for what a process waits for once its flags were taken: no row gets so far."""
+    """Replace the wait for a signal, which no invalid value may reach."""
     raise AssertionError("the value was accepted and the process serves")
 
 
 @pytest.fixture
-def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """Return a folder with one of each; no process begins to wait in it."""
+def workdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """A folder with the files that the placeholders in `FLAGS` name."""
     for name in ("kubelet", "folder", "empty-folder", "registry", "model"):
         (tmp_path / name).mkdir()
     (tmp_path / "folder" / "content").write_text("x")
@@ -252,19 +252,19 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         yield tmp_path
 
 
-def filled(world: Path, text: str) -> str:
-    """Return a value with the world's places in it."""
+def expand(workdir: Path, text: str) -> str:
+    """Replace the placeholders in a value with paths."""
     for name in ("missing", "file", "folder", "empty-folder", "empty", "loop"):
-        text = text.replace(f"{{{name}}}", str(world / name))
-    return text.replace("{tmp}", str(world))
+        text = text.replace(f"{{{name}}}", str(workdir / name))
+    return text.replace("{tmp}", str(workdir))
 
 
-def arguments(world: Path, command: str, flag: str, value: str) -> list[str]:
-    """Return a command line that is right but for one value."""
-    given = [command, *(filled(world, word) for word in GOOD[command])]
-    value = filled(world, value)
+def arguments(workdir: Path, command: str, flag: str, value: str) -> list[str]:
+    """Return a command line with exactly one invalid value."""
+    given = [command, *(expand(workdir, word) for word in GOOD[command])]
+    value = expand(workdir, value)
     if not flag.startswith("--"):
-        first = [str(world / "exported")] if (command, flag) == ("export", "DIGEST") else []
+        first = [str(workdir / "exported")] if (command, flag) == ("export", "DIGEST") else []
         return [*given, "--", *first, value]
     given += [f"{flag}={value}"]
     if flag.startswith("--peer-sync-") and flag != "--peer-sync-port":
@@ -272,17 +272,17 @@ def arguments(world: Path, command: str, flag: str, value: str) -> list[str]:
         given += [] if flag.endswith("account") else ["--peer-sync-service-account=a"]
     if command in POSITIONAL:
         positional = "a/b" if flag in ("--endpoint", "--ca-file") else POSITIONAL[command]
-        given.append(filled(world, positional))
+        given.append(expand(workdir, positional))
     return given
 
 
-def shown(value: str) -> str:
-    """Return the beginning of a value as a complaint shows it."""
+def quoted_prefix(value: str) -> str:
+    """Return the start of a value as an error message quotes it."""
     return repr(value)[1:-1][:60]
 
 
-def ends(given: list[str]) -> int:
-    """Run a command; return its status, whichever way it ends."""
+def exit_status(given: list[str]) -> int:
+    """Run a command and return its exit status."""
     try:
         return main(given)
     except SystemExit as end:
@@ -291,44 +291,47 @@ def ends(given: list[str]) -> int:
 
 @pytest.mark.parametrize(("command", "flag"), ROWS, ids=[" ".join(row) for row in ROWS])
 def test_a_wrong_value_is_one_line(
-    world: Path, capsys: pytest.CaptureFixture[str], command: str, flag: str
+    workdir: Path, capsys: pytest.CaptureFixture[str], command: str, flag: str
 ) -> None:
     """The line names the command and the flag; the status is not 0 and the disk is untouched."""
-    before = sorted(world.rglob("*"))
+    before = sorted(workdir.rglob("*"))
     for value in FLAGS[command][flag]:
-        status = ends(arguments(world, command, flag, value))
+        status = exit_status(arguments(workdir, command, flag, value))
         out, err = capsys.readouterr()
         assert status in (1, 2), value
         assert out == "", value
         line = err.removesuffix("\n")
         assert line.startswith(f"gpustack-delivery {command}: "), (value, err)
-        assert flag in line or (value and shown(filled(world, value)) in line), (value, err)
+        assert flag in line or (value and quoted_prefix(expand(workdir, value)) in line), (
+            value,
+            err,
+        )
         assert line.isprintable(), (value, err)
         assert len(line) < 1200, value
         assert "Traceback" not in err
-        # A cache is laid out before the plugin listens, and an empty one is nothing half done.
+        # The plugin creates an empty cache before it listens, which is harmless.
         if flag != "--cache-root":
-            shutil.rmtree(world / "cache", ignore_errors=True)
-        assert sorted(world.rglob("*")) == before, value
+            shutil.rmtree(workdir / "cache", ignore_errors=True)
+        assert sorted(workdir.rglob("*")) == before, value
 
 
 @pytest.mark.parametrize(
     ("command", "flag"), [row for row in ROWS if not FLAGS[row[0]][row[1]]], ids=" ".join
 )
 def test_a_switch_takes_no_value(
-    world: Path, capsys: pytest.CaptureFixture[str], command: str, flag: str
+    workdir: Path, capsys: pytest.CaptureFixture[str], command: str, flag: str
 ) -> None:
-    """Which is said of the switch by its name."""
-    assert ends(arguments(world, command, flag, "yes")) == 2
+    """The error names the switch."""
+    assert exit_status(arguments(workdir, command, flag, "yes")) == 2
     assert flag in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("command", sorted(COMMANDS.keys() - {"completion"}))
-def test_a_flag_is_written_out(
-    world: Path, capsys: pytest.CaptureFixture[str], command: str
+def test_flags_cannot_be_abbreviated(
+    workdir: Path, capsys: pytest.CaptureFixture[str], command: str
 ) -> None:
-    """A shortened flag is an unknown one: the next release may have two that begin like it."""
+    """An abbreviation could become ambiguous in the next release."""
     flag = next(flag for flag in FLAGS[command] if flag.startswith("--"))
-    given = arguments(world, command, flag[:-1], "x")
-    assert ends(given) == 2
+    given = arguments(workdir, command, flag[:-1], "x")
+    assert exit_status(given) == 2
     assert f"{flag[:-1]}=x" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""The command line itself: what is listed, what is refused, and which status says so."""
+"""Help, usage errors, completion and output encoding of the command line."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_overview_lists_every_command(
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         (["materialise"], "model-manager"),
         (["--versoin"], "unrecognized arguments: --versoin;"),
@@ -37,18 +37,18 @@ def test_overview_lists_every_command(
         (["export"], "required: TARGET;"),
     ],
 )
-def test_what_is_wrong_or_missing_is_named(
-    arguments: list[str], said: str, capsys: pytest.CaptureFixture[str]
+def test_usage_errors(
+    arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A wrong command gets a complaint that lists those there are, a flag before it its name."""
+    """An unknown command lists the valid ones; a misplaced or missing argument is named."""
     with pytest.raises(SystemExit) as end:
         main(arguments)
     assert end.value.code == 2
-    assert said in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS))
-def test_every_command_explains_itself(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_command_has_help(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Each command can be loaded and lists its flags."""
     with pytest.raises(SystemExit) as end:
         main([name, "--help"])
@@ -67,7 +67,7 @@ def test_an_unknown_flag_is_one_line(capsys: pytest.CaptureFixture[str]) -> None
 
 
 def test_version(capsys: pytest.CaptureFixture[str]) -> None:
-    """It is the package's own."""
+    """--version prints the package's version."""
     with pytest.raises(SystemExit) as end:
         main(["--version"])
     assert end.value.code == 0
@@ -85,15 +85,15 @@ def test_version(capsys: pytest.CaptureFixture[str]) -> None:
     ],
 )
 def test_bash_completes(words: str, offered: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Commands, flags, what a flag takes, and files."""
+    """Commands, flags, choices and file names are completed."""
     assert main(["completion", "bash"]) == 0
     typed = ["gpustack-delivery", *words.split()]
-    asked = (
+    script = (
         f"COMP_WORDS=({' '.join(typed)}); COMP_CWORD={len(typed) - 1}\n"
         '_gpustack_delivery; echo "${COMPREPLY[@]}"'
     )
     done = subprocess.run(  # noqa: S603 - our own script
-        ["/bin/bash", "-c", capsys.readouterr().out + asked],
+        ["/bin/bash", "-c", capsys.readouterr().out + script],
         capture_output=True,
         text=True,
         check=True,
@@ -114,28 +114,28 @@ def run(*arguments: str, encoding: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_names_keep_their_letters_and_lose_their_commands(tmp_path: Path) -> None:
-    """A person reads a name in its own script; what a terminal would obey is escaped."""
+def test_control_characters_are_escaped(tmp_path: Path) -> None:
+    """Non-ASCII letters are printed unchanged."""
     folder = tmp_path / "模型\x1b[2J"
     folder.mkdir()
     shown = f"{tmp_path}/模型\\x1b[2J"
-    said = run("manifest", str(folder), encoding="utf-8")
-    assert said.returncode == 2
-    assert said.stderr.startswith(f"gpustack-delivery manifest: '{shown}' holds no file")
-    said = run("verify", "--cache-root", str(folder), encoding="utf-8")
-    assert said.stderr.startswith(f"gpustack-delivery verify: {shown} is no model cache")
+    done = run("manifest", str(folder), encoding="utf-8")
+    assert done.returncode == 2
+    assert done.stderr.startswith(f"gpustack-delivery manifest: '{shown}' holds no file")
+    done = run("verify", "--cache-root", str(folder), encoding="utf-8")
+    assert done.stderr.startswith(f"gpustack-delivery verify: {shown} is no model cache")
 
 
-def test_a_terminal_without_the_letters_gets_them_escaped(tmp_path: Path) -> None:
-    """Its encoding is no reason to fail."""
+def test_unencodable_characters_are_escaped(tmp_path: Path) -> None:
+    """An ASCII terminal causes no error."""
     (tmp_path / "模").write_text("x")
-    said = run("manifest", str(tmp_path), "--lines", encoding="ascii")
-    assert (said.returncode, said.stderr) == (0, "")
-    assert " 1 \\u6a21\n" in said.stdout
+    done = run("manifest", str(tmp_path), "--lines", encoding="ascii")
+    assert (done.returncode, done.stderr) == (0, "")
+    assert " 1 \\u6a21\n" in done.stdout
 
 
-def test_a_reader_that_leaves_is_no_error(tmp_path: Path) -> None:
-    """`manifest --lines | head -1` ends in silence."""
+def test_a_broken_pipe_is_silent(tmp_path: Path) -> None:
+    """`manifest --lines | head -1` prints no error."""
     (tmp_path / "file").touch()
     command = [sys.executable, "-m", "gpustack_delivery", "manifest", "--lines", str(tmp_path)]
     with subprocess.Popen(  # noqa: S603 - our own program

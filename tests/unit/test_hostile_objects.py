@@ -1,7 +1,7 @@
-"""Every field of every kind with everything wrong for it: refused by its name, or stored and told.
+"""Invalid values in every field of every kind are rejected by name, or reported in a status.
 
-The fields are read off the schemas under chart/crds, so a new one is covered the day it is there.
-Nothing that was stored may make the worker or a plugin fail by a mistake of ours.
+The fields are taken from the schemas in chart/crds, so new ones are covered automatically.
+No stored object may cause an unexpected exception in the worker or a plugin.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from gpustack_delivery.errors import Invalid
 from gpustack_delivery.vocabulary.resources import Json, Resource
 from gpustack_delivery.vocabulary.settings import SETTINGS
 from spec_tests.waiting import PATIENCE_SECONDS, eventually
-from tests.unit.wrong_specs import GOOD, ODD, SCHEMAS, Place, names, walk, wrong_specs
+from tests.unit.wrong_specs import GOOD, ODD, SCHEMAS, FieldPath, names, walk, wrong_specs
 
 SETTING: Final = Resource("gpustack.ai", "v1", "settings", "Setting")
 API: Final = "worker.gpustack.ai/v1alpha1"
@@ -38,7 +38,7 @@ REPORTS: Final = {
 
 @pytest.mark.parametrize("kind", SCHEMAS)
 def test_the_good_objects_have_every_field(kind: str) -> None:
-    """What is walked below is all that the schema knows."""
+    """The valid specs cover the whole schema."""
     walked = {
         tuple(step for step in place if isinstance(step, str))
         for good in GOOD[kind]
@@ -47,20 +47,20 @@ def test_the_good_objects_have_every_field(kind: str) -> None:
     assert set(names(SCHEMAS[kind])) <= walked
 
 
-def patiently(condition: Callable[[], object], what: str) -> None:
+def wait_long(condition: Callable[[], object], what: str) -> None:
     """Wait six times as long as usual: hundreds of objects are reported on, on a busy machine."""
     eventually(condition, what, patience_seconds=6 * PATIENCE_SECONDS)
 
 
-class World:
-    """A cluster with a worker, a plugin on one node and a hub that has nothing."""
+class RunningCluster:
+    """A cluster with a worker, a plugin on one node and both hubs."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.client = cluster, cluster.client
 
-    def refer(self) -> None:
-        """Make what the good objects name, and wait until it can be named."""
-        patiently(self.ready, "the node's first report")
+    def create_referenced_objects(self) -> None:
+        """Create the objects that the valid specs reference, and wait for their statuses."""
+        wait_long(self.ready, "the node's first report")
         for kind, name, spec in (
             ("ModelArtifact", "artifact", {"source": {"huggingFace": {"repository": "org/model"}}}),
             ("ModelStore", "store", GOOD["ModelStore"][0]),
@@ -70,16 +70,16 @@ class World:
             self.client.create(
                 {"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec}
             )
-            patiently(partial(self.reported, kind, name), name)
+            wait_long(partial(self.reported, kind, name), name)
 
     def reported(self, kind: str, name: str) -> bool:
-        """Say whether an object has a status."""
+        """Return whether an object has a status."""
         namespace = "" if kind == "ModelStore" else NAMESPACE
         found = self.client.get(API, kind, name, namespace=namespace)
         return bool(REPORTS[kind](found.get("status", {})))
 
     def ready(self) -> bool:
-        """Say whether the node's plugin reports that it serves."""
+        """Return whether the node's plugin reports that it serves."""
         return any(
             (condition["type"], condition["reason"]) == ("Ready", "Serving")
             for store in self.client.list(API, "NodeModelStore")
@@ -88,7 +88,7 @@ class World:
 
 
 @pytest.fixture(scope="module")
-def world() -> Iterator[World]:
+def env() -> Iterator[RunningCluster]:
     """Yield the cluster; the objects of one test do not disturb another's."""
     with Cluster(translate=host_fault) as cluster:
         node = cluster.add_node(NODE)
@@ -107,16 +107,16 @@ def world() -> Iterator[World]:
         embedded.start_worker()
         try:
             embedded.start_plugin(node)
-            made = World(cluster)
-            made.refer()
+            made = RunningCluster(cluster)
+            made.create_referenced_objects()
             yield made
         finally:
             embedded.close()
 
 
 @pytest.fixture
-def mistakes(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
-    """Fail for what a last door has logged: an error that nobody expected."""
+def no_defects(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
+    """Fail if an unexpected exception was logged."""
     caplog.set_level(logging.INFO)
     yield
     found = [
@@ -127,7 +127,7 @@ def mistakes(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     assert found == []
 
 
-def assert_names_field(error: ApiError, place: Place, value: object) -> None:
+def assert_names_field(error: ApiError, place: FieldPath, value: object) -> None:
     """Assert a 4xx that names the innermost field; a webhook may name an enclosing one."""
     assert 400 <= error.code < 500, error
     message, fields = str(error), ["spec", *(step for step in place if isinstance(step, str))]
@@ -135,11 +135,11 @@ def assert_names_field(error: ApiError, place: Place, value: object) -> None:
     assert any(field in message for field in expected), (place, str(value)[:60], message[:600])
 
 
-@pytest.mark.usefixtures("mistakes")
+@pytest.mark.usefixtures("no_defects")
 @pytest.mark.parametrize("kind", REPORTS)
-def test_a_wrong_field_is_refused_or_reported(world: World, kind: str) -> None:
-    """The refusal names the field; what is stored gets a status that says what became of it."""
-    client, counter = world.client, itertools.count()
+def test_a_wrong_field_is_refused_or_reported(env: RunningCluster, kind: str) -> None:
+    """A rejection names the field, and a stored object gets a status."""
+    client, counter = env.client, itertools.count()
     namespace = "" if kind == "ModelStore" else NAMESPACE
     stored: list[str] = []
     refused = 0
@@ -155,31 +155,31 @@ def test_a_wrong_field_is_refused_or_reported(world: World, kind: str) -> None:
         stored.append(str(metadata["name"]))
     assert refused > 20
 
-    def silent() -> list[str]:
+    def without_status() -> list[str]:
         return [
             found["metadata"]["name"]
             for found in client.list(API, kind, namespace=namespace)
             if not REPORTS[kind](found.get("status", {}))
         ]
 
-    patiently(lambda: not silent(), f"a status of each of {len(stored)} objects")
+    wait_long(lambda: not without_status(), f"a status of each of {len(stored)} objects")
     for name in stored:
         client.delete(API, kind, name, namespace=namespace)
     kept = {"artifact", "store", "binding"}
 
-    def left() -> set[str]:
+    def remaining() -> set[str]:
         return {o["metadata"]["name"] for o in client.list(API, kind, namespace=namespace)} - kept
 
-    patiently(lambda: not left(), "that all of them are gone")
+    wait_long(lambda: not remaining(), "that all of them are gone")
 
 
-@pytest.mark.usefixtures("mistakes")
+@pytest.mark.usefixtures("no_defects")
 @pytest.mark.parametrize("kind", ["ModelDeployment", "Instance", "InstanceType"])
-def test_a_wrong_field_of_a_consumer(world: World, kind: str) -> None:
-    """It is refused by its name, or it runs; a template that cannot is told to its author."""
-    client, counter = world.client, itertools.count()
+def test_a_wrong_field_of_a_consumer(env: RunningCluster, kind: str) -> None:
+    """A rejection names the field, and a stored invalid template gets an Event."""
+    client, counter = env.client, itertools.count()
     namespace = "" if kind == "InstanceType" else NAMESPACE
-    untold: set[str] = set()
+    invalid_templates: set[str] = set()
     stored: list[str] = []
     for place, value, spec in wrong_specs(kind):
         name = f"c{next(counter)}"
@@ -191,44 +191,44 @@ def test_a_wrong_field_of_a_consumer(world: World, kind: str) -> None:
             continue
         stored.append(name)
         if place[-2:] in (("spec", "volumes"), ("metadata", "labels")) and value in ("x", 5):
-            untold.add(name)
+            invalid_templates.add(name)
 
-    def told() -> bool:
+    def all_reported() -> bool:
         events = client.list("v1", "Event", namespace=NAMESPACE)
-        heard = {e["involvedObject"]["name"] for e in events if e["reason"] == "InvalidTemplate"}
-        return untold <= heard
+        reported = {e["involvedObject"]["name"] for e in events if e["reason"] == "InvalidTemplate"}
+        return invalid_templates <= reported
 
-    assert kind == "InstanceType" or len(untold) == 4
-    patiently(told, f"an event for each of {sorted(untold)}")
+    assert kind == "InstanceType" or len(invalid_templates) == 4
+    wait_long(all_reported, f"an event for each of {sorted(invalid_templates)}")
     for name in stored:
         client.delete(API, kind, name, namespace=namespace)
 
 
-@pytest.mark.usefixtures("mistakes")
-def test_a_wrong_field_of_a_nodes_store(world: World) -> None:
-    """It is refused by its name, or the plugin says so in its condition and serves on."""
+@pytest.mark.usefixtures("no_defects")
+def test_a_wrong_field_of_a_nodes_store(env: RunningCluster) -> None:
+    """A rejection names the field, and the plugin survives the stored specs."""
     refused = 0
     for place, value, spec in wrong_specs("NodeModelStore"):
         try:
-            world.client.patch(API, "NodeModelStore", NODE, {"spec": spec})
+            env.client.patch(API, "NodeModelStore", NODE, {"spec": spec})
         except ApiError as error:
             refused += 1
             assert_names_field(error, place, value)
     assert refused > 20
-    world.client.delete(API, "NodeModelStore", NODE)
-    patiently(world.ready, "that the node serves with a store made again")
+    env.client.delete(API, "NodeModelStore", NODE)
+    wait_long(env.ready, "that the node serves with a store made again")
 
 
-def told(kube: KubeClient, name: str) -> bool:
-    """Say whether a Setting tells that its stored value is not in force."""
+def is_invalid(kube: KubeClient, name: str) -> bool:
+    """Return whether a Setting's status reports its stored value as invalid."""
     setting = kube.get(SETTING, name, "gpustack-system")
     return "the last valid value stays in force" in setting["status"].get("message", "")
 
 
-@pytest.mark.usefixtures("mistakes")
-def test_a_wrong_setting_is_refused_and_a_stored_one_changes_nothing(world: World) -> None:
-    """The API names the value; one that went around it, into the Secret, is only not taken."""
-    kube = connect(str(world.cluster.kubeconfig()))
+@pytest.mark.usefixtures("no_defects")
+def test_a_wrong_setting_is_refused_and_a_stored_one_changes_nothing(env: RunningCluster) -> None:
+    """The API rejects an invalid value; one written to the Secret is reported and ignored."""
+    kube = connect(str(env.cluster.kubeconfig()))
     place = "gpustack-system"
     wrongs: tuple[object, ...] = (5, True, [], {}, ODD, "x" * 70_000)
     for setting, wrong in itertools.product(SETTINGS, wrongs):
@@ -236,11 +236,11 @@ def test_a_wrong_setting_is_refused_and_a_stored_one_changes_nothing(world: Worl
             kube.merge_patch(SETTING, setting.name, {"spec": {"value": wrong}}, place)
         assert "value" in caught.value.detail, (setting.name, str(wrong)[:60])
     secret = {"stringData": {setting.name: ODD for setting in SETTINGS}}
-    before = world.client.get("v1", "Secret", "gpustack-settings", namespace=place)
-    world.client.patch("v1", "Secret", "gpustack-settings", secret, namespace=place)
+    before = env.client.get("v1", "Secret", "gpustack-settings", namespace=place)
+    env.client.patch("v1", "Secret", "gpustack-settings", secret, namespace=place)
     for setting in SETTINGS:
-        patiently(partial(told, kube, setting.name), setting.name)
+        wait_long(partial(is_invalid, kube, setting.name), setting.name)
     data: Json = dict.fromkeys(setting.name for setting in SETTINGS) | before["data"]
-    world.client.patch("v1", "Secret", "gpustack-settings", {"data": data}, namespace=place)
+    env.client.patch("v1", "Secret", "gpustack-settings", {"data": data}, namespace=place)
     kube.close()
-    patiently(world.ready, "that the node still serves")
+    wait_long(env.ready, "that the node still serves")

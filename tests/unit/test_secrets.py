@@ -1,4 +1,4 @@
-"""No secret leaves on a standard stream, wherever it came in and whatever breaks."""
+"""No credential appears on stdout or stderr, whatever its source and the error."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def no_stored_login(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def refusing() -> Iterator[str]:
-    """Return the address of a socket of ours that takes no connection."""
+    """A local address that refuses connections."""
     with refusing_address() as address:
         yield address
 
 
 @pytest.mark.parametrize("user", USERS.values(), ids=USERS)
 @pytest.mark.parametrize("command", ["volume", "worker"])
-def test_a_kubeconfigs_credential_stays(
+def test_a_kubeconfig_credential_is_not_printed(
     tmp_path: Path,
     capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
@@ -61,7 +61,7 @@ def test_a_kubeconfigs_credential_stays(
     command: str,
     user: object,
 ) -> None:
-    """The API server is not there, or the credential is no good."""
+    """The API server is unreachable, or the credential is invalid."""
     monkeypatch.setattr(operator, "_START_ATTEMPTS", 0)
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
     (tmp_path / "token").write_text(f"{SECRET}\n")
@@ -89,7 +89,7 @@ def test_a_kubeconfigs_credential_stays(
     ],
     ids=["token", "token that no header carries", "proxy"],
 )
-def test_an_environments_credential_stays(
+def test_an_environment_credential_is_not_printed(
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
     refusing: str,
@@ -113,10 +113,10 @@ def test_an_environments_credential_stays(
     ],
     ids=["password", "user", "query", "token flag", "hf-token flag"],
 )
-def test_a_flags_credential_stays(
+def test_a_credential_in_a_flag_is_not_printed(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], flags: list[str]
 ) -> None:
-    """No flag takes one, the complaint does not repeat it, and no hub is asked."""
+    """The flag is rejected before any request."""
     hub = FakeHub()
     monkeypatch.setattr(manifest_command, "open_hub", hub.open)
     assert_fails_without_leak(capfd, "manifest", "org/model", *flags)
@@ -150,8 +150,8 @@ program.main(["demo"])
 """
 
 
-def test_a_crash_tells_no_secret() -> None:
-    """Tracebacks of the program and its threads, and what libraries log, keep a Token's value."""
+def test_a_crash_prints_no_token() -> None:
+    """Tokens are redacted in the tracebacks of all threads and in libraries' logs."""
     done = subprocess.run(  # noqa: S603 - our own program
         [sys.executable, "-c", CRASH, SECRET],
         capture_output=True,
@@ -175,18 +175,18 @@ def test_a_crash_tells_no_secret() -> None:
         "pattern 'a?b' matched no file",
     ],
 )
-def test_what_is_no_secret_is_said(text: str) -> None:
-    """A message that only looks like one stays whole."""
+def test_harmless_text_is_not_redacted(text: str) -> None:
+    """Text that only resembles a credential is unchanged."""
     assert withhold(text) == text
 
 
 def test_a_proxys_password_may_hold_a_slash() -> None:
-    """As people write it, though it should be escaped."""
+    """It is redacted even if the slash is not escaped."""
     assert withhold("http://ann:a/b@proxy:3128 refused") == "http://(withheld)@proxy:3128 refused"
 
 
-def test_a_token_that_is_gone_is_forgotten() -> None:
-    """Nothing remembers a credential longer than its user."""
+def test_redaction_does_not_keep_tokens_alive() -> None:
+    """A value is forgotten when its Token is garbage-collected."""
     value = "forgotten-4711"  # what the tests above hold may be waiting for the garbage collector
     token = Token(value)
     assert withhold(value) == "(withheld)"
@@ -195,7 +195,7 @@ def test_a_token_that_is_gone_is_forgotten() -> None:
 
 
 def assert_fails_without_leak(capfd: pytest.CaptureFixture[str], *arguments: str) -> None:
-    """Run a command that fails; return its one line, in which no part of the secret stands."""
+    """Assert that a command fails with one line that holds no part of the secret."""
     try:
         status = main(arguments)
     except SystemExit as end:
@@ -210,14 +210,14 @@ def assert_fails_without_leak(capfd: pytest.CaptureFixture[str], *arguments: str
 @pytest.mark.parametrize(
     "text", ["hf_x\r\n", "\ufeffhf_x", '"hf_x"', "\u200b'hf_x' \n", "hf_x\xa0"]
 )
-def test_a_token_is_read_as_people_save_it(text: str) -> None:
-    """Notepad, `echo`, and a line of an `.env` file leave something around it."""
+def test_tokens_are_trimmed(text: str) -> None:
+    """Editors, `echo` and `.env` files add a BOM, whitespace or quotes."""
     assert Token.of_text(text) == Token("hf_x")
 
 
 @pytest.mark.parametrize("value", ["cGxhbnRlZA==", b"cGxhbnRlZA==", "it's\ncGxhbnRlZA==" * 99])
 def test_a_defect_is_logged_without_the_values_that_it_quotes(value: str | bytes) -> None:
-    """Data of a Secret looks like no token, and a long quote is cut before its closing mark."""
+    """Secret data has no recognizable form, and a truncated value has no closing quote."""
     with pytest.raises(ValueError, match="cGxhbnRlZA") as caught:
         int(value)
     described = describe_defect(caught.value)

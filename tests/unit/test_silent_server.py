@@ -1,6 +1,6 @@
-"""Programs that are told to stop while the Kubernetes API takes connections and says nothing.
+"""Shutdown while the API server accepts connections but never responds.
 
-Each stop has to come sooner than any request gives silence up, and than a killed Pod's grace.
+A process must exit before its requests time out, and within a Pod's grace period.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ PATIENCE_SECONDS = 25.0
 
 
 @contextmanager
-def program(*words: str) -> Iterator[subprocess.Popen[bytes]]:
+def program(*args: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run one of our programs to the end of the block."""
-    line = [sys.executable, "-m", "gpustack_delivery", *words]
+    line = [sys.executable, "-m", "gpustack_delivery", *args]
     process = subprocess.Popen(line, stderr=subprocess.PIPE)  # noqa: S603 - our own command line
     try:
         yield process
@@ -40,11 +40,11 @@ def program(*words: str) -> Iterator[subprocess.Popen[bytes]]:
         process.communicate()
 
 
-def ends_when_told(process: subprocess.Popen[bytes]) -> None:
-    """Send SIGTERM, and see the program end in order before any request could have given up."""
+def assert_exits_on_sigterm(process: subprocess.Popen[bytes]) -> None:
+    """Send SIGTERM and expect exit status 0 before any request times out."""
     process.send_signal(signal.SIGTERM)
-    _, said = process.communicate(timeout=PATIENCE_SECONDS)
-    assert process.returncode == 0, said.decode()
+    _, stderr = process.communicate(timeout=PATIENCE_SECONDS)
+    assert process.returncode == 0, stderr.decode()
 
 
 @pytest.mark.parametrize(
@@ -52,10 +52,10 @@ def ends_when_told(process: subprocess.Popen[bytes]) -> None:
     [("http", True), ("https", True), ("http", False)],
     ids=["no-answer", "no-handshake", "no-connection"],
 )
-def test_a_client_that_hangs_up_waits_for_nobody(
+def test_abort_requests_interrupts_every_phase(
     tmp_path: Path, scheme: str, *, accepts: bool
 ) -> None:
-    """A request in the air ends at once, wherever it waits, and none follows it."""
+    """A request in flight fails at once, and so do later ones."""
     faults: list[Unreachable] = []
     with Silent(accepts=accepts) as server:
         kube = connect(str(write_kubeconfig(tmp_path, f"{scheme}://{server.address}")))
@@ -66,11 +66,11 @@ def test_a_client_that_hangs_up_waits_for_nobody(
             except Unreachable as fault:
                 faults.append(fault)
 
-        asking = threading.Thread(target=ask)
-        asking.start()
+        thread = threading.Thread(target=ask)
+        thread.start()
         eventually(server.waited_for, "a request that waits")
         kube.abort_requests()
-        eventually(lambda: not asking.is_alive(), "the end of the request")
+        eventually(lambda: not thread.is_alive(), "the end of the request")
         ask()
     assert len(faults) == 2
 
@@ -84,7 +84,7 @@ def stage() -> Iterator[Stage]:
 
 
 def test_a_plugin_stops_while_the_api_is_silent(stage: Stage, tmp_path: Path) -> None:
-    """Its informers and its report wait for the server; its end does not."""
+    """Blocked informers and status writes do not delay the exit."""
     with Silent() as server:
         flags = {
             "node-name": "node-a",
@@ -95,14 +95,14 @@ def test_a_plugin_stops_while_the_api_is_silent(stage: Stage, tmp_path: Path) ->
             "secure-port": 0,
             "kubeconfig": write_kubeconfig(tmp_path, f"http://{server.address}"),
         }
-        words = (f"--{name}={value}" for name, value in flags.items())
-        with program("model-manager", *words) as process:
+        args = (f"--{name}={value}" for name, value in flags.items())
+        with program("model-manager", *args) as process:
             eventually(stage.socket.exists, "the socket")
             eventually(server.waited_for, "a request that waits")
-            ends_when_told(process)
+            assert_exits_on_sigterm(process)
 
 
-def worker_words(config: Path) -> list[str]:
+def worker_args(config: Path) -> list[str]:
     """Return the command line of a worker on free ports."""
     return [
         "worker",
@@ -115,16 +115,16 @@ def worker_words(config: Path) -> list[str]:
 
 
 def test_a_worker_stops_while_it_waits_for_the_api_to_start(tmp_path: Path) -> None:
-    """Told before it knows who it is, it ends, and with no complaint."""
+    """SIGTERM interrupts the SelfSubjectReview."""
     with Silent() as server:
-        words = worker_words(write_kubeconfig(tmp_path, f"http://{server.address}"))
-        with program(*words) as process:
+        args = worker_args(write_kubeconfig(tmp_path, f"http://{server.address}"))
+        with program(*args) as process:
             eventually(server.waited_for, "a request that waits")
-            ends_when_told(process)
+            assert_exits_on_sigterm(process)
 
 
 def test_a_worker_stops_while_the_api_is_silent(tmp_path: Path) -> None:
-    """The API fell silent after its start: neither informers nor the Lease hold its end up."""
+    """Blocked informers and Lease requests do not delay the exit."""
     silent = threading.Event()
 
     def answer(request: Request) -> Response:
@@ -136,9 +136,9 @@ def test_a_worker_stops_while_the_api_is_silent(tmp_path: Path) -> None:
 
     with Server(answer, name="api") as server:
         try:
-            with program(*worker_words(write_kubeconfig(tmp_path, server.url))) as process:
+            with program(*worker_args(write_kubeconfig(tmp_path, server.url))) as process:
                 assert process.stderr is not None
                 assert any(b"serving as" in line for line in process.stderr)
-                ends_when_told(process)
+                assert_exits_on_sigterm(process)
         finally:
             silent.set()

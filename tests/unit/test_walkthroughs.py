@@ -1,4 +1,4 @@
-"""What the pages show on a console works as it stands there, on an emulated cluster."""
+"""The kubectl commands and manifests in the docs work on an emulated cluster."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _commands() -> list[str]:
     return found
 
 
-def _typed() -> list[str]:
+def _shell_block_commands() -> list[str]:
     """Return every kubectl command of the pages' shell blocks, each on one line."""
     blocks = [
         block for page in _PAGES for block in _BLOCK.findall(page.read_text(encoding="utf-8"))
@@ -44,8 +44,8 @@ def _typed() -> list[str]:
     return found
 
 
-def _harmless(command: str) -> str:
-    """Return a command as it is tried here: it changes nothing, and waits for nothing."""
+def _as_dry_run(command: str) -> str:
+    """Rewrite a command so that it neither changes nor waits for anything."""
     command = re.sub(r"--kubeconfig \S+ |#.*", "", command).replace("NODE", "gpu-1")
     if re.match(r"kubectl (apply|create|delete|label|patch) ", command):
         return f"{command} --dry-run=server"
@@ -57,7 +57,7 @@ def _harmless(command: str) -> str:
 
 
 def _manifests() -> list[str]:
-    """Return what the pages have readers apply; first of all the front page's ModelArtifact."""
+    """Return the manifests in the docs, starting with the README's ModelArtifact."""
     return [
         found.replace("{namespace}", "gpustack-system")
         for page in _PAGES
@@ -67,21 +67,21 @@ def _manifests() -> list[str]:
 
 @pytest.fixture(scope="module")
 def kubeconfig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """A cluster that has what the pages speak of: team-a's qwen, and node gpu-1."""
-    with installed(kubernetes="1.32") as world:
-        world.hub.add_repository("Qwen/Qwen2.5-0.5B-Instruct", {"config.json": b"{}"})
-        world.embedded.start_plugin(world.cluster.add_node("gpu-1"))
-        world.cluster.apply(yaml.safe_load(_manifests()[0]))
-        world.resolved("qwen", "team-a")
-        eventually(lambda: world.cluster.client.list(API, "NodeModelStore"))
-        kubeconfig = world.cluster.kubeconfig()
+    """A cluster with the objects that the docs use: team-a/qwen and node gpu-1."""
+    with installed(kubernetes="1.32") as env:
+        env.hub.add_repository("Qwen/Qwen2.5-0.5B-Instruct", {"config.json": b"{}"})
+        env.embedded.start_plugin(env.cluster.add_node("gpu-1"))
+        env.cluster.apply(yaml.safe_load(_manifests()[0]))
+        env.resolved("qwen", "team-a")
+        eventually(lambda: env.cluster.client.list(API, "NodeModelStore"))
+        kubeconfig = env.cluster.kubeconfig()
         wait = "kubectl wait apiservice --all --for=condition=Available --timeout=30s"
         assert _run(wait, kubeconfig, tmp_path_factory.mktemp("home")).returncode == 0
         yield kubeconfig
 
 
 def _run(
-    command: str, kubeconfig: Path, folder: Path, typed: str = ""
+    command: str, kubeconfig: Path, folder: Path, stdin: str = ""
 ) -> subprocess.CompletedProcess[str]:
     """Run what a reader would type, pipes included."""
     environment = {
@@ -94,7 +94,7 @@ def _run(
         shell=True,
         cwd=folder,
         env=environment,
-        input=typed,
+        input=stdin,
         capture_output=True,
         text=True,
         check=False,
@@ -103,29 +103,27 @@ def _run(
 
 
 @pytest.mark.parametrize("command", _commands())
-def test_a_command_of_the_pages(kubeconfig: Path, tmp_path: Path, command: str) -> None:
-    """kubectl prints something, and complains of nothing."""
+def test_console_examples_succeed(kubeconfig: Path, tmp_path: Path, command: str) -> None:
+    """kubectl prints output and no error."""
     done = _run(command, kubeconfig, tmp_path)
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.strip()
 
 
-@pytest.mark.parametrize("command", _typed())
-def test_a_command_to_type_is_one(kubeconfig: Path, tmp_path: Path, command: str) -> None:
-    """kubectl understands it, whatever this cluster lacks: only the server may have objections."""
+@pytest.mark.parametrize("command", _shell_block_commands())
+def test_shell_block_commands_are_valid(kubeconfig: Path, tmp_path: Path, command: str) -> None:
+    """kubectl accepts the syntax; only the server may report errors."""
     (tmp_path / "chart").symlink_to(_ROOT / "chart")
     for name in ("token", "corporate-ca.pem"):
         (tmp_path / name).write_text("sample\n", encoding="utf-8")
-    said = _run(_harmless(command), kubeconfig, tmp_path).stderr.splitlines()
-    servers = ("Error from server", "Warning: ", "error: failed to create ")
-    assert [line for line in said if not line.startswith(servers)] == []
+    stderr = _run(_as_dry_run(command), kubeconfig, tmp_path).stderr.splitlines()
+    server_errors = ("Error from server", "Warning: ", "error: failed to create ")
+    assert [line for line in stderr if not line.startswith(server_errors)] == []
 
 
 @pytest.mark.parametrize("manifest", _manifests())
-def test_a_manifest_of_the_pages_is_well_formed(
-    kubeconfig: Path, tmp_path: Path, manifest: str
-) -> None:
-    """The API server takes each object, or misses the one that another page makes."""
+def test_manifests_are_valid(kubeconfig: Path, tmp_path: Path, manifest: str) -> None:
+    """Each object is accepted, unless it references one from another page."""
     command = "kubectl apply --server-side --force-conflicts --dry-run=server -f -"
     done = _run(command, kubeconfig, tmp_path, manifest)
     complaints = [line for line in done.stderr.splitlines() if not _ABSENT.search(line)]

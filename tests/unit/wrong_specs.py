@@ -1,4 +1,4 @@
-"""Every wrong spec of every kind, made from the schemas under chart/crds and from one good spec."""
+"""Generates invalid specs of every kind from its CRD's schema and valid examples."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from gpustack_delivery.vocabulary.resources import Json
 from tests.unit.emulated_kube import definitions
 
 Step: TypeAlias = str | int
-Place: TypeAlias = tuple[Step, ...]
+FieldPath: TypeAlias = tuple[Step, ...]
 DIGEST: Final = "sha256:" + "0" * 64
 ODD: Final = "模\n\x1b[31m\N{RIGHT-TO-LEFT OVERRIDE}\0"
 SELECTOR: Final = {
@@ -152,44 +152,44 @@ def schemas() -> dict[str, Json]:
 SCHEMAS: Final = schemas()
 
 
-def walk(schema: Json, value: Any, place: Place = ()) -> Iterator[tuple[Place, Json]]:
-    """Yield every place of a value that its schema knows, with its part of the schema."""
-    yield place, schema
+def walk(schema: Json, value: Any, path: FieldPath = ()) -> Iterator[tuple[FieldPath, Json]]:
+    """Yield the path and schema of every field in a value."""
+    yield path, schema
     for name, child in schema.get("properties", {}).items():
         if isinstance(value, dict) and name in value:
-            yield from walk(child, value[name], (*place, name))
+            yield from walk(child, value[name], (*path, name))
     extra = schema.get("additionalProperties")
     if isinstance(extra, dict):
         for name in value:
-            yield from walk(extra, value[name], (*place, name))
+            yield from walk(extra, value[name], (*path, name))
     if "items" in schema and value:
-        yield from walk(schema["items"], value[0], (*place, 0))
+        yield from walk(schema["items"], value[0], (*path, 0))
     if schema.get("x-kubernetes-preserve-unknown-fields"):
-        yield from walk_freely(value, place)
+        yield from walk_schemaless(value, path)
 
 
-def walk_freely(value: Any, place: Place) -> Iterator[tuple[Place, Json]]:
-    """Yield every place below a value that no schema describes, with a schema of its own form."""
+def walk_schemaless(value: Any, path: FieldPath) -> Iterator[tuple[FieldPath, Json]]:
+    """Yield the path and inferred schema of every field in a schemaless value."""
     items = value.items() if isinstance(value, dict) else enumerate(value)
     for step, inner in items:
         kinds = {"object": dict, "array": list, "string": str}
         form = next(name for name, kind in kinds.items() if isinstance(inner, kind))
-        yield (*place, step), {"type": form}
+        yield (*path, step), {"type": form}
         if form != "string":
-            yield from walk_freely(inner, (*place, step))
+            yield from walk_schemaless(inner, (*path, step))
 
 
-def names(schema: Json, place: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
-    """Yield every property that a schema knows, by its names from the top."""
+def names(schema: Json, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
+    """Yield the path of every property in a schema."""
     for name, child in schema.get("properties", {}).items():
-        yield (*place, name)
-        yield from names(child, (*place, name))
+        yield (*path, name)
+        yield from names(child, (*path, name))
     if "items" in schema:
-        yield from names(schema["items"], place)
+        yield from names(schema["items"], path)
 
 
 def wrong_values(schema: Json) -> Iterator[object]:
-    """Yield what is wrong, or at an edge, for a schema; null for all of them."""
+    """Yield null, and the invalid and boundary values for a schema."""
     kind = "quantity" if schema.get("x-kubernetes-int-or-string") else schema["type"]
     yield from (None, *WRONG[kind])
     for bound in ("minimum", "maximum"):
@@ -201,25 +201,25 @@ def wrong_values(schema: Json) -> Iterator[object]:
         yield [copy.deepcopy(WRONG["string"][9])] * (schema["maxItems"] + 1)
 
 
-def with_value(good: Json, place: Place, value: object) -> object:
+def with_value(good: Json, path: FieldPath, value: object) -> object:
     """Return a copy of a spec with one value replaced."""
-    if not place:
+    if not path:
         return value
     made = copy.deepcopy(good)
-    spot: Any = made
-    for step in place[:-1]:
-        spot = spot[step]
-    spot[place[-1]] = value
+    parent: Any = made
+    for step in path[:-1]:
+        parent = parent[step]
+    parent[path[-1]] = value
     return made
 
 
-def wrong_specs(kind: str) -> Iterator[tuple[Place, object, object]]:
-    """Yield every wrong spec of a kind: the place, what stands there, and the whole spec."""
+def wrong_specs(kind: str) -> Iterator[tuple[FieldPath, object, object]]:
+    """Yield the changed path, its value and the whole spec, for each variant of a kind."""
     seen = set()
     for good in GOOD[kind]:
-        for place, schema in walk(SCHEMAS[kind], good):
+        for path, schema in walk(SCHEMAS[kind], good):
             for value in wrong_values(schema):
-                spec = with_value(good, place, value)
+                spec = with_value(good, path, value)
                 if (text := json.dumps(spec)) not in seen:
                     seen.add(text)
-                    yield place, value, spec
+                    yield path, value, spec

@@ -1,9 +1,9 @@
-"""`make walk`: hours of conflicting writers, restarts and leader changes, and no update lost.
+"""`make walk`: a random walk of conflicting writes, restarts and leader changes.
 
     python -m tests.writers [--hours 2] [--seed N] [--mutant NAME]
 
-The hours are the cluster's. The seed is printed; with it the same things happen again. A mutant is
-a worker that loses updates, and its walk must end with one.
+Hours are simulated time. The same seed repeats the same steps. A mutant is a worker that loses
+updates, and its walk must fail.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from tests.writers.walk import LostUpdateError, Walk
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Walk; return 0, or 1 with the seed and the last steps when an update was lost."""
+    """Run the walk; return 1 and print the seed and the last steps if an update was lost."""
     parser = Parser(prog="python -m tests.writers", description=main.__doc__)
     any_seed = random.SystemRandom().randrange(1 << 32)
     parser.add_argument("--hours", type=number(0.01, 1000), default=2.0, metavar="N")
     parser.add_argument("--seed", type=whole_number(0, 2**32 - 1), default=any_seed, metavar="N")
     parser.add_argument("--mutant", choices=sorted(MUTANTS), help="walk with a broken worker")
     options = parser.parse_args(argv)
-    logging.disable()  # the worker has a lot to complain of
+    logging.disable()  # the injected faults would flood the log
     with pytest.MonkeyPatch.context() as patch:
         if options.mutant:
             MUTANTS[options.mutant](patch)

@@ -1,4 +1,4 @@
-"""Everybody who writes to a cluster beside the worker, and what may befall it, played by dice."""
+"""Random writes by other clients, and random API server faults."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Json = dict[str, Any]
 NODES: Final = ("node-a", "node-b", "node-c")
 MODELS: Final = ("one", "two")
 PREFETCHES: Final = ("x", "y", "z")
-GRANT: Final[Json] = {
+BINDING: Final[Json] = {
     "storeRefs": [{"name": "pool"}],
     "quota": {"bytes": "1Gi"},
     "allowPinned": True,
@@ -28,36 +28,36 @@ _PHASES: Final = ("Running", "Succeeded", "Failed")
 _STATES: Final = ("Downloading", "Ready", "Failed")
 
 
-class People:
-    """The others; each act is one write, or one trouble. What admission refuses is refused."""
+class RandomActions:
+    """Each action is one write or one fault; admission may deny a write."""
 
-    def __init__(self, cluster: Cluster, dice: random.Random) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
         self._client = cluster.client
-        self._dice = dice
+        self._rng = rng
         self._acts: list[Callable[[], object]] = [
             self._put_prefetch,
             self._put_prefetch,
             self._drop_prefetch,
-            self._flip_artifact,
-            self._flip_grant,
+            self._toggle_artifact,
+            self._toggle_binding,
             self._report,
             self._report,
             self._end_pods,
             self._drop_pod,
             self._label_node,
-            self._flicker,
-            self._flip_driver,
+            self._toggle_registration,
+            self._toggle_driver,
             self._drop_store,
-            self._meddle,
-            self._meddle,
+            self._overwrite_store,
+            self._overwrite_store,
             self._break_requests,
             self._break_watches,
         ]
 
     def act(self) -> str:
-        """Do one thing; return what it was."""
-        act = self._dice.choice(self._acts)
+        """Perform a random action and return its name."""
+        act = self._rng.choice(self._acts)
         name = getattr(act, "__name__", "").strip("_").replace("_", " ")
         try:
             act()
@@ -65,8 +65,8 @@ class People:
             return f"{name}: {error.code}"
         return name
 
-    def bury(self) -> None:
-        """Let Pods go whose time has come, as kubelets do."""
+    def remove_terminating_pods(self) -> None:
+        """Finish the deletion of Pods, as kubelet does."""
         for pod in self._client.list("v1", "Pod", namespace=TEAM):
             metadata = pod["metadata"]
             if "deletionTimestamp" in metadata:
@@ -74,33 +74,33 @@ class People:
                 self._client.delete("v1", "Pod", metadata["name"], namespace=TEAM, options=at_once)
 
     def _put_prefetch(self) -> None:
-        pool = self._dice.choice([{}, {"matchLabels": {"pool": "gpu"}}])
+        pool = self._rng.choice([{}, {"matchLabels": {"pool": "gpu"}}])
         self._put(
             "ModelPrefetch",
-            self._dice.choice(PREFETCHES),
+            self._rng.choice(PREFETCHES),
             {
-                "artifactRef": {"name": self._dice.choice(MODELS)},
-                "bindingRef": {"name": "grant"},
+                "artifactRef": {"name": self._rng.choice(MODELS)},
+                "bindingRef": {"name": "binding"},
                 "placement": {"nodeSelector": pool},
-                "retention": {"pinned": self._dice.random() < 0.8},
+                "retention": {"pinned": self._rng.random() < 0.8},
             },
         )
 
     def _drop_prefetch(self) -> None:
-        self._client.delete(API, "ModelPrefetch", self._dice.choice(PREFETCHES), namespace=TEAM)
+        self._client.delete(API, "ModelPrefetch", self._rng.choice(PREFETCHES), namespace=TEAM)
 
-    def _flip_artifact(self) -> None:
-        name = self._dice.choice(MODELS)
-        if self._named("ModelArtifact", name) and self._dice.random() < 0.4:
+    def _toggle_artifact(self) -> None:
+        name = self._rng.choice(MODELS)
+        if self._exists("ModelArtifact", name) and self._rng.random() < 0.4:
             self._client.delete(API, "ModelArtifact", name, namespace=TEAM)
         else:
             self._put("ModelArtifact", name, {"source": source(name)})
 
-    def _flip_grant(self) -> None:
-        if self._named("ModelStoreBinding", "grant") and self._dice.random() < 0.4:
-            self._client.delete(API, "ModelStoreBinding", "grant", namespace=TEAM)
+    def _toggle_binding(self) -> None:
+        if self._exists("ModelStoreBinding", "binding") and self._rng.random() < 0.4:
+            self._client.delete(API, "ModelStoreBinding", "binding", namespace=TEAM)
         else:
-            self._put("ModelStoreBinding", "grant", GRANT)
+            self._put("ModelStoreBinding", "binding", BINDING)
 
     def _report(self) -> None:
         """Report a node's content, as its plugin does."""
@@ -109,39 +109,39 @@ class People:
             for item in self._client.list(API, "ModelArtifact", namespace=TEAM)
             if "resolved" in item.get("status", {})
         ]
-        held = [digest for digest in digests if self._dice.random() < 0.7]
-        models = [{"digest": digest, "state": self._dice.choice(_STATES)} for digest in held]
+        held = [digest for digest in digests if self._rng.random() < 0.7]
+        models = [{"digest": digest, "state": self._rng.choice(_STATES)} for digest in held]
         patch = {"status": {"models": models}}
-        node = self._dice.choice(NODES)
+        node = self._rng.choice(NODES)
         self._client.patch(API, "NodeModelStore", node, patch, subresource="status")
 
     def _end_pods(self) -> None:
-        phase = self._dice.choice(_PHASES)
+        phase = self._rng.choice(_PHASES)
         for pod in self._client.list("v1", "Pod", namespace=TEAM):
             self._client.update_status(pod | {"status": pod["status"] | {"phase": phase}})
 
     def _drop_pod(self) -> None:
         if pods := self._client.list("v1", "Pod", namespace=TEAM):
-            name = self._dice.choice(pods)["metadata"]["name"]
+            name = self._rng.choice(pods)["metadata"]["name"]
             self._client.delete("v1", "Pod", name, namespace=TEAM)
 
     def _label_node(self) -> None:
-        pool = self._dice.choice(["gpu", None])
+        pool = self._rng.choice(["gpu", None])
         patch = {"metadata": {"labels": {"pool": pool}}}
-        self._client.patch("v1", "Node", self._dice.choice(NODES), patch)
+        self._client.patch("v1", "Node", self._rng.choice(NODES), patch)
 
-    def _flicker(self) -> None:
-        """Take the driver off a node, or put it on again, as kubelet does."""
-        name = self._dice.choice(NODES)
+    def _toggle_registration(self) -> None:
+        """Register or unregister the driver on a node, as kubelet does."""
+        name = self._rng.choice(NODES)
         drivers = [{"name": DRIVER, "nodeID": name, "topologyKeys": None}]
-        found = drivers if self._dice.random() < 0.7 else None
+        found = drivers if self._rng.random() < 0.7 else None
         patch = {"spec": {"drivers": found}}
         self._client.patch("storage.k8s.io/v1", "CSINode", name, patch)
 
-    def _flip_driver(self) -> None:
+    def _toggle_driver(self) -> None:
         kind = ("storage.k8s.io/v1", "CSIDriver")
         there = self._client.list(*kind)
-        if there and self._dice.random() < 0.3:
+        if there and self._rng.random() < 0.3:
             self._client.delete(*kind, DRIVER)
         else:
             metadata, spec = {"name": DRIVER}, {"attachRequired": False}
@@ -149,12 +149,12 @@ class People:
             self._client.apply(body)
 
     def _drop_store(self) -> None:
-        self._client.delete(API, "NodeModelStore", self._dice.choice(NODES))
+        self._client.delete(API, "NodeModelStore", self._rng.choice(NODES))
 
-    def _meddle(self) -> None:
-        """Write what is somebody else's: pins, configuration, owners or a status."""
-        name = self._dice.choice(NODES)
-        patch: Json = self._dice.choice(
+    def _overwrite_store(self) -> None:
+        """Overwrite a field that the worker owns: pins, configuration or owners."""
+        name = self._rng.choice(NODES)
+        patch: Json = self._rng.choice(
             [
                 {"spec": {"pinned": []}},
                 {"spec": {"pinned": ["sha256:" + "a" * 64]}},
@@ -165,21 +165,21 @@ class People:
         self._client.patch(API, "NodeModelStore", name, patch)
 
     def _break_requests(self) -> None:
-        """Let some of the worker's next writes fail, or be done and not answered; cause some."""
+        """Make the worker's next writes fail or lose their response, and trigger some."""
         effects: list[Effect] = [Conflict(), Refuse(500), Hangup(), Hangup(done=True)]
-        chosen, times = self._dice.choice(effects), self._dice.randint(1, 4)
+        chosen, times = self._rng.choice(effects), self._rng.randint(1, 4)
         self._cluster.faults.add(
-            chosen, verb="write", resource=self._dice.choice(_WRITTEN), times=times
+            chosen, verb="write", resource=self._rng.choice(_WRITTEN), times=times
         )
-        self._dice.choice([self._put_prefetch, self._drop_store, self._report, self._label_node])()
+        self._rng.choice([self._put_prefetch, self._drop_store, self._report, self._label_node])()
 
     def _break_watches(self) -> None:
         faults = self._cluster.faults
-        if self._dice.random() < 0.5:
+        if self._rng.random() < 0.5:
             faults.forget_history()
-        faults.drop_watches(reset=self._dice.random() < 0.5)
+        faults.drop_watches(reset=self._rng.random() < 0.5)
 
-    def _named(self, kind: str, name: str) -> bool:
+    def _exists(self, kind: str, name: str) -> bool:
         found = self._client.list(API, kind, namespace=TEAM)
         return any(item["metadata"]["name"] == name for item in found)
 
@@ -189,5 +189,5 @@ class People:
 
 
 def source(name: str) -> Json:
-    """Return where a model comes from."""
+    """Return a model's `spec.source`."""
     return {"huggingFace": {"repository": f"org/{name}"}}

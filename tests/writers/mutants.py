@@ -1,4 +1,4 @@
-"""Workers that lose updates, each by one seam: what proves that the walk can end badly."""
+"""Workers that lose updates, to show that the walk detects it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Patch = pytest.MonkeyPatch
 
 
 def gives_up_at_a_failure(patch: Patch) -> None:
-    """Do nothing about a pass that failed, or that met another version than its copy's."""
+    """Never retry a reconcile that failed or conflicted."""
     run = Controller._try_reconcile
 
     def once(controller: Any, key: Any) -> tuple[float | None, bool]:
@@ -26,19 +26,22 @@ def gives_up_at_a_failure(patch: Patch) -> None:
 
 
 def trusts_its_last_list(patch: Patch) -> None:
-    """Tell nobody what a new list shows to have happened meanwhile."""
+    """Notify no listener of the changes that a relist finds."""
     read = Informer._list
 
-    def quietly(mirror: Any) -> None:
-        told, mirror._listeners = mirror._listeners, [] if mirror.synced else mirror._listeners
-        read(mirror)
-        mirror._listeners = told
+    def quietly(informer: Any) -> None:
+        listeners, informer._listeners = (
+            informer._listeners,
+            [] if informer.synced else informer._listeners,
+        )
+        read(informer)
+        informer._listeners = listeners
 
     patch.setattr(Informer, "_list", quietly)
 
 
 def pins_for_one_prefetch(patch: Patch) -> None:
-    """Let what one prefetch asks of a node replace what the others do."""
+    """Let one prefetch's pins replace those of all others."""
     set_pins = Pins.set_pins
 
     def alone(pins: Any, prefetch: Any, digest: str, nodes: frozenset[str]) -> None:

@@ -1,8 +1,7 @@
-"""Two replicas of the worker among everybody else, for hours of a clock that does not run.
+"""A random walk with two worker replicas on an emulated cluster with a manual clock.
 
-Each step is one act: a write by somebody, a trouble of the API server, a restart of a replica, a
-change of the leader. Then nothing more happens until the cluster holds what its objects ask for: an
-update that was lost stays lost, and the walk ends with it.
+Each step is a write by another client, an API server fault, a restart or a leader change. The walk
+then waits for convergence without further events, so that nothing hides a lost update.
 """
 
 from __future__ import annotations
@@ -23,25 +22,25 @@ from gpustack_delivery.vocabulary.settings import (
 )
 from tests.unit.fakes import secret_data
 from tests.unit.worker.replica import ACCOUNT, NAMESPACE, RELEASE, Replica
-from tests.writers.actions import GRANT, MODELS, NODES, People, source
-from tests.writers.invariants import API, DRIVER, TEAM, ClusterFacts, faults
+from tests.writers.actions import BINDING, MODELS, NODES, RandomActions, source
+from tests.writers.invariants import API, DRIVER, TEAM, ClusterSnapshot, violations
 
 STEP_SECONDS: Final = 20.0
-# Mirrors pause for half a minute at most, controllers after many failures for five.
-REST_STEPS: Final = 45
-_REPORTS_GUARD: Final = "nodemodelstores-status.validate.worker.gpustack.ai"
+# Informers back off for half a minute at most, controllers after many failures for five.
+CONVERGENCE_STEPS: Final = 45
+_STATUS_WEBHOOK: Final = "nodemodelstores-status.validate.worker.gpustack.ai"
 
 
 class LostUpdateError(AssertionError):
-    """Something is not as the objects ask, and nothing happens any more that would mend it."""
+    """The cluster did not converge to its desired state."""
 
 
 class Walk:
-    """One cluster and its two replicas, from `with` to its end."""
+    """A context manager that runs one cluster with two replicas."""
 
     def __init__(self, seed: int) -> None:
-        self._dice = random.Random(seed)  # noqa: S311 - repeatable
-        random.seed(seed)  # what the worker itself leaves to chance
+        self._rng = random.Random(seed)  # noqa: S311 - repeatable
+        random.seed(seed)  # for the worker's own jitter
         self.clock = ManualClock()
         self.acts: list[str] = []
         self._cluster = Cluster(clock=self.clock, translate=host_fault, seed=seed)
@@ -57,7 +56,7 @@ class Walk:
             for name in MODELS:
                 hub.add_repository(f"org/{name}", {"model.bin": name.encode() * 9})
             Embedded(cluster, values={"publicApi": {"enabled": False}}).install()
-            _let_anybody_report(cluster)
+            _remove_status_webhook(cluster)
             self._environment = {
                 HUGGING_FACE_ENDPOINT.seed_variable: hub.url,
                 DOWNLOAD_CONCURRENCY.seed_variable: str(self._concurrency),
@@ -71,43 +70,48 @@ class Walk:
             create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": TEAM}})
             store = {"apiVersion": API, "kind": "ModelStore", "metadata": {"name": "pool"}}
             create({**store, "spec": {"nodeSelector": {}}})
-            create(_of_the_team("ModelStoreBinding", "grant", GRANT))
+            create(_namespaced("ModelStoreBinding", "binding", BINDING))
             for name in MODELS:
-                create(_of_the_team("ModelArtifact", name, {"source": source(name)}))
-            self._people = People(cluster, self._dice)
-            self._rest()
+                create(_namespaced("ModelArtifact", name, {"source": source(name)}))
+            self._actions = RandomActions(cluster, self._rng)
+            self._converge()
             self._stack = stack.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
-        """End it."""
+        """Stop the replicas and the cluster."""
         self._stack.close()
 
     def step(self) -> None:
-        """Let one thing happen, and the cluster come to what its objects ask for.
+        """Perform one random action and, most of the time, wait for convergence.
 
         Raises:
-            LostUpdateError: it does not.
+            LostUpdateError: the cluster does not converge.
         """
-        acts: list[Callable[[], str]] = [self._restart, self._crash, self._depose, self._configure]
-        chosen = self._dice.choice([*acts, *[self._people.act] * 16])
+        acts: list[Callable[[], str]] = [
+            self._restart,
+            self._crash,
+            self._steal_lease,
+            self._configure,
+        ]
+        chosen = self._rng.choice([*acts, *[self._actions.act] * 16])
         self.acts.append(chosen())
-        if self._dice.random() < 0.3:  # the next one comes before the first is done with
+        if self._rng.random() < 0.3:  # overlap this step with the next
             return
-        self._rest()
+        self._converge()
 
-    def _rest(self) -> None:
-        for _ in range(REST_STEPS):
-            self._pass_time()
-            found = faults(ClusterFacts(self._cluster.client), self._concurrency)
+    def _converge(self) -> None:
+        for _ in range(CONVERGENCE_STEPS):
+            self._advance()
+            found = violations(ClusterSnapshot(self._cluster.client), self._concurrency)
             if not found:
                 return
         self._cluster.faults.clear()
         raise LostUpdateError("; ".join(found))
 
-    def _pass_time(self) -> None:
+    def _advance(self) -> None:
         self._cluster.paper_nodes.renew()
-        self._people.bury()
+        self._actions.remove_terminating_pods()
         self.clock.advance(STEP_SECONDS)
         self._cluster.settle()
 
@@ -120,31 +124,31 @@ class Walk:
         return "configure"
 
     def _restart(self) -> str:
-        """End a replica in order, and start it again."""
-        name = self._dice.choice(sorted(self._replicas))
+        """Stop a replica gracefully and start it again."""
+        name = self._rng.choice(sorted(self._replicas))
         self._stop(name)
         self._start(name)
         return f"restart {name}"
 
     def _crash(self) -> str:
-        """End a replica that does not give its Lease back, and start another."""
-        name = self._dice.choice(sorted(self._replicas))
+        """Stop a replica without releasing its Lease, and start another."""
+        name = self._rng.choice(sorted(self._replicas))
         rule = self._cluster.faults.add(Refuse(503), verb="update", resource="leases")
         self._stop(name)
         self._cluster.faults.remove(rule)
         self._start(f"{name}'")
         return f"crash {name}"
 
-    def _depose(self) -> str:
-        """Let nobody hold the Lease: whoever asks first has it."""
+    def _steal_lease(self) -> str:
+        """Give the Lease to a holder that never renews it."""
         patch = {"spec": {"holderIdentity": "nobody", "leaseDurationSeconds": 1}}
         client = self._cluster.client
         client.patch("coordination.k8s.io/v1", "Lease", ACCOUNT, patch, namespace=NAMESPACE)
-        return "depose"
+        return "steal lease"
 
     def _start(self, name: str) -> None:
         replica = Replica(self._cluster, name, self._environment)
-        self._cluster.faults.clear()  # a start that is refused is another test's
+        self._cluster.faults.clear()  # failed starts are tested elsewhere
         self._replicas[name] = replica.__enter__()
 
     def _stop(self, name: str) -> None:
@@ -157,14 +161,14 @@ class Walk:
             self._stop(name)
 
 
-def _of_the_team(kind: str, name: str, spec: dict[str, object]) -> dict[str, object]:
+def _namespaced(kind: str, name: str, spec: dict[str, object]) -> dict[str, object]:
     metadata = {"name": name, "namespace": TEAM}
     return {"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec}
 
 
-def _let_anybody_report(cluster: Cluster) -> None:
-    """Take the guard of reports away: paper nodes run no Pod of a plugin."""
+def _remove_status_webhook(cluster: Cluster) -> None:
+    """Let any user write a NodeModelStore's status, since these nodes run no plugin Pod."""
     kind = ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration")
     found = cluster.client.get(*kind, RELEASE)
-    found["webhooks"] = [hook for hook in found["webhooks"] if hook["name"] != _REPORTS_GUARD]
+    found["webhooks"] = [hook for hook in found["webhooks"] if hook["name"] != _STATUS_WEBHOOK]
     cluster.client.update(found)

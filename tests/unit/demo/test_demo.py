@@ -1,4 +1,4 @@
-"""The demo as its users start it: the whole story once, and every folder that cannot be served."""
+"""`gpustack-delivery demo` as a process, and its input errors."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ COMMAND: Final = (sys.executable, "-W", "error", "-m", "gpustack_delivery", "dem
 
 
 def demo(*arguments: str, environment: dict[str, str] | None = None) -> tuple[int, str, str]:
-    """Run the command in a process of its own; return its status, output and complaints."""
+    """Run the demo in a subprocess; return its exit status, stdout and stderr."""
     done = subprocess.run(  # noqa: S603 - the project's own command
         [*COMMAND, *arguments],
         capture_output=True,
@@ -45,8 +45,8 @@ def test_odd_names_are_delivered_like_any_other(tmp_path: Path) -> None:
             save_file({"weights": np.arange(1000, dtype=np.float32)}, file)
         else:
             file.write_bytes(name.encode())
-    status, output, complaints = demo("--model-dir", str(tmp_path), "--json")
-    assert complaints == ""
+    status, output, stderr = demo("--model-dir", str(tmp_path), "--json")
+    assert stderr == ""
     outcome = json.loads(output.splitlines()[-1])
     size = sum(file.stat().st_size for file in tmp_path.rglob("*") if file.is_file())
     assert status == 0
@@ -72,7 +72,7 @@ def test_odd_names_are_delivered_like_any_other(tmp_path: Path) -> None:
 
 
 def test_sigterm_leaves_nothing_behind() -> None:
-    """Told to stop while the worker and the plugins run, the demo takes its folders away."""
+    """The demo removes its temporary folders when it is stopped halfway."""
     with (
         TemporaryDirectory(prefix="demo-") as temporary,  # a socket's path must stay short
         subprocess.Popen(  # noqa: S603 - the project's own command
@@ -87,13 +87,13 @@ def test_sigterm_leaves_nothing_behind() -> None:
         assert any(line.startswith("2. ") for line in process.stdout)
         assert list(Path(temporary).iterdir())
         process.terminate()
-        _, complaints = process.communicate(timeout=60)
-        assert process.returncode == 130, complaints
+        _, stderr = process.communicate(timeout=60)
+        assert process.returncode == 130, stderr
         assert not list(Path(temporary).iterdir())
 
 
-def test_a_demo_that_stays_can_be_used(tmp_path: Path) -> None:
-    """After the story the cluster answers whoever has its kubeconfig; a signal ends it well."""
+def test_stay_keeps_the_cluster_running(tmp_path: Path) -> None:
+    """The printed kubeconfig works after the demo, and SIGTERM exits with 0."""
     model = tmp_path / "model"
     model.mkdir()
     (model / "config.json").write_text("{}")
@@ -121,17 +121,17 @@ def test_a_demo_that_stays_can_be_used(tmp_path: Path) -> None:
         assert len(endpoints) == 2
         assert all(value.startswith("http://127.0.0.1:") for value in endpoints)
         process.terminate()
-        _, complaints = process.communicate(timeout=60)
-        assert (process.returncode, complaints) == (0, "")
+        _, stderr = process.communicate(timeout=60)
+        assert (process.returncode, stderr) == (0, "")
         assert not kubeconfig.exists()
 
 
 @pytest.mark.parametrize(
-    ("name", "said"),
+    ("name", "message"),
     [("two\nlines", "control character"), (os.fsdecode(b"\xff"), "not valid UTF-8")],
 )
 def test_invalid_file_names_are_rejected_first(
-    name: str, said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    name: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A name that no repository can have causes one error line, before the demo starts."""
     (tmp_path / name).write_bytes(b"x")
@@ -141,7 +141,7 @@ def test_invalid_file_names_are_rejected_first(
     assert captured.out == ""
     assert captured.err.startswith("gpustack-delivery demo: ")
     assert captured.err.count("\n") == 1
-    assert said in captured.err
+    assert message in captured.err
 
 
 def test_socket_paths_that_are_too_long_are_refused(tmp_path: Path) -> None:
@@ -151,10 +151,10 @@ def test_socket_paths_that_are_too_long_are_refused(tmp_path: Path) -> None:
     (model / "config.json").write_text("{}")
     deep = tmp_path / ("d" * 60) / ("e" * 60)
     deep.mkdir(parents=True)
-    status, _, complaints = demo("--model-dir", str(model), environment={"TMPDIR": str(deep)})
+    status, _, stderr = demo("--model-dir", str(model), environment={"TMPDIR": str(deep)})
     assert status == 2
-    assert complaints.count("\n") == 1
-    assert "107" in complaints
+    assert stderr.count("\n") == 1
+    assert "107" in stderr
     assert list(deep.iterdir()) == []
 
 
@@ -168,10 +168,10 @@ def test_tensors_without_a_numpy_type_are_counted(tmp_path: Path) -> None:
     assert (found.count, found.parameters, found.mean) == (1, 6, None)
 
 
-def test_weights_that_are_none_are_compared_as_bytes(tmp_path: Path) -> None:
+def test_invalid_safetensors_are_compared_as_bytes(tmp_path: Path) -> None:
     """A pointer in place of weights is delivered all the same, on an ASCII terminal too."""
     (tmp_path / "model.safetensors").write_text("version https://git-lfs.github.com/spec/v1\n")
     ascii_only = {"LC_ALL": "C", "LANG": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
-    status, output, complaints = demo("--model-dir", str(tmp_path), environment=ascii_only)
-    assert (status, complaints) == (0, "")
+    status, output, stderr = demo("--model-dir", str(tmp_path), environment=ascii_only)
+    assert (status, stderr) == (0, "")
     assert "every byte read through the mount" in output

@@ -1,4 +1,4 @@
-"""What the demo draws."""
+"""The demo's progress bar."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from conformance.demo.screen import Screen
 
 
 def test_a_bar_ends_with_the_average_speed() -> None:
-    """In the unit of the sizes beside it, however unevenly the bytes came."""
+    """The speed has the unit of the sizes, and covers the whole download."""
     now, output = [100.0], StringIO()
     screen = Screen(Console(file=output, width=100, get_time=lambda: now[0]))
     with screen.meter("node-a") as meter:

@@ -1,4 +1,4 @@
-"""`gpustack-delivery doctor` from an administrator's machine: each finding from its state."""
+"""The cluster checks of `gpustack-delivery doctor`."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def arguments(*given: str) -> argparse.Namespace:
 
 
 def run_doctor(cluster: Cluster, capsys: pytest.CaptureFixture[str], *flags: str) -> dict[str, str]:
-    """Return what doctor says of each check, with what to do; "" where all is well."""
+    """Return each check's message and remedy, "" for one that passes."""
     kubeconfig = flags or (f"--kubeconfig={cluster.kubeconfig()}",)
     status = doctor.run(arguments(*kubeconfig, "--output=json"), cluster.clock)
     found = json.loads(capsys.readouterr().out)
@@ -69,7 +69,7 @@ CONTAINER = {"name": "main", "image": "x", "imageID": "", "ready": False, "resta
 
 @pytest.fixture(scope="module")
 def env() -> Iterator[Installation]:
-    """An installation with one node; its Deployment and DaemonSet have what controllers bring."""
+    """An installation with one node, and the Pods and status that controllers would create."""
     with installed(kubernetes="1.33") as env:
         cluster = env.cluster
         env.embedded.start_plugin(cluster.add_node("node-a"))
@@ -82,7 +82,7 @@ def env() -> Iterator[Installation]:
 
 
 def test_a_healthy_cluster(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """One line a check, nothing to do, status 0, and nothing is changed."""
+    """Doctor prints one line per check, exits with 0 and changes nothing."""
     before = env.cluster.client.list(API, "ModelArtifact")
     given = arguments(f"--kubeconfig={env.cluster.kubeconfig()}")
     assert doctor.run(given, env.clock) == 0, capsys.readouterr().out
@@ -92,8 +92,8 @@ def test_a_healthy_cluster(env: Installation, capsys: pytest.CaptureFixture[str]
     assert env.cluster.client.list(API, "ModelArtifact") == before
 
 
-def test_clocks_that_differ(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """The cluster lives in another year than this machine."""
+def test_clock_skew(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+    """The cluster's manual clock differs from this machine's."""
     assert main(["doctor", f"--kubeconfig={env.cluster.kubeconfig()}"]) == 1
     (line,) = (line for line in capsys.readouterr().out.splitlines() if "PROBLEM" in line)
     assert line.startswith("PROBLEM clock: this machine is ")
@@ -105,12 +105,12 @@ def test_an_unreachable_hub(env: Installation, capsys: pytest.CaptureFixture[str
     env.hub.faults.add(Status(503), at="any")
     env.artifact("qwen", "team-a")
 
-    def waits() -> bool:
+    def unavailable() -> bool:
         found = env.cluster.client.get(API, "ModelArtifact", "qwen", namespace="team-a")
         conditions = (found.get("status") or {}).get("conditions") or ()
         return any(one["reason"] == "SourceUnavailable" for one in conditions)
 
-    env.until(waits, "SourceUnavailable")
+    env.until(unavailable, "SourceUnavailable")
     output = run_doctor(env.cluster, capsys)["hubs"]
     assert output.startswith("the worker does not reach them for team-a/qwen: ")
     assert "HTTP 503" in output
@@ -118,8 +118,8 @@ def test_an_unreachable_hub(env: Installation, capsys: pytest.CaptureFixture[str
     env.hub.faults.clear()
 
 
-def test_settings_that_are_not_used(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """A value that fails its check, and a misspelled name."""
+def test_invalid_settings(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
+    """An invalid value and a misspelled name are reported."""
     client = env.cluster.client
     before = client.get("v1", "Secret", "gpustack-settings", namespace=NAMESPACE)["data"]
     wrong = {"model-store-low-watermark": "NjAl", "model-store-high-watermarks": "ODU="}
@@ -134,7 +134,7 @@ def test_settings_that_are_not_used(env: Installation, capsys: pytest.CaptureFix
 
 
 def test_a_user_without_permissions(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
-    """Each check that is refused says so; the others are made."""
+    """Forbidden checks are reported, and the others still run."""
     output = run_doctor(env.cluster, capsys, f"--kubeconfig={env.cluster.kubeconfig('ann')}")
     assert not output["API server"] + output["clock"]
     refused = {name: text for name, text in output.items() if name not in ("API server", "clock")}
@@ -144,8 +144,8 @@ def test_a_user_without_permissions(env: Installation, capsys: pytest.CaptureFix
         assert text.endswith("ask as somebody who may, such as a cluster administrator")
 
 
-def test_a_cluster_without_anything(capsys: pytest.CaptureFixture[str]) -> None:
-    """What is not installed is named with the command or value that installs it."""
+def test_an_empty_cluster(capsys: pytest.CaptureFixture[str]) -> None:
+    """Each missing part is reported with the command or chart value that installs it."""
     with Cluster() as cluster:
         assert run_doctor(cluster, capsys) == {
             "API server": "",
@@ -167,8 +167,8 @@ def test_a_cluster_without_anything(capsys: pytest.CaptureFixture[str]) -> None:
         )
 
 
-def test_definitions_of_an_older_release(capsys: pytest.CaptureFixture[str]) -> None:
-    """Helm leaves them as they are; a field that they lack is named."""
+def test_outdated_crds(capsys: pytest.CaptureFixture[str]) -> None:
+    """Helm does not upgrade CRDs, so a missing field is reported."""
     with Cluster() as cluster:
         cluster.apply(CHART / "crds")
         old = yaml.safe_load((CHART / "crds" / "modelstores.yaml").read_text(encoding="utf-8"))
@@ -180,8 +180,8 @@ def test_definitions_of_an_older_release(capsys: pytest.CaptureFixture[str]) -> 
         )
 
 
-def test_a_chart_whose_processes_do_not_run(capsys: pytest.CaptureFixture[str]) -> None:
-    """The API server's own words, and where to look; the port matters once a worker runs."""
+def test_an_unreachable_worker(capsys: pytest.CaptureFixture[str]) -> None:
+    """The remedy depends on the cause: no ready Pod, a blocked port or an untrusted CA."""
     with Cluster() as cluster:
         Embedded(cluster).install()
         cluster.settle()
@@ -191,8 +191,8 @@ def test_a_chart_whose_processes_do_not_run(capsys: pytest.CaptureFixture[str]) 
         assert "no namespace of the cluster is removed" in output["public API"]
         for name in ("webhooks", "public API"):
             assert f"kubectl describe pods -n {NAMESPACE} -l app.kub" in output[name]
-        assert not output["worker"] + output["model-manager"]  # no controller has judged them yet
-        store(cluster, pod("w-1", "worker"), READY)
+        assert not output["worker"] + output["model-manager"]  # no controller has observed them yet
+        create(cluster, pod("w-1", "worker"), READY)
         output = run_doctor(cluster, capsys)
         assert "let the control plane reach port 9443 of the worker" in output["webhooks"]
         assert "let the control plane reach port 9444 of the worker" in output["public API"]
@@ -203,8 +203,8 @@ def test_a_chart_whose_processes_do_not_run(capsys: pytest.CaptureFixture[str]) 
         assert "renew that Secret" in output["webhooks"]
 
 
-def test_values_that_do_not_do_what_was_meant(capsys: pytest.CaptureFixture[str]) -> None:
-    """A variable that seeds no Setting, and a selector that no node fits."""
+def test_ineffective_chart_values(capsys: pytest.CaptureFixture[str]) -> None:
+    """An unknown seed variable and a selector that matches no node are reported."""
     values = {"worker": {"env": [{"name": "GPUSTACK_HIGH_WATERMARK", "value": "85"}]}}
     with Cluster() as cluster:
         Embedded(cluster, values=values).install()
@@ -219,7 +219,7 @@ REFUSED = 'Error creating: pods "w" is forbidden: violates PodSecurity "baseline
 WAITING = {"waiting": {"reason": "ImagePullBackOff", "message": "no such image"}}
 
 
-def store(cluster: Cluster, body: dict[str, Any], status: dict[str, Any] | None = None) -> None:
+def create(cluster: Cluster, body: dict[str, Any], status: dict[str, Any] | None = None) -> None:
     """Create an object, with a status if one is given."""
     made = cluster.client.create(body)
     if status is not None:
@@ -230,17 +230,17 @@ def store(cluster: Cluster, body: dict[str, Any], status: dict[str, Any] | None 
 def half_ready() -> Iterator[Cluster]:
     """A cluster with a Deployment of two workers, one of which is ready."""
     with Cluster() as cluster:
-        store(cluster, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
+        create(cluster, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
         labels = LABELS | {"app.kubernetes.io/component": "worker"}
         template = {"metadata": {"labels": labels}, "spec": pod("w", "worker")["spec"]}
         spec = {"replicas": 2, "selector": {"matchLabels": labels}, "template": template}
         metadata = {"name": "w", "namespace": NAMESPACE, "labels": labels}
-        store(
+        create(
             cluster,
             {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec},
             {"observedGeneration": 1},
         )
-        store(cluster, pod("w-1", "worker"), READY)
+        create(cluster, pod("w-1", "worker"), READY)
         yield cluster
 
 
@@ -261,8 +261,8 @@ def half_ready() -> Iterator[Cluster]:
 def test_a_pod_that_is_not_ready(
     half_ready: Cluster, capsys: pytest.CaptureFixture[str], status: dict[str, Any], why: str
 ) -> None:
-    """It is named with the reason, and where to read on."""
-    store(half_ready, pod("w-2", "worker"), status)
+    """The finding has the Pod's name, the reason and the commands to inspect it."""
+    create(half_ready, pod("w-2", "worker"), status)
     assert run_doctor(half_ready, capsys)["worker"] == (
         f"1 of 2 Pods are not ready, such as w-2 on n: {why}; kubectl describe pod -n "
         f"{NAMESPACE} w-2, and kubectl logs -n {NAMESPACE} w-2"
@@ -272,11 +272,11 @@ def test_a_pod_that_is_not_ready(
 def test_pods_that_admission_refuses(
     half_ready: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Only events say so; what lets them in is a command to paste."""
+    """The reason comes from an Event, and the remedy is a command."""
     event = {"apiVersion": "v1", "kind": "Event", "reason": "FailedCreate", "message": REFUSED}
     about = {"kind": "ReplicaSet", "name": "w-5d", "namespace": NAMESPACE}
     metadata = {"name": "w-5d.17", "namespace": NAMESPACE}
-    store(half_ready, event | {"metadata": metadata, "involvedObject": about, "type": "Warning"})
+    create(half_ready, event | {"metadata": metadata, "involvedObject": about, "type": "Warning"})
     assert run_doctor(half_ready, capsys)["worker"] == (
         f"1 Pods are missing: {REFUSED}; kubectl label namespace {NAMESPACE} "
         "pod-security.kubernetes.io/enforce=privileged"
@@ -284,7 +284,7 @@ def test_pods_that_admission_refuses(
 
 
 def test_a_node_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
-    """With what its conditions say; a node whose plugin is silent is one, too."""
+    """Nodes are grouped by problem, including those without a status."""
     with Cluster() as cluster:
         cluster.apply(CHART / "crds")
         spec = {
@@ -296,7 +296,7 @@ def test_a_node_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
         full = since | {"type": "CapacityLow", "reason": "NothingToRemove"}
         ready = since | {"type": "Ready", "reason": "Serving"}
         for name, conditions in {"a": (), "b": (ready, full), "c": ()}.items():
-            store(
+            create(
                 cluster,
                 {"apiVersion": API, "kind": "NodeModelStore", "metadata": {"name": name}}
                 | {"spec": spec},
@@ -314,7 +314,7 @@ def test_a_node_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
 def test_a_server_that_is_not_kubernetes(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    """Something answers at the kubeconfig's address, and it is no cluster."""
+    """Another HTTP server at the kubeconfig's address is recognized."""
     with Origin(lambda _seen, wire: wire.respond(200, b"welcome")) as origin:
         kubeconfig = write_kubeconfig(tmp_path, origin.url)
         assert main(["doctor", f"--kubeconfig={kubeconfig}"]) == 1
@@ -323,17 +323,17 @@ def test_a_server_that_is_not_kubernetes(
     )
 
 
-def test_a_check_that_breaks_leaves_the_others() -> None:
-    """It is a finding like any other, and shows nothing of what it had at hand."""
+def test_an_exception_in_a_check_is_a_finding() -> None:
+    """The finding omits the exception's text, which may hold a secret."""
     found = check("hub", lambda: str(int("planted-value")))
     assert not found.ok
     assert found.message == "this check failed by a mistake of ours: ValueError"
 
 
-def test_versions_and_servers_that_will_not_do(
+def test_an_old_or_unreachable_api_server(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Nothing else is asked of them."""
+    """All other checks are skipped."""
     with Cluster(kubernetes="1.29") as cluster:
         monkeypatch.setattr(checks, "_OLDEST_MINOR", 30)
         output = run_doctor(cluster, capsys)

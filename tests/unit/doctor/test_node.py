@@ -1,4 +1,4 @@
-"""`gpustack-delivery doctor` on a node: each finding from the state that brings it about."""
+"""The node checks of `gpustack-delivery doctor`."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class DoctorOnNode:
         return [f"--{name}={value}" for name, value in given.items()]
 
     def findings(self, capsys: pytest.CaptureFixture[str], **changed: object) -> dict[str, str]:
-        """Return what doctor says."""
+        """Run doctor and return its findings by check."""
         return run_doctor(self.installation.cluster, capsys, *self.flags(**changed))
 
     def set_hub_settings(self, endpoint: str, ca_bundle: str = "") -> None:
@@ -62,7 +62,7 @@ class DoctorOnNode:
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[DoctorOnNode]:
-    """One node for all tests: none of them changes it for good."""
+    """One node for all tests, which undo their changes."""
     with installed(kubernetes="1.33") as installation:
         node = installation.cluster.add_node("node-a")
         plugin = installation.embedded.start_plugin(node)
@@ -73,7 +73,7 @@ def running() -> Iterator[DoctorOnNode]:
 
 @pytest.fixture
 def doctor_on_node(running: DoctorOnNode, monkeypatch: pytest.MonkeyPatch) -> DoctorOnNode:
-    """The node, whose folders lie on a shared mount and on a disk that is half full."""
+    """The node, with a shared mount and a half-full disk."""
     monkeypatch.setattr(KernelMounts, "is_shared", lambda _self, _path: True)
     monkeypatch.setattr(KernelDisk, "usage", lambda _self, _path: FilesystemUsage(2**40, 2**39))
     for name in ("HTTP_PROXY", "HTTPS_PROXY"):
@@ -83,7 +83,7 @@ def doctor_on_node(running: DoctorOnNode, monkeypatch: pytest.MonkeyPatch) -> Do
 
 
 def test_a_healthy_node(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]) -> None:
-    """The plugin's own rights are enough for all of it."""
+    """All checks pass with the plugin's own permissions."""
     assert doctor.run(arguments(*doctor_on_node.flags()), doctor_on_node.installation.clock) == 0
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) == 9
@@ -100,7 +100,7 @@ def test_kubelets_directory(
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
-    """Another folder, and one without mount propagation."""
+    """A wrong directory and missing mount propagation are reported."""
     findings = doctor_on_node.findings(capsys, kubelet_dir=tmp_path)
     assert findings["kubelet directory"].startswith(
         f"{tmp_path} is not kubelet's; name its --root-dir"
@@ -123,7 +123,7 @@ def test_the_caches_disk(
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
-    """Missing, read-only, without inodes, and too full."""
+    """A missing, read-only or full filesystem and a lack of inodes are reported."""
     findings = doctor_on_node.findings(capsys, cache_root=tmp_path / "none")
     assert findings["cache"].startswith(
         f"{tmp_path}/none cannot be read: No such file or directory; "
@@ -139,10 +139,10 @@ def test_the_caches_disk(
     )
 
 
-def test_what_the_cluster_lacks(
+def test_missing_permissions_and_node_store(
     doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Missing RBAC permissions, and a missing NodeModelStore."""
+    """Each is reported with its remedy."""
     cluster = doctor_on_node.installation.cluster
     cluster.client.create(
         {
@@ -170,7 +170,7 @@ def test_a_machine_without_a_kubeconfig(
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
 ) -> None:
-    """What needs none is checked all the same."""
+    """The checks that need no API server still run."""
     monkeypatch.setenv("HOME", str(tmp_path))
     for name in ("KUBECONFIG", "KUBERNETES_SERVICE_HOST"):
         monkeypatch.delenv(name, raising=False)
@@ -181,7 +181,7 @@ def test_a_machine_without_a_kubeconfig(
 
 
 def test_hub_connectivity(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]) -> None:
-    """A hub that refuses connections, and a CA bundle that nobody made."""
+    """A refused connection and a missing CA bundle are reported."""
     endpoint = doctor_on_node.installation.hub.url
     with refusing_address() as address:
         refusing = f"http://{address}"
@@ -197,10 +197,10 @@ def test_hub_connectivity(doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFi
     doctor_on_node.set_hub_settings(endpoint)
 
 
-def test_the_host_that_sends_files(
+def test_an_unreachable_download_host(
     doctor_on_node: DoctorOnNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A hub may answer while the host that it sends downloads to is not reached."""
+    """The host that the hub redirects downloads to is checked too."""
     installation = doctor_on_node.installation
     installation.artifact("qwen", "team-a")
     installation.resolved("qwen", "team-a")
@@ -218,7 +218,7 @@ def test_hub_connectivity_through_a_proxy(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The environment's counts where the Settings name none; its password is not said."""
+    """The environment's proxy is the default, and its password is not printed."""
     hub = doctor_on_node.installation.hub.url
     port = int(hub.rpartition(":")[2])
     with Proxy(routes={"hub.example:80": ("127.0.0.1", port)}) as proxy:

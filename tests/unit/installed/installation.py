@@ -24,7 +24,7 @@ PUBLIC = "worker.gpustack.ai/v1"
 FILES = {"config.json": b"{}\n", "model.safetensors": bytes(range(256)) * 40}
 
 
-def trusting_anybody() -> ssl.SSLContext:
+def unverified_tls_context() -> ssl.SSLContext:
     """Return a client's TLS context that checks no certificate."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -73,7 +73,7 @@ class Installation:
         return digest()
 
     def refused(self, body: Json) -> ApiError:
-        """Create what must be refused; return the refusal."""
+        """Try to create an object, and return the expected error."""
         try:
             self.cluster.client.create(body)
         except ApiError as refusal:

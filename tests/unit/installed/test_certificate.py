@@ -1,4 +1,4 @@
-"""The worker's certificate on its two ports, as the API server meets it."""
+"""The worker's certificate on the webhook and public API ports."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ SECRET = "gpustack-delivery-webhook"
 SERVICES = ("gpustack-delivery-worker", "gpustack-delivery-public-api")
 
 
-def keep_from_before(cluster: Cluster) -> None:
-    """Leave the Secret of a worker that served no public API."""
+def create_old_secret(cluster: Cluster) -> None:
+    """Create the Secret of a worker that served no public API."""
     made = generate_identity([f"{SERVICES[0]}.{NAMESPACE}.svc", "old.example.io"])
     data = tls_secret_data(made)
     metadata = {"name": SECRET, "namespace": NAMESPACE}
@@ -26,14 +26,14 @@ def keep_from_before(cluster: Cluster) -> None:
     )
 
 
-def shown(installation: Installation) -> list[str]:
+def served_certificates(installation: Installation) -> list[str]:
     """Return the certificates of the webhooks' port and the public API's, as PEM."""
     routes = installation.cluster.webhooks.routes
     return [ssl.get_server_certificate(routes[NAMESPACE, service]) for service in SERVICES]
 
 
-def works(installation: Installation) -> bool:
-    """Say whether the API server reaches both: a public object that a webhook has judged."""
+def both_ports_work(installation: Installation) -> bool:
+    """Return whether an invalid object passes the public API and is denied by the webhook."""
     installation.clock.advance(1)
     source = {"huggingFace": {"repository": "a b", "revision": "main"}}
     body = {"apiVersion": PUBLIC, "kind": "ModelArtifact", "metadata": {"name": "x"}}
@@ -43,10 +43,10 @@ def works(installation: Installation) -> bool:
 
 
 def test_an_old_certificate_is_reissued_and_a_new_one_reloaded() -> None:
-    """Both ports show what the Secret holds, the API server trusts it, and no worker restarts."""
-    with installed(before_start=keep_from_before) as installation:
-        eventually(lambda: works(installation), "the API server reaches both ports")
-        first = shown(installation)
+    """Both ports serve the Secret's certificate and stay trusted, without a restart."""
+    with installed(before_start=create_old_secret) as installation:
+        eventually(lambda: both_ports_work(installation), "the API server reaches both ports")
+        first = served_certificates(installation)
         assert first[0] == first[1]
         names = hosts_of(first[0])
         assert {f"{service}.{NAMESPACE}.svc" for service in SERVICES} < names
@@ -56,8 +56,8 @@ def test_an_old_certificate_is_reissued_and_a_new_one_reloaded() -> None:
 
         def replaced() -> bool:
             installation.clock.advance(30)
-            now = shown(installation)
+            now = served_certificates(installation)
             return now[0] == now[1] != first[0]
 
         eventually(replaced, "both ports show the new certificate")
-        eventually(lambda: works(installation), "the API server reaches both ports again")
+        eventually(lambda: both_ports_work(installation), "the API server reaches both ports again")

@@ -53,7 +53,7 @@ def kube(cluster: Cluster) -> Iterator[KubeClient]:
 
 
 class Release:
-    """The release, as one major version of Helm makes it."""
+    """The release, managed by one major version of Helm."""
 
     def __init__(self, major: str, kubeconfig: Path, home: Path) -> None:
         self._helm = helm(major)
@@ -61,7 +61,7 @@ class Release:
         self._home = home
 
     def run(self, action: str, *options: str, values: dict[str, Any] | None = None) -> str:
-        """Run one of Helm's actions; return what it says."""
+        """Run a Helm command and return its stdout."""
         chart = [] if action == "uninstall" else [str(CHART), "-f", "-"]
         done = subprocess.run(  # noqa: S603 - helm and our own chart
             [self._helm, action, RELEASE, *chart, *options, *self._common],
@@ -78,7 +78,7 @@ class Release:
 
 @pytest.fixture(params=HELMS)
 def release(request: pytest.FixtureRequest, cluster: Cluster, tmp_path: Path) -> Release:
-    """Return the release in the hands of each Helm."""
+    """The release, once for each Helm version."""
     return Release(request.param, cluster.kubeconfig(), tmp_path)
 
 
@@ -97,9 +97,9 @@ def _bundles(kube: KubeClient) -> set[str]:
 
 
 def test_upgrade_keeps_the_ca_bundles(kube: KubeClient, release: Release) -> None:
-    """Helm knows nothing of the CA bundles and takes none away; nothing that changes is immutable.
+    """An upgrade keeps the CA bundles and changes no immutable field.
 
-    A guard that loses its bundle refuses every write until the worker looks again.
+    A webhook without its bundle would reject every write until the worker's next resync.
     """
     assert "enforce=privileged" in release.run("install", "--create-namespace")
     assert _bundles(kube) == {""}

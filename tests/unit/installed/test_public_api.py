@@ -1,4 +1,4 @@
-"""The public API behind the cluster's aggregator, with kubectl as it is and with a bare socket."""
+"""The public API, through the aggregator with the real kubectl, and directly."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.unit.installed.installation import (
     PUBLIC,
     Installation,
     installed,
-    trusting_anybody,
+    unverified_tls_context,
 )
 
 ARTIFACTS = f"/apis/{PUBLIC}/namespaces/team-a/modelartifacts"
@@ -47,8 +47,8 @@ class Kubectl:
         self._command = ["kubectl", "--kubeconfig", str(installation.cluster.kubeconfig())]
         self._environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
 
-    def done(self, *words: str, sent: Json | None = None) -> subprocess.CompletedProcess[str]:
-        """Run one command with an object to read."""
+    def run(self, *words: str, sent: Json | None = None) -> subprocess.CompletedProcess[str]:
+        """Run a command with `sent` on stdin."""
         return subprocess.run(  # noqa: S603 - the test's own command
             [*self._command, *words],
             env=self._environment,
@@ -59,8 +59,8 @@ class Kubectl:
             check=False,
         )
 
-    def running(self, *words: str) -> subprocess.Popen[str]:
-        """Begin a command that does not end by itself."""
+    def start(self, *words: str) -> subprocess.Popen[str]:
+        """Start a long-running command."""
         return subprocess.Popen(  # noqa: S603 - the test's own command
             [*self._command, *words],
             env=self._environment,
@@ -70,7 +70,7 @@ class Kubectl:
 
     def __call__(self, *words: str, sent: Json | None = None) -> str:
         """Run a command that succeeds without a warning; return what it prints."""
-        done = self.done(*words, sent=sent)
+        done = self.run(*words, sent=sent)
         assert (done.returncode, done.stderr) == (0, "")
         return done.stdout
 
@@ -94,7 +94,7 @@ def artifact(name: str, **labels: str) -> Json:
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_explains_the_public_kinds(kubectl: Kubectl) -> None:
-    """Fields come with the descriptions of the definitions, without a version being named."""
+    """The default version is v1, and fields have the CRDs' descriptions."""
     text = kubectl("explain", "mart.spec.source")
     assert "VERSION:    v1\n" in text
     assert "Where the files come from; exactly one member must be set." in text
@@ -119,7 +119,7 @@ def test_kubectl_applies_and_patches_without_a_warning(kubectl: Kubectl) -> None
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_delete_names_the_pods_that_mount(kubectl: Kubectl) -> None:
-    """The deletion passes, and whoever asked for it reads which Pods it concerns."""
+    """The deletion succeeds with a warning."""
     kubectl("apply", "-f", "-", sent=artifact("used"))
     csi = {
         "driver": "model.csi.gpustack.ai",
@@ -135,7 +135,7 @@ def test_kubectl_delete_names_the_pods_that_mount(kubectl: Kubectl) -> None:
     kubectl("create", "-f", "-", sent=pod)
     runs = ["--subresource=status", "--type=merge", "-p", '{"status":{"phase":"Running"}}']
     kubectl("patch", "pod", "reader", "-n", "team-a", *runs)
-    done = kubectl.done("delete", "mart", "used", "-n", "team-a", "--wait=false")
+    done = kubectl.run("delete", "mart", "used", "-n", "team-a", "--wait=false")
     assert done.returncode == 0
     assert done.stderr.startswith("Warning: still mounted by reader:")
 
@@ -145,18 +145,18 @@ def test_kubectl_validates_what_it_applies(kubectl: Kubectl) -> None:
     """A misspelled field is refused with its path, in an artifact and in a Setting."""
     wrong = artifact("wrong")
     wrong["spec"]["source"]["huggingFace"]["revisoin"] = "main"
-    done = kubectl.done("apply", "-f", "-", sent=wrong)
+    done = kubectl.run("apply", "-f", "-", sent=wrong)
     assert done.returncode == 1
     assert 'unknown field "spec.source.huggingFace.revisoin"' in done.stderr
     setting = {**SETTING, "spec": {"value": "85", "valeu": "84"}}
-    done = kubectl.done("apply", "--server-side", "-f", "-", sent=setting)
+    done = kubectl.run("apply", "--server-side", "-f", "-", sent=setting)
     assert done.returncode == 1
     assert 'unknown field "spec.valeu"' in done.stderr
 
 
 @pytest.mark.needs("kubectl")
 def test_kubectl_applies_and_patches_a_setting(kubectl: Kubectl) -> None:
-    """An apply by the server sets the value, as a patch does, and warns of nothing."""
+    """Server-side apply and a merge patch set the value without a warning."""
     kubectl("apply", "--server-side", "-f", "-", sent={**SETTING, "spec": {"value": "86"}})
     named = ["setting", SETTING["metadata"]["name"], "-n", NAMESPACE]
     shown = ["get", *named, "-o", "jsonpath={.spec.value}/{.status.value}"]
@@ -177,8 +177,8 @@ def test_kubectl_watches_an_idle_kind(
     late = artifact("late")
     late["metadata"]["namespace"] = "team-b"
     command = ["get", "mart", "-n", "team-b", "--watch-only", "-o", "name"]
-    with kubectl.running(*command, "--request-timeout=60s") as watch:
-        eventually(lambda: rule.hits >= 4, "the stored watch begins anew")
+    with kubectl.start(*command, "--request-timeout=60s") as watch:
+        eventually(lambda: rule.hits >= 4, "the upstream watch is reopened")
         kubectl("apply", "-f", "-", sent=late)
         assert watch.stdout is not None
         assert watch.stdout.readline() == "modelartifact.worker.gpustack.ai/late\n"
@@ -186,15 +186,15 @@ def test_kubectl_watches_an_idle_kind(
     installation.cluster.faults.remove(rule)
 
 
-def ask(
+def get_directly(
     installation: Installation,
     pair: KeyPair | None,
     headers: Mapping[str, str],
     path: str = ARTIFACTS,
 ) -> tuple[int, Json]:
-    """Ask the worker itself, past the API server, with a client certificate or none."""
+    """Send a GET to the worker's own port, with an optional client certificate."""
     host, port = installation.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-public-api"]
-    context = trusting_anybody()
+    context = unverified_tls_context()
     if pair is not None:
         pair.present(context)
     connection = http.client.HTTPSConnection(host, port, timeout=20, context=context)
@@ -214,21 +214,23 @@ def test_headers_without_the_front_proxys_certificate_are_refused(
     installation: Installation,
 ) -> None:
     """Identity headers count only on requests from the aggregator."""
-    status, body = ask(installation, None, ADMIN)
+    status, body = get_directly(installation, None, ADMIN)
     assert (status, body["reason"]) == (401, "Unauthorized")
     stranger = Authority("front-proxy-ca").issue("front-proxy-client", client=True)
     with pytest.raises((ssl.SSLError, ConnectionError, http.client.HTTPException)):
-        ask(installation, stranger, ADMIN)
+        get_directly(installation, stranger, ADMIN)
 
 
 def test_settings_support_metadata_only_requests(installation: Installation) -> None:
-    """Programs that look at every kind of a cluster, such as backups, ask in this form."""
+    """Tools that list every kind, such as backups, request PartialObjectMetadata."""
     path = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings"
     form = "application/json;as=PartialObjectMetadata{};g=meta.k8s.io;v=v1"
     pair = installation.cluster.front_proxy.pair
-    status, listed = ask(installation, pair, ADMIN | {"Accept": form.format("List")}, path)
+    status, listed = get_directly(installation, pair, ADMIN | {"Accept": form.format("List")}, path)
     assert (status, listed["kind"]) == (200, "PartialObjectMetadataList")
     name = listed["items"][0]["metadata"]["name"]
-    status, one = ask(installation, pair, ADMIN | {"Accept": form.format("")}, f"{path}/{name}")
+    status, one = get_directly(
+        installation, pair, ADMIN | {"Accept": form.format("")}, f"{path}/{name}"
+    )
     assert (status, one) == (200, listed["items"][0])
     assert set(one) == {"apiVersion", "kind", "metadata"}

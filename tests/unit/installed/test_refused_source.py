@@ -22,5 +22,5 @@ def test_nodes_keep_and_share_what_the_hub_refuses() -> None:
         assert installation.mounted("same-node", "model", "team-a") == FILES
         assert installation.hub.requests.sent_bytes("*") - sent < 10_000
         found = installation.cluster.client.get(API, "ModelArtifact", "model", namespace="team-a")
-        said = {one["type"]: one["status"] for one in found["status"]["conditions"]}
-        assert said == {"Resolved": "True", "Degraded": "True"}
+        conditions = {one["type"]: one["status"] for one in found["status"]["conditions"]}
+        assert conditions == {"Resolved": "True", "Degraded": "True"}

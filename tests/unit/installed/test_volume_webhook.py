@@ -20,7 +20,7 @@ from tests.unit.installed.installation import (
     NAMESPACE,
     Installation,
     installed,
-    trusting_anybody,
+    unverified_tls_context,
 )
 
 ON = {"volumeWebhook": {"enabled": True}}
@@ -40,7 +40,7 @@ def installation() -> Iterator[Installation]:
 
 
 def pod(name: str, *artifacts: str, namespace: str = "team-a", **attributes: str) -> Json:
-    """Return a Pod by hand, with a volume for each artifact that says no more than its name."""
+    """Return a Pod with an incomplete volume for each artifact."""
     volumes: list[dict[str, Any]] = [
         {
             "name": f"model-{number}",
@@ -66,7 +66,7 @@ def pod(name: str, *artifacts: str, namespace: str = "team-a", **attributes: str
 
 
 def test_a_pod_that_names_only_its_artifact_is_mounted(installation: Installation) -> None:
-    """The stored Pod has the artifact's UID and digest, and its files lie below the mount."""
+    """The stored Pod has the artifact's UID and digest, and sees its files."""
     client = installation.cluster.client
     found = client.get(API, "ModelArtifact", "tiny", namespace="team-a")
     stored = client.create(pod("mounted", "tiny"))
@@ -79,7 +79,7 @@ def test_a_pod_that_names_only_its_artifact_is_mounted(installation: Installatio
 
 
 def test_a_complete_pod_is_never_sent(installation: Installation) -> None:
-    """The same Pod as it was stored is taken as it is, with no review of Pods in between."""
+    """A Pod with complete volumes is stored unchanged, without a review."""
     before = reviews(installation)
     client = installation.cluster.client
     complete = pod("complete", "tiny", artifactUID="another", manifestDigest="another")
@@ -89,7 +89,7 @@ def test_a_complete_pod_is_never_sent(installation: Installation) -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "message"),
     [
         (pod("p", "missing"), "there is no ModelArtifact missing in the Pod's namespace team-a"),
         (
@@ -100,21 +100,21 @@ def test_a_complete_pod_is_never_sent(installation: Installation) -> None:
         (pod("p", "tiny", artifactUID="u"), "has another artifactUID"),
     ],
 )
-def test_what_cannot_be_completed_is_refused_in_one_line(
-    installation: Installation, body: Json, said: str
+def test_an_invalid_volume_is_denied_in_one_line(
+    installation: Installation, body: Json, message: str
 ) -> None:
-    """No artifact, one of another namespace, no name at all, and an UID that is not its own."""
+    """The artifact is missing, in another namespace, misnamed, or has another UID."""
     refusal = installation.refused(body)
     assert refusal.code == 422
     assert 'admission webhook "volumes.mutate.worker.gpustack.ai" denied the request' in str(
         refusal.message
     )
-    assert said in refusal.message
+    assert message in refusal.message
     assert "\n" not in refusal.message
 
 
 def test_an_artifact_that_is_not_resolved_yet_is_refused(installation: Installation) -> None:
-    """A Pod may come again later; what is wrong with all of its volumes is said at once."""
+    """The denial lists the errors of all volumes."""
     installation.artifact("later", "team-a", "acme/absent")
     refusal = installation.refused(pod("p", "later", "missing"))
     assert "the ModelArtifact later is not resolved yet" in refusal.message
@@ -122,16 +122,16 @@ def test_an_artifact_that_is_not_resolved_yet_is_refused(installation: Installat
 
 
 def test_the_operators_own_namespace_is_left_alone(installation: Installation) -> None:
-    """A Pod there is stored as it is written, whatever its volumes say."""
+    """Pods in that namespace are not mutated."""
     stored = installation.cluster.client.create(pod("own", "tiny", namespace=NAMESPACE))
     attributes = stored["spec"]["volumes"][0]["csi"]["volumeAttributes"]
     assert attributes == {"artifact": "tiny"}
 
 
 def test_many_reviews_at_once_are_all_answered(installation: Installation) -> None:
-    """Each of 256 gets its own verdict, 64 at a time, whatever has to be read for it."""
+    """Each of 256 reviews, sent 64 at a time, gets its own response."""
     host, port = installation.cluster.webhooks.routes[NAMESPACE, "gpustack-delivery-worker"]
-    tls = trusting_anybody()
+    tls = unverified_tls_context()
     wrong = {"spec": {"source": {"huggingFace": {"repository": "a b"}}}}
     kinds = [
         ("/mutate", "", "pods", pod("p", "tiny"), True),
@@ -171,8 +171,8 @@ def test_many_reviews_at_once_are_all_answered(installation: Installation) -> No
     assert [allowed for _, allowed, _ in answers] == [wanted for _, _, wanted in answers]
 
 
-def test_it_is_off_unless_chosen() -> None:
-    """Without the value nothing is rendered, and a review sent all the same changes nothing."""
+def test_the_webhook_is_off_by_default() -> None:
+    """The chart does not register it, and a stray review mutates nothing."""
     with installed() as installation:
         client = installation.cluster.client
         api = "admissionregistration.k8s.io/v1"

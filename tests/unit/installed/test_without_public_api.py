@@ -1,4 +1,4 @@
-"""Everything but the public API, while it is down and where it was never wanted."""
+"""Delivery works while the public API is down or disabled."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.unit.installed.installation import API, FILES, PUBLIC, Installation, 
 FRONT_PROXY = "extension-apiserver-authentication"
 
 
-def check_all_else(installation: Installation) -> None:
+def assert_delivery_works(installation: Installation) -> None:
     """Check a controller, a webhook and a mount; the stored version serves them all."""
     installation.embedded.start_plugin(installation.cluster.add_node("node-a"))
     installation.artifact("tiny", "team-a")
@@ -24,33 +24,33 @@ def check_all_else(installation: Installation) -> None:
 
 
 def status(installation: Installation, path: str) -> int:
-    """Return what the admin's GET of a path is answered with."""
+    """Return the HTTP status of an administrator's GET."""
     return ApiAs(installation.cluster.kubeconfig(), "", {}).ask("GET", path)[0]
 
 
 def test_a_missing_front_proxy_affects_only_the_public_api() -> None:
     """Only v1 is unavailable, and it recovers within a minute of the repair."""
-    held: list[Json] = []
+    saved: list[Json] = []
 
     def without_front_proxy(cluster: Cluster) -> None:
         found = cluster.client.get("v1", "ConfigMap", FRONT_PROXY, namespace="kube-system")
-        held.append({**found, "metadata": {"name": FRONT_PROXY, "namespace": "kube-system"}})
+        saved.append({**found, "metadata": {"name": FRONT_PROXY, "namespace": "kube-system"}})
         cluster.client.delete("v1", "ConfigMap", FRONT_PROXY, namespace="kube-system")
 
     with installed(before_start=without_front_proxy) as installation:
         assert status(installation, f"/apis/{PUBLIC}/modelartifacts") == 503
-        check_all_else(installation)
+        assert_delivery_works(installation)
         assert status(installation, f"/apis/{API}/modelartifacts") == 200
-        installation.cluster.client.create(held[0])
+        installation.cluster.client.create(saved[0])
         installation.clock.advance(61)
         installation.embedded.route_public_api()
         eventually(lambda: status(installation, f"/apis/{PUBLIC}/modelartifacts") == 200)
 
 
-def test_all_else_works_where_it_is_switched_off() -> None:
-    """No APIService is left for a namespace's end to wait for, and v1 is not there."""
+def test_the_public_api_can_be_disabled() -> None:
+    """v1 is not served, and no APIService remains to block namespace deletion."""
     with installed({"publicApi": {"enabled": False}}) as installation:
-        check_all_else(installation)
+        assert_delivery_works(installation)
         assert status(installation, f"/apis/{PUBLIC}/modelartifacts") == 404
         services = installation.cluster.client.list("apiregistration.k8s.io/v1", "APIService")
         assert not [one for one in services if one["spec"].get("service")]

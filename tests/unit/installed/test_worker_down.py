@@ -1,4 +1,4 @@
-"""What others do with our objects while no worker answers the webhooks."""
+"""Writes to ModelArtifacts while the webhooks are unreachable."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from tests.unit.installed.installation import API, installed
 
 
 def test_only_a_new_spec_waits_for_the_worker() -> None:
-    """Labels and finalizers are written, and with them foreground deletions end."""
+    """Labels and finalizers stay writable, so foreground deletion can finish."""
     with installed() as installation:
         client = installation.cluster.client
         installation.artifact("model", "team-a")

@@ -27,7 +27,7 @@ DENIED = HubFault(ResolutionReason.ACCESS_DENIED, "the hub answers HTTP 403")
 
 
 class ArtifactHarness(ControllerHarness):
-    """One worker's artifacts on one cluster with one hub."""
+    """The artifact controller with a fake hub."""
 
     def __init__(self, kube: EmulatedKube | None = None, hub: FakeHub | None = None) -> None:
         kube, hub = kube or EmulatedKube(), hub or FakeHub()
@@ -59,12 +59,12 @@ class ArtifactHarness(ControllerHarness):
 
     @property
     def resolved(self) -> Json:
-        """What it resolved to, empty for nothing."""
+        """The artifact's `status.resolved`, or an empty dict."""
         resolved: Json = self.body.get("status", {}).get("resolved", {})
         return resolved
 
     @property
     def condition_summary(self) -> str:
-        """Both conditions in short."""
+        """Status and reason of the Resolved and Degraded conditions."""
         conditions = self.body.get("status", {}).get("conditions", [])
         return " ".join(f"{item['status']}/{item['reason']}" for item in conditions)

@@ -1,4 +1,4 @@
-"""A hub in memory, for what the worker asks of one."""
+"""An in-memory `ports.Hub`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ COMMIT = "c" * 40
 
 
 class FakeHub:
-    """A hub in memory whose answers a test plans, and whose calls it reads."""
+    """A hub with configurable results that records its calls."""
 
     def __init__(self, files: Mapping[str, bytes | int] | None = None) -> None:
         self.entries = [
@@ -37,7 +37,7 @@ class FakeHub:
         yield self
 
     def down(self) -> None:
-        """Answer nothing from now on."""
+        """Fail all further calls with HTTP 503."""
         reason = ResolutionReason.SOURCE_UNAVAILABLE
         self.fault = HubFault(reason, "HTTP 503", answered=False)
 

@@ -1,4 +1,4 @@
-"""The worker's controllers on the emulator's API server, on a clock that a test moves."""
+"""Runs the worker's controllers on the emulator's API server with a manual clock."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def add_driver(kube: EmulatedKube) -> None:
 
 
 def add_node(kube: EmulatedKube, name: str, **labels: str) -> None:
-    """Add a Node whose kubelet answers, with or without the plugin registered."""
+    """Add a Node with a kubelet configuration and a registered plugin."""
     kube.put(NODES, {"metadata": {"name": name, "uid": f"uid-{name}", "labels": labels}})
     kube.raw[f"/api/v1/nodes/{name}/proxy/configz"] = CONFIGZ
     register(kube, name)
@@ -68,7 +68,7 @@ class ControllerHarness:
         self.reconciles: Counter[str] = Counter()
 
     def __enter__(self) -> Self:
-        """Start them."""
+        """Start the informers and controllers, and let them settle."""
         self.settings.start()
         self.informers.start()
         assert self.settings.wait_synced(20)
@@ -79,31 +79,31 @@ class ControllerHarness:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop them."""
+        """Stop the informers and controllers."""
         self.settings.stop()
         self.informers.stop()
         for controller in reversed(self.controllers):
             controller.stop()
 
     def settle(self) -> None:
-        """Return when every change was seen to, every thread waits on the clock, and none runs."""
+        """Wait until all events are handled and all threads are idle."""
 
         def busy() -> bool:
             return not self.kube.heard or self.clock.waking
 
-        assert wait_for_rest(busy, patience_seconds=PATIENCE_SECONDS), "there is no rest"
+        assert wait_for_rest(busy, patience_seconds=PATIENCE_SECONDS), "threads stay busy"
 
     def until(self, condition: Callable[[], Any]) -> None:
-        """Wait for a condition, and then until everything rests."""
+        """Wait for a condition, then settle."""
         eventually(condition)
         self.settle()
 
     def advance(self, seconds: float) -> None:
-        """Let what is on its way arrive, time pass, and everything come to rest."""
+        """Advance the clock, settling before and after."""
         self.settle()
         self.clock.advance(seconds)
         self.settle()
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
-        """Count a pass."""
+        """Count a reconcile."""
         self.reconciles[controller] += 1

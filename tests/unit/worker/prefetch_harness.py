@@ -51,7 +51,7 @@ def running(kube: EmulatedKube) -> ControllerHarness:
 
 
 def cluster(*nodes: str, kube: EmulatedKube | None = None) -> EmulatedKube:
-    """Return a cluster of GPU nodes with the plugin, a store, a grant that may pin, an artifact."""
+    """Return a cluster with GPU nodes, a store, a binding that allows pins, and an artifact."""
     kube = kube or EmulatedKube()
     add_driver(kube)
     for name in nodes:
@@ -73,7 +73,7 @@ def add(
     namespace: str = "team-a",
     generation: int = 1,
 ) -> None:
-    """Put an object as its author would, its status kept."""
+    """Store an object's spec and keep its status."""
     stored = kube.find(resource, name, namespace) or {}
     metadata = {"name": name, "generation": generation}
     if namespace:
@@ -82,7 +82,7 @@ def add(
 
 
 def add_artifact(kube: EmulatedKube, name: str = "model", *, digest: str = DIGEST) -> None:
-    """Put an artifact; one without a digest has not resolved."""
+    """Store a resolved artifact."""
     resolved = {
         "manifestDigest": digest,
         "digestSource": "Hub",
@@ -115,7 +115,7 @@ def add_prefetch(kube: EmulatedKube, name: str = "warm", **overrides: Any) -> No
 
 
 def add_report(kube: EmulatedKube, node: str, *models: Json, total: int = 100) -> None:
-    """Put a node's object with what its plugin reports; what is pinned stays."""
+    """Store a NodeModelStore's status and keep its spec."""
     stored = kube.find(NODE_MODEL_STORES, node) or {}
     capacity = {"totalBytes": total, "storedBytes": 0, "usedPercent": 0}
     status = {"capacity": capacity, "models": list(models)}
@@ -143,12 +143,12 @@ def reason(kube: EmulatedKube, resource: Resource, name: str, kind: str) -> str:
 
 
 def pods(kube: EmulatedKube) -> list[str]:
-    """Return the nodes that Pods are for, in order."""
+    """Return the sorted target nodes of the warm-up Pods."""
     return sorted(node_of(pod) for pod in kube.all(PODS))
 
 
 def pinned(kube: EmulatedKube, node: str) -> list[str]:
-    """Return what a node keeps."""
+    """Return a node's pinned digests."""
     found = kube.stored(NODE_MODEL_STORES, node)
     result: list[str] = found["spec"].get("pinned", [])
     return result

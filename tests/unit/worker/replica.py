@@ -30,7 +30,7 @@ def tls_secret_data(identity: ServingIdentity) -> dict[str, str]:
 
 
 class Replica:
-    """A replica, from `with` to its end; the webhooks' Service leads to the one started last."""
+    """A context manager that runs a replica and routes the webhook Service to it."""
 
     def __init__(
         self, cluster: Cluster, name: str, environment: Mapping[str, str] | None = None
@@ -52,7 +52,7 @@ class Replica:
         self.worker = Worker(options, cluster.clock, self._kube)
 
     def __enter__(self) -> Self:
-        """Start it, unless that is refused."""
+        """Start the worker, and clean up if that fails."""
         try:
             self.worker.start()
         except ConfigurationFault:
@@ -62,12 +62,12 @@ class Replica:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop it in order."""
+        """Stop the worker gracefully."""
         self.worker.stop()
         self._kube.close()
 
     def serve(self) -> None:
-        """Let the webhooks' Service lead here."""
+        """Route the webhook Service to this replica."""
         port = int(self.worker.url.rpartition(":")[2])
         self._routes[NAMESPACE, ACCOUNT] = ("127.0.0.1", port)
 

@@ -1,7 +1,6 @@
 """Worker and plugin against API server restarts, dead connections and compaction.
 
-Both run on an emulated cluster, over its wire. After every trouble a change made meanwhile has
-arrived, nothing was done twice, and nothing has grown: no thread, no connection, no open watch.
+After each failure, changes made during it are applied once, and no thread, socket or watch leaks.
 """
 
 from __future__ import annotations
@@ -33,10 +32,10 @@ from tests.unit.worker.replica import ACCOUNT, NAMESPACE, Replica
 
 RESTARTS = 20
 EVERY = 5
-_PASSING = re.compile(r":\d{4,}$|\.sock_\d+$|^pod:")
+_SHORT_LIVED = re.compile(r":\d{4,}$|\.sock_\d+$|^pod:")
 
 
-class Site:
+class RunningCluster:
     """A cluster with one node, its plugin and its worker, seen from outside."""
 
     def __init__(self, installation: Installation) -> None:
@@ -44,8 +43,8 @@ class Site:
         self.cluster, self.hub = installation.cluster, installation.hub
         self._value = 3
 
-    def pass_time(self, seconds: float) -> None:
-        """Let pauses that are under way end."""
+    def advance(self, seconds: float) -> None:
+        """Advance the clock and let the cluster settle."""
         self._installation.clock.advance(seconds)
         self.cluster.settle()
 
@@ -53,27 +52,27 @@ class Site:
         """Wait for a condition, letting time pass."""
 
         def later() -> bool:
-            self.pass_time(5.0)
+            self.advance(5.0)
             return condition()
 
         eventually(later, what)
 
     def store(self) -> Any:
-        """Return the node's object, empty while there is none."""
+        """Return the NodeModelStore, or an empty dict."""
         found = self.cluster.client.list(API, "NodeModelStore")
         return found[0] if found else {}
 
     def configure(self) -> Callable[[], bool]:
-        """Change a Setting; return what says whether it has reached the node."""
+        """Change a Setting; return a predicate for its arrival in the NodeModelStore."""
         self._value = value = self._value + 1
         self._installation.set_settings({DOWNLOAD_CONCURRENCY.name: str(value)})
         return lambda: bool(self.store()["spec"]["download"]["concurrency"] == value)
 
 
 def threads() -> Counter[str]:
-    """Return the lasting threads by name: none that serves one connection or one Pod."""
+    """Count the long-lived threads by name."""
     names = (thread.name for thread in threading.enumerate())
-    return Counter(name for name in names if not _PASSING.search(name))
+    return Counter(name for name in names if not _SHORT_LIVED.search(name))
 
 
 def sockets() -> int:
@@ -86,93 +85,93 @@ def sockets() -> int:
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
-    """Give a cluster at work, on a clock that the tests move."""
+def env() -> Iterator[RunningCluster]:
+    """An installation with one node and a resolved artifact."""
     with installed() as installation:
-        site = Site(installation)
-        installation.embedded.start_plugin(site.cluster.add_node("node-a"))
+        env = RunningCluster(installation)
+        installation.embedded.start_plugin(env.cluster.add_node("node-a"))
         installation.artifact("model", "team-a")
         installation.resolved("model", "team-a")
-        site.until(lambda: bool(site.store()), "the NodeModelStore")
-        site.until(site.configure(), "the first change")
-        yield site
+        env.until(lambda: bool(env.store()), "the NodeModelStore")
+        env.until(env.configure(), "the first change")
+        yield env
 
 
-def test_restarts_lose_nothing_and_leave_nothing(site: Site) -> None:
-    """What changes while the server is away arrives, once; no thread, socket or watch is left."""
-    faults = site.cluster.faults
+def test_restarts_lose_no_change_and_leak_nothing(env: RunningCluster) -> None:
+    """Each change during an outage is applied exactly once."""
+    faults = env.cluster.faults
     open_before, threads_before, sockets_before = faults.open_watches(), threads(), sockets()
-    asked, generation = len(site.hub.requests.entries()), site.store()["metadata"]["generation"]
+    asked, generation = len(env.hub.requests.entries()), env.store()["metadata"]["generation"]
     for number in range(RESTARTS):
         faults.stop_api_server()
-        arrived = site.configure() if number % EVERY == 0 else None
+        arrived = env.configure() if number % EVERY == 0 else None
         faults.start_api_server()
-        site.pass_time(1.0)
+        env.advance(1.0)
         if arrived is not None:
-            site.until(arrived, "what changed while the server was away")
-    site.until(lambda: faults.open_watches() == open_before, "the watches of before")
-    site.until(lambda: threads() == threads_before, "the threads of before")
-    site.until(lambda: sockets() < sockets_before + RESTARTS, "no socket for each restart")
-    assert len(site.hub.requests.entries()) == asked
-    assert site.store()["metadata"]["generation"] == generation + RESTARTS // EVERY
+            env.until(arrived, "the change during the outage")
+    env.until(lambda: faults.open_watches() == open_before, "the original watches")
+    env.until(lambda: threads() == threads_before, "the original threads")
+    env.until(lambda: sockets() < sockets_before + RESTARTS, "no socket for each restart")
+    assert len(env.hub.requests.entries()) == asked
+    assert env.store()["metadata"]["generation"] == generation + RESTARTS // EVERY
 
 
 @pytest.mark.parametrize("effect", [Gone(), Refuse(410, "Expired")], ids=["event", "answer"])
-def test_compacted_versions_cause_a_relist(site: Site, effect: Effect) -> None:
-    """410 as an event and as an answer: the change that no watch told of is found all the same."""
-    faults = site.cluster.faults
+def test_compacted_versions_cause_a_relist(env: RunningCluster, effect: Effect) -> None:
+    """After a 410, as an event or a response, the missed change is applied."""
+    faults = env.cluster.faults
     open_before, threads_before = faults.open_watches(), threads()
     faults.stop_api_server()
-    arrived = site.configure()
+    arrived = env.configure()
     faults.forget_history()
     rule = faults.add(effect, verb="watch", times=30)
     faults.start_api_server()
-    site.until(arrived, "what no watch told of")
-    site.until(lambda: faults.open_watches() == open_before, "the watches of before")
+    env.until(arrived, "the compacted change")
+    env.until(lambda: faults.open_watches() == open_before, "the original watches")
     assert rule.hits == 30
     faults.remove(rule)
-    site.until(lambda: threads() == threads_before, "the threads of before")
+    env.until(lambda: threads() == threads_before, "the original threads")
 
 
 def test_idle_watches_are_restarted(
-    site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    env: RunningCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Watches without bookmarks time out and resume, and no fault is reported."""
-    faults = site.cluster.faults
+    faults = env.cluster.faults
     open_before = faults.open_watches()
     with monkeypatch.context() as patch:
         patch.setattr(adapter, "WATCH_SILENCE_SECONDS", 0.3)
         faults.drop_watches()
         plugins = faults.add(Delay(0), verb="watch", user="*:gpustack-delivery-model-manager")
         workers = faults.add(Delay(0), verb="watch", resource="persistentvolumeclaims")
-        site.until(
+        env.until(
             lambda: workers.hits >= 4 and plugins.hits >= 8, "the same watches again and again"
         )
-        site.until(site.configure(), "a change after so much silence")
+        env.until(env.configure(), "a change after the timeouts")
     faults.clear()
     faults.drop_watches()
-    site.until(lambda: faults.open_watches() == open_before, "the watches of before")
+    env.until(lambda: faults.open_watches() == open_before, "the original watches")
     assert [record.getMessage() for record in caplog.records if record.levelno > INFO] == []
 
 
-def test_silent_watches_are_given_up(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Connections that are open and dead are replaced, and what they did not tell is found."""
-    faults = site.cluster.faults
+def test_dead_watches_are_replaced(env: RunningCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An open connection that delivers nothing times out, and no change is missed."""
+    faults = env.cluster.faults
     open_before, threads_before = faults.open_watches(), threads()
     with monkeypatch.context() as patch:
         patch.setattr(adapter, "WATCH_SILENCE_SECONDS", 3.0)
-        faults.drop_watches()  # those that follow are patient for three seconds
-        site.until(lambda: faults.open_watches() == open_before, "impatient watches")
+        faults.drop_watches()  # the next ones have the short timeout
+        env.until(lambda: faults.open_watches() == open_before, "the new watches")
         assert faults.silence_watches() > 0
-        site.until(site.configure(), "what silent watches did not tell")
+        env.until(env.configure(), "the missed change")
     faults.drop_watches()
-    site.until(lambda: faults.open_watches() == open_before, "the watches of before")
-    site.until(lambda: threads() == threads_before, "the threads of before")
+    env.until(lambda: faults.open_watches() == open_before, "the original watches")
+    env.until(lambda: threads() == threads_before, "the original threads")
 
 
 @pytest.fixture(scope="module")
-def bare() -> Iterator[Cluster]:
-    """Give a cluster with the chart's objects and nobody at work."""
+def idle_cluster() -> Iterator[Cluster]:
+    """A cluster with the chart installed and no worker."""
     with Cluster(clock=ManualClock(), translate=host_fault) as cluster:
         Embedded(cluster, values={"publicApi": {"enabled": False}}).install()
         yield cluster
@@ -190,19 +189,19 @@ def add_node(cluster: Cluster, name: str) -> None:
     eventually(made, f"the object of {name}")
 
 
-def test_leadership_survives_token_rotation_and_is_handed_over(bare: Cluster) -> None:
-    """A leader whose token expires goes on with the next; at its orderly end another goes on."""
-    with Replica(bare, "one") as one:
+def test_leadership_survives_token_rotation_and_is_handed_over(idle_cluster: Cluster) -> None:
+    """The leader reloads its expired token; after its shutdown the other replica leads."""
+    with Replica(idle_cluster, "one") as one:
         eventually(lambda: one.worker.leading)
-        with Replica(bare, "two") as two:
-            bare.faults.expire_token(one.kubeconfig)
-            bare.faults.rotate_token(one.kubeconfig)
-            add_node(bare, "node-a")
+        with Replica(idle_cluster, "two") as two:
+            idle_cluster.faults.expire_token(one.kubeconfig)
+            idle_cluster.faults.rotate_token(one.kubeconfig)
+            add_node(idle_cluster, "node-a")
             assert (one.worker.leading, two.worker.leading) == (True, False)
             one.worker.stop()
-            add_node(bare, "node-b")
+            add_node(idle_cluster, "node-b")
             assert (one.worker.leading, two.worker.leading) == (False, True)
-    stores = bare.client.list(API, "NodeModelStore")
+    stores = idle_cluster.client.list(API, "NodeModelStore")
     assert [store["metadata"]["generation"] for store in stores] == [1, 1]
-    lease = bare.client.get("coordination.k8s.io/v1", "Lease", ACCOUNT, namespace=NAMESPACE)
+    lease = idle_cluster.client.get("coordination.k8s.io/v1", "Lease", ACCOUNT, namespace=NAMESPACE)
     assert (lease["spec"]["holderIdentity"], lease["spec"]["leaseTransitions"]) == ("", 1)

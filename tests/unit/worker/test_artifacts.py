@@ -40,33 +40,33 @@ def run() -> Iterator[ArtifactHarness]:
         yield running
 
 
-def test_events_and_counts_tell_of_resolution_and_refusal(run: ArtifactHarness) -> None:
-    """One Event for each change, and a count of what the hub was asked."""
+def test_resolution_and_denial_record_events_and_metrics(run: ArtifactHarness) -> None:
+    """Each change is one Event, and each hub query is counted."""
     run.create()
     written = [write["status"]["conditions"][0]["reason"] for write in run.kube.writes]
     assert written == ["Resolving", "Resolved"]
     run.hub.probe_fault = DENIED
     run.advance(DAY)
     run.advance(61)
-    told = {event["reason"]: event["type"] for event in run.kube.all(EVENTS)}
-    assert told == {"Resolved": "Normal", "AccessDenied": "Warning"}
+    events = {event["reason"]: event["type"] for event in run.kube.all(EVENTS)}
+    assert events == {"Resolved": "Normal", "AccessDenied": "Warning"}
     counted = run.metrics.render().decode()
     assert 'gpustack_worker_hub_questions_total{result="Answered"} 1.0' in counted
     assert 'gpustack_worker_hub_questions_total{result="AccessDenied"} 2.0' in counted
 
 
-def test_pattern_without_a_file_is_named(run: ArtifactHarness) -> None:
-    """The message says so from the resolution on, through checks, a revocation and its end."""
+def test_an_unmatched_pattern_is_reported(run: ArtifactHarness) -> None:
+    """The message survives revalidation, revocation and recovery."""
     run.create(allowPatterns=["*.json", "./model.bin"])
-    said = '"./model.bin" in allowPatterns matches no file'
+    expected = '"./model.bin" in allowPatterns matches no file'
 
     def message() -> str:
         return str(run.body["status"]["conditions"][0]["message"])
 
-    assert said in message()
-    assert said in run.kube.all(EVENTS)[0]["message"]
+    assert expected in message()
+    assert expected in run.kube.all(EVENTS)[0]["message"]
     run.advance(DAY)
-    assert said in message()
+    assert expected in message()
     run.hub.probe_fault = DENIED
     run.advance(DAY)
     run.advance(61)
@@ -74,7 +74,7 @@ def test_pattern_without_a_file_is_named(run: ArtifactHarness) -> None:
     run.hub.probe_fault = None
     run.advance(601)
     assert run.condition_summary == HEALTHY
-    assert said in message()
+    assert expected in message()
 
 
 def test_a_rejected_token_is_an_event(run: ArtifactHarness) -> None:
@@ -91,7 +91,7 @@ def test_a_rejected_token_is_an_event(run: ArtifactHarness) -> None:
 
 
 def test_restart_of_the_worker() -> None:
-    """A new leader believes what is stored and does not ask about everything at once."""
+    """A new leader trusts the stored status and sends no hub request."""
     kube, hub = EmulatedKube(), FakeHub()
     with ArtifactHarness(kube, hub) as run:
         run.create()
@@ -122,13 +122,13 @@ def test_images_and_unknown_sources(run: ArtifactHarness) -> None:
 
 
 def test_a_bad_ca_bundle_is_reported(run: ArtifactHarness) -> None:
-    """A missing CA bundle, or one without its key, is named; once mended the artifact resolves."""
+    """A missing ConfigMap or key is reported, and the artifact resolves once it is fixed."""
     set_setting(run.kube, settings.CA_BUNDLE, "corp-ca")
     run.settle()
     run.create()
     assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
-    said = [condition["message"] for condition in run.body["status"]["conditions"]]
-    assert all("corp-ca does not exist" in message for message in said)
+    messages = [condition["message"] for condition in run.body["status"]["conditions"]]
+    assert all("corp-ca does not exist" in message for message in messages)
     bundle = {"metadata": {"name": "corp-ca", "namespace": NAMESPACE}, "data": {}}
     run.kube.put(CONFIG_MAPS, bundle)
     run.advance(61)
@@ -163,7 +163,7 @@ def test_an_unexpected_hub_client_error_is_reported(run: ArtifactHarness) -> Non
 
 
 def test_bad_setting_from_the_start_is_named() -> None:
-    """Without a last valid value the artifact says which Setting keeps it from its hub."""
+    """Without a last valid value, the status names the invalid Setting."""
     kube = EmulatedKube()
     set_setting(kube, settings.CA_BUNDLE, "Not A Name")
     with ArtifactHarness(kube) as run:
@@ -175,7 +175,7 @@ def test_bad_setting_from_the_start_is_named() -> None:
 
 
 def test_a_failed_status_write_repeats_the_query(run: ArtifactHarness) -> None:
-    """A verdict that could not be stored is not remembered as if it had been."""
+    """The schedule is saved only after the status is written."""
     update = run.kube.update
     refused: list[Json] = []
 
@@ -201,8 +201,10 @@ def put_report(run: ArtifactHarness, node: str, *entries: Json) -> None:
     run.settle()
 
 
-@pytest.mark.parametrize(("chosen", "said"), [("Keep", "SourceRefused"), ("Revoke", "Healthy")])
-def test_a_denied_node_triggers_revalidation(run: ArtifactHarness, chosen: str, said: str) -> None:
+@pytest.mark.parametrize(("chosen", "expected"), [("Keep", "SourceRefused"), ("Revoke", "Healthy")])
+def test_a_denied_node_triggers_revalidation(
+    run: ArtifactHarness, chosen: str, expected: str
+) -> None:
     """The node need not wait a day until it may download from its peers."""
     set_setting(run.kube, settings.REFUSED_SOURCE, chosen)
     run.create()
@@ -211,7 +213,7 @@ def test_a_denied_node_triggers_revalidation(run: ArtifactHarness, chosen: str, 
     put_report(run, "new", {"digest": run.resolved["manifestDigest"]} | denied)
     run.advance(61)
     run.advance(61)
-    assert run.body["status"]["conditions"][1]["reason"] == said
+    assert run.body["status"]["conditions"][1]["reason"] == expected
 
 
 def test_nodes_are_counted_at_most_every_thirty_seconds(run: ArtifactHarness) -> None:
@@ -239,7 +241,7 @@ def test_nodes_are_counted_at_most_every_thirty_seconds(run: ArtifactHarness) ->
 
 
 def test_other_finalizers_are_kept(run: ArtifactHarness) -> None:
-    """Only our own finalizer is ours to add and to take, also from what an older worker left."""
+    """The worker adds and removes only its own finalizer."""
     metadata = {"name": "model", "namespace": "team", "finalizers": ["other/one", FINALIZER]}
     run.kube.put(MODEL_ARTIFACTS, {"metadata": metadata, "spec": {"source": HUB_SOURCE}})
     run.settle()

@@ -19,7 +19,7 @@ from tests.unit.worker.harness import ControllerHarness
 
 
 def pem(text: str) -> str:
-    """Return what looks like a certificate."""
+    """Return a fake PEM certificate."""
     return f"-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"
 
 
@@ -35,7 +35,7 @@ def bundles(kube: EmulatedKube, resource: Resource) -> list[str]:
 
 
 def configuration() -> Json:
-    """Return a configuration that trusts nobody."""
+    """Return a webhook configuration without a `caBundle`."""
     config = {"service": {"name": "worker", "namespace": "ns", "path": "/validate"}}
     rest = {"clientConfig": config, "sideEffects": "None", "admissionReviewVersions": ["v1"]}
     webhooks = [{"name": f"{name}.example.io", **rest} for name in ("a", "b")]
@@ -43,7 +43,7 @@ def configuration() -> Json:
 
 
 def test_bundles_follow_the_certificate() -> None:
-    """Every webhook of both configurations is kept true, also after an upgrade emptied it."""
+    """All webhooks get the current CA, even after an upgrade resets their bundle."""
     kube, ca = EmulatedKube(), [FIRST]
     kube.put(VALIDATING_WEBHOOKS, configuration())
     run = ControllerHarness(kube)
@@ -63,12 +63,12 @@ def test_bundles_follow_the_certificate() -> None:
         assert bundles(kube, VALIDATING_WEBHOOKS) == [SECOND, SECOND]
 
 
-@pytest.mark.parametrize("held", [b"\xff\xfe no text", b"no certificate"])
-def test_what_is_no_certificate_is_left_out(held: bytes) -> None:
-    """What others put beside certificates keeps nobody from being trusted, and goes."""
+@pytest.mark.parametrize("garbage", [b"\xff\xfe no text", b"no certificate"])
+def test_garbage_in_a_bundle_is_dropped(garbage: bytes) -> None:
+    """The certificates next to it are kept."""
     kube, found = EmulatedKube(), configuration()
     for webhook in found["webhooks"]:
-        bundle = base64.b64encode(held + SECOND.encode()).decode()
+        bundle = base64.b64encode(garbage + SECOND.encode()).decode()
         webhook["clientConfig"] = webhook["clientConfig"] | {"caBundle": bundle}
     kube.put(VALIDATING_WEBHOOKS, found)
     inject_ca_into_webhooks(kube, "gpustack", FIRST)
@@ -76,7 +76,7 @@ def test_what_is_no_certificate_is_left_out(held: bytes) -> None:
 
 
 def test_replicas_with_two_certificates_do_not_undo_each_other() -> None:
-    """Each finds its own trusted, in whatever order they look, and writes no more."""
+    """Both CAs end up in the bundle, and the writes stop."""
     kube = EmulatedKube()
     for resource in (VALIDATING_WEBHOOKS, MUTATING_WEBHOOKS):
         kube.put(resource, configuration())
@@ -90,8 +90,8 @@ def test_replicas_with_two_certificates_do_not_undo_each_other() -> None:
     assert kube.count("patch") == 4
 
 
-def test_what_was_trusted_long_ago_is_dropped() -> None:
-    """However often the certificate is replaced, a bundle stays short: ours and three others."""
+def test_old_cas_are_dropped() -> None:
+    """A bundle holds the current CA and at most three others."""
     kube = EmulatedKube()
     kube.put(VALIDATING_WEBHOOKS, configuration())
     made = [pem(name) for name in "abcdef"]

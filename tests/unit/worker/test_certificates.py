@@ -1,4 +1,4 @@
-"""The serving certificate: its three sources, and its replacement in service."""
+"""The serving certificate's sources and rotation."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ HOSTS = ["worker.gpustack-system.svc", "127.0.0.1"]
 
 
 def shared(kube: EmulatedKube, *more: str) -> SharedSecret:
-    """Return the source that replicas share, of one that serves more hosts."""
+    """Return a replica's Secret source, with optional extra hosts."""
     return SharedSecret(kube, NAMESPACE, "webhook", [*HOSTS, *more])
 
 
 def write(directory: Path, identity: ServingIdentity, *, with_ca: bool = True) -> None:
-    """Mount an identity."""
+    """Write a certificate's files."""
     (directory / "tls.crt").write_text(identity.pair.certificate_pem)
     (directory / "tls.key").write_text(identity.pair.key_pem)
     if with_ca:
@@ -49,7 +49,7 @@ def write(directory: Path, identity: ServingIdentity, *, with_ca: bool = True) -
 
 
 def test_two_replicas_at_once() -> None:
-    """The one that loses the race serves the other's."""
+    """The replica that loses the race to create the Secret serves the winner's certificate."""
     kube = EmulatedKube()
     winner = shared(kube).read()
     kube.trouble = [NotFound("not created yet", code=404)]
@@ -69,7 +69,7 @@ def test_two_replicas_at_once() -> None:
     ],
 )
 def test_broken_secret_says_what_to_do(data: dict[str, str] | None) -> None:
-    """A Secret without a certificate is not overwritten: a person decides."""
+    """A Secret without a valid certificate is reported, not overwritten."""
     kube = EmulatedKube()
     metadata = {"name": "webhook", "namespace": NAMESPACE}
     kube.put(SECRETS, {"metadata": metadata, "data": data})
@@ -77,23 +77,23 @@ def test_broken_secret_says_what_to_do(data: dict[str, str] | None) -> None:
         shared(kube).read()
 
 
-def test_a_certificate_that_lacks_a_served_name_is_made_anew() -> None:
-    """The new one is for the old names too, and the authority before it stays trusted."""
+def test_a_certificate_without_a_host_is_reissued() -> None:
+    """It keeps the old hosts, and the previous CA stays trusted."""
     kube = EmulatedKube()
     before = shared(kube).read()
-    made = shared(kube, "public-api.svc").read()
-    assert hosts_of(made.pair.certificate_pem) == {*HOSTS, "public-api.svc"}
-    assert made.ca_pem.endswith(before.ca_pem)
-    assert made.ca_pem.count("BEGIN CERTIFICATE") == 2
+    reissued = shared(kube, "public-api.svc").read()
+    assert hosts_of(reissued.pair.certificate_pem) == {*HOSTS, "public-api.svc"}
+    assert reissued.ca_pem.endswith(before.ca_pem)
+    assert reissued.ca_pem.count("BEGIN CERTIFICATE") == 2
     again = shared(kube, "another.svc").read()
     assert again.ca_pem.count("BEGIN CERTIFICATE") == 2
     assert again.ca_pem.endswith(
-        made.ca_pem.partition("-----END CERTIFICATE-----\n")[0] + "-----END CERTIFICATE-----\n"
+        reissued.ca_pem.partition("-----END CERTIFICATE-----\n")[0] + "-----END CERTIFICATE-----\n"
     )
 
 
 def test_replicas_that_serve_different_hosts_agree_after_one_round() -> None:
-    """Each name is added once; then nobody writes, whoever reads and however often."""
+    """Each host is added once, and further reads write nothing."""
     kube = EmulatedKube()
     one, other = shared(kube, "one.svc"), shared(kube, "other.svc")
     one.read()
@@ -120,15 +120,15 @@ def test_concurrent_reissues_converge() -> None:
     assert [shared(kube, "public-api.svc").read()] == faster
 
 
-def test_a_certificate_of_somebody_elses_is_served_as_it_is(
+def test_a_foreign_certificate_is_not_reissued(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The worker replaces only what it made; the missing names are said."""
+    """Its missing hosts are logged."""
     kube = EmulatedKube()
-    held = shared(kube).read()
+    existing = shared(kube).read()
     foreign = Authority("cert-manager").issue("worker", HOSTS)
     (secret,) = kube.all(SECRETS)
-    data = tls_secret_data(ServingIdentity(foreign, held.ca_pem))
+    data = tls_secret_data(ServingIdentity(foreign, existing.ca_pem))
     kube.put(SECRETS, {**secret, "data": data})
     assert shared(kube, "public-api.svc").read().pair == foreign
     assert "lacks public-api.svc" in caplog.text
@@ -138,15 +138,15 @@ def test_a_certificate_of_somebody_elses_is_served_as_it_is(
 def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: ApiFault) -> None:
     """This covers the RBAC rules of an older chart and an immutable Secret."""
     kube = EmulatedKube()
-    held = shared(kube).read()
+    existing = shared(kube).read()
     kube.failing["update"] = refusal
-    assert shared(kube, "public-api.svc").read() == held
+    assert shared(kube, "public-api.svc").read() == existing
     kube.failing.clear()
-    assert shared(kube, "public-api.svc").read() != held
+    assert shared(kube, "public-api.svc").read() != existing
 
 
 def test_directory(tmp_path: Path) -> None:
-    """A mounted pair is served with its CA, or vouches for itself without one."""
+    """Without a ca.crt, the certificate is its own CA."""
     identity = generate_identity(HOSTS)
     with pytest.raises(ConfigurationFault, match=r"tls\.crt"):
         CertificateDirectory(tmp_path).read()
@@ -164,8 +164,8 @@ def test_mismatched_pair_is_refused(tmp_path: Path) -> None:
         ServingCertificate(CertificateDirectory(tmp_path))
 
 
-def shown(server: Server, ca_pem: str) -> bytes:
-    """Return the certificate that a server shows a client who trusts a CA."""
+def served_certificate(server: Server, ca_pem: str) -> bytes:
+    """Return a server's certificate, verified against a CA."""
     context = ssl.create_default_context(cadata=ca_pem)
     with (
         socket.create_connection(("127.0.0.1", server.port)) as plain,
@@ -174,15 +174,15 @@ def shown(server: Server, ca_pem: str) -> bytes:
         return secure.getpeercert(binary_form=True) or b""
 
 
-class Alternating:
-    """A source that gives one of some certificates, until it is turned to the next."""
+class RotatingSource:
+    """A source that cycles through certificates."""
 
     def __init__(self, identities: list[ServingIdentity]) -> None:
         self._identities = itertools.cycle(identities)
-        self.turn()
+        self.rotate()
 
-    def turn(self) -> None:
-        """Give the next one from now on."""
+    def rotate(self) -> None:
+        """Switch to the next certificate."""
         self._identity = next(self._identities)
 
     def read(self) -> ServingIdentity:
@@ -195,17 +195,17 @@ def test_replaced_without_a_restart(tmp_path: Path) -> None:
     write(tmp_path, generate_identity(HOSTS))
     certificate = ServingCertificate(CertificateDirectory(tmp_path))
     with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
-        first = shown(server, certificate.ca_pem)
+        first = served_certificate(server, certificate.ca_pem)
         certificate.refresh()
-        assert shown(server, certificate.ca_pem) == first
+        assert served_certificate(server, certificate.ca_pem) == first
         (tmp_path / "tls.crt").write_text("not a certificate")
         for _ in range(3):
             certificate.refresh()
-        assert shown(server, certificate.ca_pem) == first
+        assert served_certificate(server, certificate.ca_pem) == first
         write(tmp_path, generate_identity(HOSTS))
         for _ in range(2):
             certificate.refresh()
-        assert shown(server, certificate.ca_pem) != first
+        assert served_certificate(server, certificate.ca_pem) != first
 
 
 def test_the_ca_is_published_before_the_certificate_is_served(tmp_path: Path) -> None:
@@ -224,26 +224,26 @@ def test_the_ca_is_published_before_the_certificate_is_served(tmp_path: Path) ->
     new = generate_identity(HOSTS)
     write(tmp_path, new)
     with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
-        for told in (1, 2):
+        for count in (1, 2):
             certificate.refresh()
-            assert len(trusted) == told
-            assert shown(server, trusted[0])
+            assert len(trusted) == count
+            assert served_certificate(server, trusted[0])
         certificate.refresh()
         assert trusted[1:] == [new.ca_pem, new.ca_pem]
-        assert shown(server, new.ca_pem)
+        assert served_certificate(server, new.ca_pem)
 
 
-def test_no_handshake_fails_at_the_moment_of_the_replacement() -> None:
-    """Whoever connects meanwhile is shown one certificate or the other, and each with its key."""
+def test_no_handshake_fails_during_rotation() -> None:
+    """Every connection gets a certificate with its matching key."""
     identities = [generate_identity(HOSTS) for _ in range(2)]
     bundle = "".join(each.ca_pem for each in identities)
-    source = Alternating(identities)
+    source = RotatingSource(identities)
     certificate = ServingCertificate(source)
     over, seen = threading.Event(), set()
 
     def replace() -> None:
         while not over.is_set():
-            source.turn()
+            source.rotate()
             for _ in range(2):
                 certificate.refresh()
 
@@ -252,7 +252,7 @@ def test_no_handshake_fails_at_the_moment_of_the_replacement() -> None:
         replacing.start()
         try:
             for _ in range(150):
-                seen.add(shown(server, bundle))
+                seen.add(served_certificate(server, bundle))
         finally:
             over.set()
             replacing.join()
@@ -260,7 +260,7 @@ def test_no_handshake_fails_at_the_moment_of_the_replacement() -> None:
 
 
 def test_an_outage_keeps_the_certificate(caplog: pytest.LogCaptureFixture) -> None:
-    """While the API server is away the certificate in service stays."""
+    """A failed read is logged with its detail, and a later refresh recovers."""
     kube = EmulatedKube()
     certificate = ServingCertificate(shared(kube))
     before = certificate.ca_pem

@@ -13,7 +13,7 @@ from gpustack_delivery.worker.options import WorkerOptions
 
 
 def options(*flags: str) -> WorkerOptions:
-    """Return what the worker is started with."""
+    """Parse flags into the worker's options."""
     parser = argparse.ArgumentParser()
     command.add_arguments(parser)
     required = ["--namespace", "ns", "--model-manager-service-account", "plugin"]
@@ -21,7 +21,7 @@ def options(*flags: str) -> WorkerOptions:
 
 
 def test_own_token(tmp_path: Path) -> None:
-    """It is read from its file when it is needed, and may go meanwhile."""
+    """The file is read on each use and may disappear."""
     file = tmp_path / "token"
     file.write_text("secret\n")
     own_token = options("--token-file", str(file)).own_token
@@ -30,8 +30,10 @@ def test_own_token(tmp_path: Path) -> None:
     assert own_token() is None
 
 
-def test_a_token_is_not_needed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Outside a Pod there is none in the usual place, and most API servers never ask for it."""
+def test_the_default_token_file_is_optional(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It does not exist outside a Pod."""
     for module in (command, process):
         monkeypatch.setattr(module, "TOKEN_FILE", tmp_path / "token")
     assert options().own_token() is None

@@ -19,21 +19,21 @@ A: Key = ("ns", "a")
 B: Key = ("ns", "b")
 
 
-class Log:
+class RecordingObserver:
     """Records reconciles."""
 
     def __init__(self) -> None:
         self.reconciles: list[tuple[str, bool]] = []
 
     def reconciled(self, controller: str, seconds: float, *, failed: bool) -> None:
-        """Note a pass."""
+        """Record a reconcile."""
         self.reconciles.append((controller, failed))
 
 
 @contextmanager
 def running(reconcile: Reconcile, clock: ManualClock, threads: int = 2) -> Iterator[Controller]:
-    """Run a controller for a while."""
-    controller = Controller("test", reconcile, clock, Log(), threads=threads)
+    """Run a controller for the duration of the block."""
+    controller = Controller("test", reconcile, clock, RecordingObserver(), threads=threads)
     controller.start()
     try:
         yield controller
@@ -41,22 +41,22 @@ def running(reconcile: Reconcile, clock: ManualClock, threads: int = 2) -> Itera
         controller.stop()
 
 
-def test_every_key_is_worked_on_and_observed() -> None:
+def test_every_key_is_reconciled_and_observed() -> None:
     """Each enqueued key is reconciled and reported to the observer."""
     seen: list[Key] = []
-    log = Log()
-    controller = Controller("test", seen.append, ManualClock(), log, threads=2)
+    observer = RecordingObserver()
+    controller = Controller("test", seen.append, ManualClock(), observer, threads=2)
     controller.enqueue(A)
     controller.start()
     controller.enqueue(B)
     eventually(lambda: sorted(seen) == [A, B])
     controller.stop()
-    assert log.reconciles == [("test", False), ("test", False)]
+    assert observer.reconciles == [("test", False), ("test", False)]
 
 
 def test_a_key_is_never_reconciled_concurrently() -> None:
     """A key enqueued during its reconcile is reconciled exactly once more."""
-    inside, free = threading.Event(), threading.Event()
+    entered, release = threading.Event(), threading.Event()
     lock = threading.Lock()
     active = [0, 0]  # now, most
     reconciles: list[Key] = []
@@ -66,25 +66,25 @@ def test_a_key_is_never_reconciled_concurrently() -> None:
             active[0] += 1
             active[1] = max(active)
         reconciles.append(key)
-        inside.set()
-        free.wait()
+        entered.set()
+        release.wait()
         with lock:
             active[0] -= 1
 
     with running(reconcile, ManualClock(), threads=4) as controller:
         controller.enqueue(A)
-        inside.wait()
+        entered.wait()
         for _ in range(20):
             controller.enqueue(A)
         controller.enqueue(B)
-        eventually(lambda: B in reconciles, "the other key's pass")
-        free.set()
-        eventually(lambda: reconciles.count(A) == 2, "the second pass")
+        eventually(lambda: B in reconciles, "the other key's reconcile")
+        release.set()
+        eventually(lambda: reconciles.count(A) == 2, "the second reconcile")
     assert reconciles.count(A) == 2
     assert active[1] == 2  # A and B, never A and A
 
 
-def test_delays_and_the_earliest_of_them() -> None:
+def test_the_earliest_delay_wins() -> None:
     """Of several delays for one key, the shortest wins."""
     seen: list[Key] = []
     clock = ManualClock()
@@ -103,8 +103,8 @@ def test_delays_and_the_earliest_of_them() -> None:
     assert seen == [B, A, B]
 
 
-def test_failures_are_retried_with_growing_pauses() -> None:
-    """A failing key comes again, each time later up to five minutes, while others go on."""
+def test_failures_back_off_exponentially() -> None:
+    """The delay is capped at five minutes, and other keys are unaffected."""
     seen: list[Key] = []
     clock = SteppedClock()
 
@@ -128,7 +128,7 @@ def test_failures_are_retried_with_growing_pauses() -> None:
 
 
 def test_retry_after_is_respected() -> None:
-    """A failure that says when to come again is not retried before."""
+    """The retry waits for the server's Retry-After."""
     times: list[float] = []
     clock = SteppedClock()
 
@@ -150,14 +150,14 @@ def test_a_stale_cache_is_a_failure_only_when_repeated(
     fault: DeliveryError, caplog: pytest.LogCaptureFixture
 ) -> None:
     """NotFound and Conflict count as failures from the second in a row."""
-    clock, log = SteppedClock(), Log()
+    clock, observer = SteppedClock(), RecordingObserver()
     faults: list[DeliveryError | None] = [fault, None, fault, fault, None]
 
     def reconcile(_key: Key) -> None:
         if (raised := faults.pop(0)) is not None:
             raise raised
 
-    controller = Controller("test", reconcile, clock, log, threads=1)
+    controller = Controller("test", reconcile, clock, observer, threads=1)
     controller.start()
     controller.enqueue(A)
     for left, asked in ((4, False), (3, False), (2, True), (1, False), (0, False)):
@@ -167,35 +167,35 @@ def test_a_stale_cache_is_a_failure_only_when_repeated(
         clock.settle(1)
         clock.advance(2)
     controller.stop()
-    assert [failed for _, failed in log.reconciles] == [False, False, False, True, False]
-    told = [record for record in caplog.records if record.levelno >= logging.INFO]
-    assert [record.levelname for record in told] == ["WARNING"]
+    assert [failed for _, failed in observer.reconciles] == [False, False, False, True, False]
+    logged = [record for record in caplog.records if record.levelno >= logging.INFO]
+    assert [record.levelname for record in logged] == ["WARNING"]
 
 
 def test_stop_waits_for_running_reconciles() -> None:
-    """After stop nothing runs, and what ran has ended."""
-    inside, free = threading.Event(), threading.Event()
+    """The running reconcile finishes, and the queued one never starts."""
+    entered, release = threading.Event(), threading.Event()
     ended: list[Key] = []
 
     def reconcile(key: Key) -> None:
-        inside.set()
-        free.wait()
+        entered.set()
+        release.wait()
         ended.append(key)
 
-    controller = Controller("test", reconcile, ManualClock(), Log(), threads=1)
+    controller = Controller("test", reconcile, ManualClock(), RecordingObserver(), threads=1)
     controller.start()
     controller.enqueue(A)
     controller.enqueue(B)
-    inside.wait()
+    entered.wait()
     stopper = threading.Thread(target=controller.stop)
     stopper.start()
     eventually(lambda: controller._stopping)
     assert stopper.is_alive()
-    free.set()
+    release.set()
     stopper.join()
     assert len(ended) == 1
 
 
 def test_stop_before_start() -> None:
     """A controller that never ran stops at once."""
-    Controller("test", lambda _key: None, ManualClock(), Log()).stop()
+    Controller("test", lambda _key: None, ManualClock(), RecordingObserver()).stop()

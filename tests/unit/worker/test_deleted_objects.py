@@ -30,12 +30,12 @@ REFUSALS = [NotFound("not there", code=404), Conflict("another object by now", c
 
 
 def pool() -> EmulatedKube:
-    """Return a cluster with one node of a granted pool."""
+    """Return a cluster with one node, a store and a binding."""
     return prefetch_harness.cluster("node-a")
 
 
-def warmed(kube: EmulatedKube) -> None:
-    """Warm a node, pinned, to the end of its Pod."""
+def run_prefetch(kube: EmulatedKube) -> None:
+    """Run a pinned prefetch until its Pod has finished."""
     with prefetch_harness.running(kube) as run:
         prefetch_harness.add_prefetch(kube, retention={"pinned": True})
         run.settle()
@@ -45,8 +45,8 @@ def warmed(kube: EmulatedKube) -> None:
         run.advance(2)
 
 
-def resolved(kube: EmulatedKube) -> None:
-    """Resolve an artifact that a deployment names, until neither is there."""
+def run_artifact(kube: EmulatedKube) -> None:
+    """Resolve an artifact that a deployment references, then delete both."""
     kube.put(MODEL_DEPLOYMENTS, artifact_harness.DEPLOYMENT)
     with artifact_harness.ArtifactHarness(kube) as run:
         run.create()
@@ -57,8 +57,8 @@ def resolved(kube: EmulatedKube) -> None:
         run.advance(2)
 
 
-def configured(kube: EmulatedKube) -> None:
-    """Give a node its object, and remove the driver."""
+def run_node_store(kube: EmulatedKube) -> None:
+    """Create a NodeModelStore, then remove the CSIDriver."""
     with node_store_harness.running(kube) as run:
         kube.remove(CSI_DRIVERS, DRIVER_NAME)
         run.settle()
@@ -67,56 +67,58 @@ def configured(kube: EmulatedKube) -> None:
 
 @dataclass(frozen=True)
 class Write:
-    """One write of a scene: its verb and kind, and how many like it come before."""
+    """One write in a scenario; `earlier` counts the preceding ones of that verb and kind."""
 
-    world: Callable[[], EmulatedKube]
-    scene: Callable[[EmulatedKube], None]
+    make_cluster: Callable[[], EmulatedKube]
+    scenario: Callable[[EmulatedKube], None]
     verb: str
     resource: Resource
     earlier: int = 0
 
 
 WRITES = {
-    "a pool's status": Write(pool, warmed, "apply", MODEL_STORES),
-    "a grant's status": Write(pool, warmed, "apply", MODEL_STORE_BINDINGS),
-    "a prefetch's status": Write(pool, warmed, "apply", MODEL_PREFETCHES),
-    "a node's pins": Write(pool, warmed, "apply", NODE_MODEL_STORES),
-    "the end of a Pod": Write(pool, warmed, "delete", PODS),
-    "the coming finalizer": Write(EmulatedKube, resolved, "patch", MODEL_ARTIFACTS),
-    "an artifact's status": Write(EmulatedKube, resolved, "update", MODEL_ARTIFACTS),
-    "the going finalizer": Write(EmulatedKube, resolved, "patch", MODEL_ARTIFACTS, earlier=1),
-    "the end of a node's object": Write(
-        node_store_harness.cluster, configured, "delete", NODE_MODEL_STORES
+    "a store's status": Write(pool, run_prefetch, "apply", MODEL_STORES),
+    "a binding's status": Write(pool, run_prefetch, "apply", MODEL_STORE_BINDINGS),
+    "a prefetch's status": Write(pool, run_prefetch, "apply", MODEL_PREFETCHES),
+    "a node's pins": Write(pool, run_prefetch, "apply", NODE_MODEL_STORES),
+    "deleting a Pod": Write(pool, run_prefetch, "delete", PODS),
+    "adding the finalizer": Write(EmulatedKube, run_artifact, "patch", MODEL_ARTIFACTS),
+    "an artifact's status": Write(EmulatedKube, run_artifact, "update", MODEL_ARTIFACTS),
+    "removing the finalizer": Write(
+        EmulatedKube, run_artifact, "patch", MODEL_ARTIFACTS, earlier=1
+    ),
+    "deleting a NodeModelStore": Write(
+        node_store_harness.cluster, run_node_store, "delete", NODE_MODEL_STORES
     ),
 }
 
 
-@pytest.mark.parametrize("refusal", REFUSALS, ids=["gone", "another"])
+@pytest.mark.parametrize("refusal", REFUSALS, ids=["deleted", "recreated"])
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES.keys())
-def test_a_write_that_comes_too_late_is_no_failure(
+def test_a_write_to_a_deleted_object_is_no_failure(
     write: Write,
     refusal: ApiFault,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The object is removed at the moment of the write: the work goes on, and the log is silent."""
-    kube = write.world()
-    met: list[str] = []
+    """The object is removed just before the write, and no warning is logged."""
+    kube = write.make_cluster()
+    writes: list[str] = []
     original = kube._called
 
     def called(verb: str, resource: Resource, more: str = "") -> Json:
         kind = original(verb, resource, more)
         if (verb, resource) == (write.verb, write.resource):
-            met.append(more)
-            if len(met) == write.earlier + 1:
+            writes.append(more)
+            if len(writes) == write.earlier + 1:
                 for found in kube.all(resource):
                     if (name := found["metadata"]["name"]) == more.removeprefix("/"):
                         kube.remove(resource, name, found["metadata"].get("namespace", ""))
-                eventually(lambda: kube.heard, "that every informer knows")
+                eventually(lambda: kube.heard, "the informers see the deletion")
                 raise refusal
         return kind
 
     monkeypatch.setattr(kube, "_called", called)
-    write.scene(kube)
-    assert len(met) > write.earlier, "the write did not come"
+    write.scenario(kube)
+    assert len(writes) > write.earlier, "the write did not come"
     assert [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING] == []

@@ -1,4 +1,4 @@
-"""Events: written once, counted after that, and never in the way."""
+"""The EventRecorder: aggregation, expiry and failed writes."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from gpustack_delivery.worker.events import NORMAL, WARNING, EventRecorder
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import ManualClock
 
-ABOUT = Metadata("model", "team", "uid-1")
+ARTIFACT = Metadata("model", "team", "uid-1")
 
 
 def test_a_repeated_event_is_counted() -> None:
     """The same Event twice is one object with a count; another message is another object."""
     kube, clock = EmulatedKube(), ManualClock()
     events = EventRecorder(kube, clock)
-    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "AccessDenied", "HTTP 403")
+    events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "AccessDenied", "HTTP 403")
     clock.advance(60)
-    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "AccessDenied", "HTTP 403")
-    events.record(MODEL_ARTIFACTS, ABOUT, NORMAL, "Resolved", "x" * 5000)
+    events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "AccessDenied", "HTTP 403")
+    events.record(MODEL_ARTIFACTS, ARTIFACT, NORMAL, "Resolved", "x" * 5000)
     denied, resolved = sorted(kube.all(EVENTS), key=lambda event: event["reason"])
     assert (denied["count"], denied["type"]) == (2, "Warning")
     assert denied["firstTimestamp"] < denied["lastTimestamp"]
@@ -35,7 +35,7 @@ def test_a_repeated_event_is_counted() -> None:
 
 
 def test_cluster_scoped_objects_have_their_events_in_default() -> None:
-    """An object without a namespace is spoken of where Kubernetes looks for it."""
+    """This follows Kubernetes' convention."""
     kube = EmulatedKube()
     EventRecorder(kube, ManualClock()).record(
         NODE_MODEL_STORES, Metadata("n"), WARNING, "Bad", "why"
@@ -43,24 +43,24 @@ def test_cluster_scoped_objects_have_their_events_in_default() -> None:
     assert kube.all(EVENTS)[0]["metadata"]["namespace"] == "default"
 
 
-def test_an_expired_event_is_written_anew() -> None:
-    """The server forgets Events after an hour; the next one is a new object."""
+def test_an_expired_event_is_recreated() -> None:
+    """The API server deletes Events after an hour."""
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
-    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
+    events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "why")
     kube.remove(EVENTS, kube.all(EVENTS)[0]["metadata"]["name"], "team")
-    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
+    events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "why")
     assert [event["count"] for event in kube.all(EVENTS)] == [1]
 
 
-def test_a_failure_costs_nothing_else() -> None:
+def test_a_failed_write_is_ignored() -> None:
     """An Event that cannot be written is dropped, and written when it recurs."""
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
     kube.trouble = [Forbidden("no", code=403)]
-    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
+    events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "why")
     assert kube.all(EVENTS) == []
-    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "why")
+    events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "why")
     assert len(kube.all(EVENTS)) == 1
 
 
@@ -69,6 +69,6 @@ def test_memory_is_bounded() -> None:
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
     for number in range(600):
-        events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", str(number))
-    events.record(MODEL_ARTIFACTS, ABOUT, WARNING, "Bad", "0")
+        events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", str(number))
+    events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "0")
     assert len(kube.all(EVENTS)) == 601

@@ -24,8 +24,8 @@ WRITES: dict[str, Callable[[FencedKube], object]] = {
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-def test_writes_need_the_lead(write: Callable[[FencedKube], object]) -> None:
-    """Every kind of write goes through while leading, and not a moment longer."""
+def test_only_the_leader_writes(write: Callable[[FencedKube], object]) -> None:
+    """Every write method is fenced."""
     kube = EmulatedKube()
     kube.put(NODES, BODY)
     before = kube.all(NODES)
@@ -35,8 +35,8 @@ def test_writes_need_the_lead(write: Callable[[FencedKube], object]) -> None:
     write(FencedKube(kube, lambda: True))
 
 
-def test_reads_are_free() -> None:
-    """Reading harms nobody."""
+def test_reads_are_not_fenced() -> None:
+    """Every read method works without leadership."""
     kube = EmulatedKube()
     kube.put(NODES, BODY)
     kube.raw["/version"] = {"major": "1"}

@@ -95,8 +95,8 @@ def test_large_files_are_outside_git() -> None:
     assert not large.covers("a.txt", LARGE_BYTES)
 
 
-def test_bookkeeping_and_patterns(tmp_path: Path) -> None:
-    """Git's and the hub client's own folders are no content; unwanted files are not even read."""
+def test_metadata_and_ignored_files_are_skipped(tmp_path: Path) -> None:
+    """An ignored file is not even opened."""
     for name in (".git/HEAD", ".cache/huggingface/x", ".cache/kept", "a.json", "a.md"):
         file = tmp_path / name
         file.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""`gpustack-delivery free-artifacts`: whose finalizers it takes."""
+"""The namespaces that `gpustack-delivery free-artifacts` covers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.emulated_kube import EmulatedKube
 def test_frees_the_namespace_or_all(
     flags: tuple[str, ...], freed: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without -n the context's namespace counts for nothing, as the help says."""
+    """Without -n it covers all namespaces, not the context's."""
     kube = EmulatedKube()
     for namespace in ("team-a", "team-b"):
         metadata = {"name": "qwen", "namespace": namespace, "finalizers": [FINALIZER]}

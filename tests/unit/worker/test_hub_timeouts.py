@@ -40,7 +40,7 @@ class SilentHub(FakeHub):
 
 
 @contextmanager
-def silence() -> Iterator[SilentHub]:
+def silent_hub() -> Iterator[SilentHub]:
     """Run the silent hub."""
     hub = SilentHub()
     with hub.server:
@@ -56,24 +56,24 @@ def test_a_short_call_leaves_nothing_behind() -> None:
     timeouts = HubTimeouts(clock)
     before = threading.active_count()
     for _ in range(2):
-        with timeouts.hub_call() as open_request:
+        with timeouts.hub_call() as call:
             clock.advance(HUB_CALL_SECONDS - 1)
-            assert not open_request.aborted
+            assert not call.aborted
     assert threading.active_count() == before
 
 
 def test_a_call_begun_after_the_end_is_aborted_at_once() -> None:
-    """Nothing is asked of a hub by a term that is over."""
+    """No hub request starts after leadership has ended."""
     timeouts = HubTimeouts(ManualClock())
     timeouts.end()
-    with timeouts.hub_call() as open_request:
-        eventually(lambda: open_request.aborted, "the end of the question")
+    with timeouts.hub_call() as call:
+        eventually(lambda: call.aborted, "the abort")
     assert timeouts.over
 
 
-def test_the_artifact_says_that_the_hub_was_too_slow() -> None:
-    """A resolution that does not come to an end is an outage, and its thread is free again."""
-    with silence() as hub, ArtifactHarness(hub=hub) as run:
+def test_a_query_times_out_after_five_minutes() -> None:
+    """The status reports an outage."""
+    with silent_hub() as hub, ArtifactHarness(hub=hub) as run:
         run.create()
         assert hub.asked.wait(20)
         run.advance(HUB_CALL_SECONDS - 1)
@@ -87,7 +87,7 @@ def test_the_artifact_says_that_the_hub_was_too_slow() -> None:
 
 def test_losing_leadership_cancels_hub_requests() -> None:
     """A cancelled request is not written to the status as an outage."""
-    with silence() as hub:
+    with silent_hub() as hub:
         with ArtifactHarness(hub=hub) as run:
             run.create()
             assert hub.asked.wait(20)

@@ -11,8 +11,8 @@ from tests.unit.emulated_kube import EmulatedKube
 
 
 @pytest.mark.parametrize("answer", [{"status": {}}, {"status": None}, Forbidden("no", code=403)])
-def test_with_neither_it_does_not_start(answer: dict[str, object] | Forbidden) -> None:
-    """A refused or forbidden review is no identity, and nor is a missing token."""
+def test_a_missing_username_is_a_configuration_fault(answer: dict[str, object] | Forbidden) -> None:
+    """The TokenReview is empty or forbidden, or there is no token."""
     kube = EmulatedKube()
     kube.reviews["tokenreviews"] = answer
     for token in (Token("own"), None):

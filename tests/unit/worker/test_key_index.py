@@ -1,4 +1,4 @@
-"""An informer's objects by what they name, as they come, change and go."""
+"""The secondary index of an informer."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from gpustack_delivery.worker.key_index import KeyIndex
 ONE, TWO = ("team", "one"), ("team", "two")
 
 
-def test_objects_are_found_by_what_they_name_now() -> None:
-    """An object that moved on or went is no longer found, and each change says what it touched."""
+def test_the_index_follows_changes() -> None:
+    """Each event updates the index and returns the values that it added or removed."""
     index: KeyIndex[str, str] = KeyIndex(lambda _key, text: text)
     assert index.changed(ONE, None, "ab") == {"a", "b"}
     index.changed(TWO, None, "a")

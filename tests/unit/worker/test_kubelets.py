@@ -1,4 +1,4 @@
-"""What kubelet is set to reaches the nodes' objects, and failures to read it do no harm."""
+"""Reading kubelet's thresholds into the NodeModelStore."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ def test_a_kubelet_with_configz_permission_is_called_directly() -> None:
     with running(kube) as run:
         run.until(lambda: spec(kube))
         assert spec(kube)["kubelet"] == {"imageGCHighThresholdPercent": 70}
-        kube.raw[own] = Unreachable("a certificate that nobody vouches for")
+        kube.raw[own] = Unreachable("an untrusted certificate")
         run.advance(1801)
         run.until(lambda: spec(kube)["kubelet"]["imageGCHighThresholdPercent"] == 85)
 
 
-def test_kubelet_never_read() -> None:
-    """A node whose kubelet answers nonsense has an object without thresholds."""
+def test_an_invalid_configz_is_ignored() -> None:
+    """The NodeModelStore is created without thresholds."""
     kube = cluster()
     kube.raw[PATH] = b"<html>"
     with running(kube) as run:
@@ -37,7 +37,7 @@ def test_kubelet_never_read() -> None:
 
 
 def test_thresholds_survive_a_restart_with_a_silent_kubelet() -> None:
-    """What an earlier worker read stays until the kubelet was read again."""
+    """The stored thresholds stay until a read succeeds."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))

@@ -17,11 +17,11 @@ from tests.unit.worker.harness import NAMESPACE
 LONGEST_RETRY = 2.4
 
 
-class Replica:
+class Candidate:
     """One elector and its leadership transitions."""
 
     def __init__(self, kube: EmulatedKube, clock: Clock, name: str) -> None:
-        self.kube = FragileKube(kube)
+        self.kube = PartitionedKube(kube)
         self.transitions: list[str] = []
         self.elector = Elector(
             self.kube,  # type: ignore[arg-type]  # the three calls an elector makes
@@ -34,8 +34,8 @@ class Replica:
         )
 
 
-class FragileKube:
-    """The API as one replica reaches it, or does not."""
+class PartitionedKube:
+    """One replica's client, which fails while `cut` is set."""
 
     def __init__(self, kube: EmulatedKube) -> None:
         self.cut = threading.Event()
@@ -55,9 +55,9 @@ def holder(kube: EmulatedKube) -> str:
 
 
 def test_the_first_replica_leads_and_releases_the_lease() -> None:
-    """One replica leads; when it stops in order the other starts without waiting for the end."""
+    """After a graceful stop, the other replica leads without waiting for the expiry."""
     kube, clock = EmulatedKube(), SteppedClock()
-    first, second = Replica(kube, clock, "first"), Replica(kube, clock, "second")
+    first, second = Candidate(kube, clock, "first"), Candidate(kube, clock, "second")
     first.elector.start()
     eventually(lambda: first.transitions == ["won"])
     assert first.elector.leading
@@ -78,7 +78,7 @@ def test_the_first_replica_leads_and_releases_the_lease() -> None:
 def test_a_dead_leader_is_replaced_after_its_duration() -> None:
     """The old leader stops by itself first; only after its Lease ran out does another begin."""
     kube, clock = EmulatedKube(), SteppedClock()
-    first, second = Replica(kube, clock, "first"), Replica(kube, clock, "second")
+    first, second = Candidate(kube, clock, "first"), Candidate(kube, clock, "second")
     first.elector.start()
     eventually(lambda: first.transitions == ["won"])
     second.elector.start()
@@ -101,9 +101,9 @@ def test_a_dead_leader_is_replaced_after_its_duration() -> None:
 
 
 def test_a_leader_survives_a_short_outage() -> None:
-    """An API that is away for less than the deadline costs nothing."""
+    """An outage shorter than the renew deadline does not end leadership."""
     kube, clock = EmulatedKube(), SteppedClock()
-    only = Replica(kube, clock, "only")
+    only = Candidate(kube, clock, "only")
     only.elector.start()
     eventually(lambda: only.transitions == ["won"])
     clock.settle(2)
@@ -120,9 +120,9 @@ def test_a_leader_survives_a_short_outage() -> None:
 
 
 def test_clock_skew_does_not_expire_a_lease() -> None:
-    """A Lease whose times lie far in the past is its holder's as long as it is being renewed."""
+    """A Lease with old timestamps is valid as long as they keep changing."""
     kube, clock = EmulatedKube(), SteppedClock()
-    only = Replica(kube, clock, "only")
+    only = Candidate(kube, clock, "only")
     for second in range(40):
         spec = {
             "holderIdentity": "old",
@@ -145,7 +145,7 @@ def test_lease_duration_is_capped_at_an_hour() -> None:
     kube, clock = EmulatedKube(), SteppedClock()
     spec = {"holderIdentity": "stranger", "leaseDurationSeconds": 2**31 - 1, "renewTime": "2099"}
     kube.put(LEASES, {"metadata": {"name": "worker", "namespace": NAMESPACE}, "spec": spec})
-    only = Replica(kube, clock, "only")
+    only = Candidate(kube, clock, "only")
     only.elector.start()
     clock.settle(2)
     assert (holder(kube), only.transitions) == ("stranger", [])
@@ -156,9 +156,9 @@ def test_lease_duration_is_capped_at_an_hour() -> None:
 
 
 def test_stop_before_the_first_answer() -> None:
-    """An elector that never led has nothing to give back."""
+    """An elector that never led writes no Lease."""
     kube, clock = EmulatedKube(), SteppedClock()
-    only = Replica(kube, clock, "only")
+    only = Candidate(kube, clock, "only")
     only.kube.cut.set()
     only.elector.start()
     only.elector.stop()

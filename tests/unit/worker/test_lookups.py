@@ -26,7 +26,7 @@ from tests.unit.worker.webhook_client import WebhookClient
 
 
 class SlowKube(EmulatedKube):
-    """An API server that takes its time over every read."""
+    """An API server that delays every read."""
 
     def __init__(self, clock: SteppedClock, seconds: float) -> None:
         super().__init__()
@@ -37,15 +37,15 @@ class SlowKube(EmulatedKube):
 
     def get(self, resource: Resource, name: str, namespace: str = "") -> Json:
         """Return an object, later."""
-        self._linger()
+        self._delay()
         return super().get(resource, name, namespace)
 
     def list_page(self, selection: ListSelection, continue_token: str = "") -> ListPage:
         """Return a page, later."""
-        self._linger()
+        self._delay()
         return super().list_page(selection, continue_token)
 
-    def _linger(self) -> None:
+    def _delay(self) -> None:
         until = self._clock.monotonic() + self._seconds
         with self._never:
             self.reading += 1
@@ -71,12 +71,12 @@ def pool(clock: SteppedClock) -> Iterator[ThreadPoolExecutor]:
 
 @pytest.fixture
 def clock() -> SteppedClock:
-    """Return time that stands still."""
+    """A manual clock."""
     return SteppedClock()
 
 
 def slow(clock: SteppedClock, seconds: float) -> SlowKube:
-    """Return a cluster with an artifact and a grant, so slow over every read."""
+    """Return a cluster with an artifact and a binding, whose reads take `seconds`."""
     kube = SlowKube(clock, seconds)
     cluster("node-a", kube=kube)
     binding = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": 1}}
@@ -90,22 +90,22 @@ def test_independent_lookups_run_concurrently(
     """Seven lookups of three seconds take only as long as their longest chain."""
     kube = slow(clock, 3)
     response = pool.submit(review_prefetch, kube, clock, "10s")
-    eventually(lambda: kube.reading == 5, "the first look-ups, the nodes among them")
+    eventually(lambda: kube.reading == 5, "the first lookups, the nodes among them")
     clock.advance(3)
-    eventually(lambda: kube.reading == 1, "the look-up that only the others called for")
+    eventually(lambda: kube.reading == 1, "the dependent lookup")
     clock.advance(3)
     verdict = response.result(20)
-    assert verdict["allowed"], "a type that nobody has declared means no node"
+    assert verdict["allowed"], "an unknown InstanceType selects no node"
 
 
 @pytest.mark.parametrize(("timeout", "seconds"), [("10s", 8), ("5s", 4), ("", 8), ("soon", 8)])
 def test_the_response_comes_before_the_webhook_timeout(
     pool: ThreadPoolExecutor, clock: SteppedClock, timeout: str, seconds: float
 ) -> None:
-    """However slow the API server is, the caller reads why, while it still waits."""
+    """With a slow API server, the client still gets our error message."""
     kube = slow(clock, 60)
     response = pool.submit(review_prefetch, kube, clock, timeout)
-    eventually(lambda: kube.reading == 5, "the look-ups")
+    eventually(lambda: kube.reading == 5, "the lookups")
     clock.advance(seconds - 0.5)
     assert not response.done()
     clock.advance(0.5)
@@ -115,7 +115,7 @@ def test_the_response_comes_before_the_webhook_timeout(
         "cannot judge this now: the Kubernetes API did not answer" in verdict["status"]["message"]
     )
     clock.advance(60)
-    eventually(lambda: kube.reading == 0, "the end of the look-ups that nobody waits for")
+    eventually(lambda: kube.reading == 0, "the abandoned lookups end")
 
 
 def test_concurrent_lookups_are_limited(pool: ThreadPoolExecutor, clock: SteppedClock) -> None:
@@ -141,7 +141,7 @@ def test_concurrent_lookups_are_limited(pool: ThreadPoolExecutor, clock: Stepped
 
 
 def test_a_lookups_exception_reaches_the_caller(clock: SteppedClock) -> None:
-    """It is raised where the answer is wanted, and its thread is free again."""
+    """The lookup's slot is released too."""
     lookups = Lookups(EmulatedKube(), clock, at_once=1)
     for _ in range(2):
         answer = lookups.open(8).submit(lambda _: 1 // 0)

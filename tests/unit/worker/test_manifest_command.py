@@ -1,4 +1,4 @@
-"""`gpustack-delivery manifest`: what it prints, and its one clear line for everything else."""
+"""The output and errors of `gpustack-delivery manifest`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.unit.worker.fake_hub import FakeHub
 
 @pytest.fixture(autouse=True)
 def home(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the home of somebody who has set nothing for the hubs' clients."""
+    """An empty home directory, with the hub clients' variables unset."""
     for name in ("HF_TOKEN", "HF_ENDPOINT", "HF_HOME", "HF_TOKEN_PATH", "XDG_CACHE_HOME"):
         monkeypatch.delenv(name, raising=False)
     home = tmp_path_factory.mktemp("home")
@@ -58,7 +58,7 @@ def test_folder(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_patterns_without_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """They are named beside the numbers, where a program that reads these is not disturbed."""
+    """Unmatched patterns are reported on stderr."""
     (tmp_path / "config.json").write_bytes(b"{}")
     assert run([str(tmp_path), "--ignore", "*.md,*.json", "-q"]) == 0
     captured = capsys.readouterr()
@@ -67,7 +67,7 @@ def test_patterns_without_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[s
 
 
 def test_folder_from_model_scope(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """ModelScope knows every file by its SHA-256; what its client leaves beside them is no file."""
+    """Every file is hashed with SHA-256, and the client's metadata files are skipped."""
     (tmp_path / "config.json").write_bytes(b"{}")
     for name in (".msc", ".mdl", ".mv", "._____temp/part"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
@@ -80,7 +80,7 @@ def test_folder_from_model_scope(tmp_path: Path, capsys: pytest.CaptureFixture[s
 
 
 @pytest.mark.parametrize(
-    ("make", "status", "said"),
+    ("make", "status", "message"),
     [
         (lambda folder: None, 2, "holds no file"),
         (lambda folder: (folder / "a\nb").write_bytes(b""), 1, "control character"),
@@ -90,7 +90,7 @@ def test_folder_from_model_scope(tmp_path: Path, capsys: pytest.CaptureFixture[s
     ids=["empty", "hostile name", "unreadable", "missing"],
 )
 def test_bad_folders(
-    make: object, status: int, said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    make: object, status: int, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Each is one line on standard error and a non-zero exit, and nothing else is printed."""
     folder = tmp_path / "model"
@@ -99,7 +99,7 @@ def test_bad_folders(
     assert run([str(folder)]) == status
     captured = capsys.readouterr()
     assert captured.out == ""
-    assert said in captured.err
+    assert message in captured.err
     assert captured.err.count("\n") == 1
 
 
@@ -124,19 +124,19 @@ def test_an_invalid_token(
     """The variable is named, and its value is not shown."""
     monkeypatch.setenv("HF_TOKEN", value)
     assert run(["org/model"]) == 2
-    said = "$HF_TOKEN holds what no token does: set it again, or unset it"
-    assert capsys.readouterr().err == f"gpustack-delivery manifest: {said}\n"
+    message = "$HF_TOKEN holds what no token does: set it again, or unset it"
+    assert capsys.readouterr().err == f"gpustack-delivery manifest: {message}\n"
 
 
 def test_a_hub_that_does_not_answer(capsys: pytest.CaptureFixture[str]) -> None:
-    """Its address and the system's reason are said."""
+    """The error has the hub's address and the system's reason."""
     with refusing_address() as address:
         endpoint = f"http://{address}"
         assert run(["org/model", "--endpoint", endpoint]) == 1
-    said = (
+    message = (
         f"{endpoint} org/model: a connection that was refused (ConnectionRefusedError ECONNREFUSED)"
     )
-    assert capsys.readouterr().err == f"gpustack-delivery manifest: {said}\n"
+    assert capsys.readouterr().err == f"gpustack-delivery manifest: {message}\n"
 
 
 def test_repository_defaults(hub: FakeHub) -> None:
@@ -158,10 +158,10 @@ def test_model_scope_repository(hub: FakeHub, monkeypatch: pytest.MonkeyPatch) -
     assert hub.tokens == [Token("ms_secret")] * 2
 
 
-def test_hub_flag_asks_the_hub_even_where_a_folder_has_the_name(
+def test_the_hub_flag_prefers_a_repository_to_a_folder(
     hub: FakeHub, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Whoever names a hub means its repository."""
+    """A local folder of the same name is ignored."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "org" / "model").mkdir(parents=True)
     assert run(["org/model", "--hub", "huggingface"]) == 0
@@ -169,7 +169,7 @@ def test_hub_flag_asks_the_hub_even_where_a_folder_has_the_name(
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         (["../etc"], "neither a folder"),
         (["a/b/c"], "neither a folder"),
@@ -182,11 +182,11 @@ def test_hub_flag_asks_the_hub_even_where_a_folder_has_the_name(
     ],
 )
 def test_bad_repositories(
-    hub: FakeHub, arguments: list[str], said: str, capsys: pytest.CaptureFixture[str]
+    hub: FakeHub, arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A bad flag is named before anything is asked."""
     assert run(arguments) == 2
-    assert said in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -199,11 +199,11 @@ def test_bad_repositories(
 def test_a_name_without_a_slash_may_be_a_mistyped_folder(
     hub: FakeHub, arguments: list[str], added: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It is asked of the hub, and when that fails, it is said why; a flag shows what was meant."""
+    """The hub's error gets a hint, unless --hub was given."""
     hub.down()
     assert run(arguments) == 1
-    said = f"https://huggingface.co gpt2: HTTP 503{added}"
-    assert capsys.readouterr().err == f"gpustack-delivery manifest: {said}\n"
+    message = f"https://huggingface.co gpt2: HTTP 503{added}"
+    assert capsys.readouterr().err == f"gpustack-delivery manifest: {message}\n"
 
 
 def test_ca_file(hub: FakeHub, tmp_path: Path) -> None:
@@ -215,10 +215,10 @@ def test_ca_file(hub: FakeHub, tmp_path: Path) -> None:
     assert hub.opened[0][2] == pem
 
 
-def test_what_hugging_faces_client_uses_counts(
+def test_hf_endpoint_and_stored_login_are_used(
     hub: FakeHub, home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its endpoint and its stored login; a flag and the variable of the token come first."""
+    """--endpoint and HF_TOKEN take precedence."""
     login = home / ".cache" / "huggingface" / "token"
     login.parent.mkdir(parents=True)
     login.write_text("hf_stored\n")
@@ -245,13 +245,13 @@ def test_what_hugging_faces_client_uses_counts(
 def test_a_pasted_url_is_answered_with_the_name(
     hub: FakeHub, url: str, name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """People copy it out of their browser."""
+    """The error suggests the repository's name."""
     assert run([url]) == 2
     assert f"write {name}, and" in capsys.readouterr().err
 
 
-def test_data_for_programs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The digest alone, and JSON and YAML by the names of an artifact's status."""
+def test_machine_readable_output(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """-q prints only the digest; JSON and YAML use the field names of the status."""
     (tmp_path / "config.json").write_bytes(b"{}")
     digest = Manifest.of(read_folder(tmp_path, Patterns())).digest
     assert run([str(tmp_path), "-q"]) == 0

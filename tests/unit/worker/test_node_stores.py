@@ -1,4 +1,4 @@
-"""NodeModelStores come with the plugin, follow the Settings, and go with the driver."""
+"""The NodeModelStore controller: drift, invalid Settings and deleted Nodes."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from tests.unit.worker.node_store_harness import cluster, running, spec
 
 
 def owners(kube: EmulatedKube) -> list[str]:
-    """Return the UIDs of whoever owns the node's object."""
+    """Return the UIDs of the NodeModelStore's owners."""
     found = kube.stored(NODE_MODEL_STORES, "node-a")
     return [owner["uid"] for owner in found["metadata"]["ownerReferences"]]
 
 
 def test_a_foreign_edit_is_reverted() -> None:
-    """What somebody wrote into the spec, or took from its owners, is put right again."""
+    """A changed spec and a removed owner are restored."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))
@@ -30,7 +30,7 @@ def test_a_foreign_edit_is_reverted() -> None:
 
 
 def test_a_bad_setting_is_reported_and_changes_nothing() -> None:
-    """The last valid value stays, an Event names the check, and the mended value holds at once."""
+    """The last valid value stays, an Event names the check, and a correction applies at once."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))
@@ -77,8 +77,8 @@ def test_last_valid_value_outlives_the_worker() -> None:
         assert spec(kube)["download"]["concurrency"] == 6
 
 
-def test_node_that_leaves() -> None:
-    """A Node's end is the garbage collector's work; an object nothing owns is ours to remove."""
+def test_only_unowned_stores_of_deleted_nodes_are_removed() -> None:
+    """Owned ones are left to the garbage collector."""
     kube = cluster()
     orphan = {"metadata": {"name": "ghost"}, "spec": {}}
     kube.put(NODE_MODEL_STORES, orphan)
@@ -93,8 +93,8 @@ def test_node_that_leaves() -> None:
         assert spec(kube) == {}
 
 
-def test_node_that_comes_back_under_its_name() -> None:
-    """Its object is the new Node's, also if the collector still takes the one it found."""
+def test_a_recreated_node_owns_its_store() -> None:
+    """This holds even if the garbage collector deletes the old NodeModelStore late."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))
@@ -108,8 +108,8 @@ def test_node_that_comes_back_under_its_name() -> None:
         assert owners(kube) == ["another"]
 
 
-def test_terminating_things_are_left_alone() -> None:
-    """Neither a Node nor an object on its way out is written."""
+def test_terminating_objects_are_skipped() -> None:
+    """Nothing is written for a terminating Node or NodeModelStore."""
     kube = cluster()
     leaving = {"name": "node-b", "uid": "u", "deletionTimestamp": "2026-09-25T06:00:00Z"}
     add_node(kube, "node-b")

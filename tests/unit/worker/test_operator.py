@@ -66,10 +66,10 @@ def call(worker: Worker, path: str, body: bytes | None = None) -> tuple[int, byt
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 @pytest.mark.parametrize("part", [Informers, Controller])
-def test_a_leader_that_cannot_begin_is_restarted(
+def test_a_leader_without_controllers_fails_liveness(
     part: type[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without threads for its work it would hold the Lease and do nothing, for good."""
+    """It would otherwise hold the Lease forever and do nothing."""
 
     def start(_self: object) -> None:
         raise RuntimeError("can't start new thread")
@@ -79,7 +79,7 @@ def test_a_leader_that_cannot_begin_is_restarted(
         eventually(lambda: call(worker, "/livez")[0] == 503)
 
 
-def test_lost_lead_ends_the_term() -> None:
+def test_losing_the_lease_ends_the_term() -> None:
     """A leader that cannot renew stops working before its Lease runs out, and works again later."""
     kube, clock = cluster(), SteppedClock()
     with running(kube, clock) as worker:
@@ -88,7 +88,7 @@ def test_lost_lead_ends_the_term() -> None:
         for _ in range(11):
             clock.advance(1)
         eventually(lambda: not worker.leading)
-        assert call(worker, "/readyz") == (200, b"ok\n"), "it judges reviews all the same"
+        assert call(worker, "/readyz") == (200, b"ok\n"), "it still serves webhooks"
         kube.failing.clear()
         clock.advance(3)
         eventually(lambda: worker.leading)
@@ -97,7 +97,7 @@ def test_lost_lead_ends_the_term() -> None:
 
 
 def test_stop_before_the_informers_have_synced() -> None:
-    """A term whose API has gone away ends at once."""
+    """An unreachable API server does not block the shutdown."""
     kube, clock = cluster(), SteppedClock()
     kube.failing["list"] = Unreachable("down")
     with running(kube, clock) as worker:
@@ -106,7 +106,7 @@ def test_stop_before_the_informers_have_synced() -> None:
 
 
 def test_waits_for_the_api_and_then_gives_up() -> None:
-    """An API server that comes late is waited for; one that never comes ends the start."""
+    """Startup retries an unreachable API server 30 times."""
     kube, clock = cluster(), SteppedClock()
     kube.reviews["selfsubjectreviews"] = Unreachable("away")
     worker = Worker(OPTIONS, clock, kube)
@@ -123,8 +123,8 @@ def test_waits_for_the_api_and_then_gives_up() -> None:
         _ = worker.ca_pem
 
 
-def test_taken_port_is_one_line() -> None:
-    """A port in use is said with the address."""
+def test_a_port_in_use_is_reported() -> None:
+    """The error has the address."""
     kube = cluster()
     with running(kube, SteppedClock()) as worker:
         port = int(worker.url.rpartition(":")[2])

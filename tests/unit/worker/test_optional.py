@@ -16,8 +16,8 @@ from tests.unit.fakes import SteppedClock
 
 
 @contextmanager
-def followed(kube: EmulatedKube, clock: SteppedClock) -> Iterator[Informer[InstanceType]]:
-    """Follow InstanceTypes."""
+def running_informer(kube: EmulatedKube, clock: SteppedClock) -> Iterator[Informer[InstanceType]]:
+    """Run an informer of InstanceTypes."""
     source = OptionalKinds(kube, clock)
     informer = Informer(source, clock, ListSelection(INSTANCE_TYPES), InstanceType.from_wire)
     informer.start()
@@ -32,7 +32,7 @@ def test_a_missing_kind_is_an_empty_cache() -> None:
     """It is synced at once, and asks again only now and then."""
     kube, clock = EmulatedKube(), SteppedClock()
     kube.missing = {"instancetypes"}
-    with followed(kube, clock) as informer:
+    with running_informer(kube, clock) as informer:
         assert informer.items() == {}
         clock.settle(1)
         assert kube.count("watch") == 0
@@ -43,7 +43,7 @@ def test_a_missing_kind_is_an_empty_cache() -> None:
 
 
 def test_a_removed_kind_empties_the_cache() -> None:
-    """A definition that is removed takes its objects along, and the watch says so at last."""
+    """The relist after the CRD's removal finds no objects."""
     kube, clock = EmulatedKube(), SteppedClock()
     kube.put(INSTANCE_TYPES, {"metadata": {"name": "a100"}, "spec": {}})
     source = OptionalKinds(kube, clock)
@@ -51,11 +51,11 @@ def test_a_removed_kind_empties_the_cache() -> None:
     watch = source.watch(ListSelection(INSTANCE_TYPES), "100")
     watch.close()
     assert list(watch) == []
-    with followed(kube, clock) as informer:
+    with running_informer(kube, clock) as informer:
         assert informer.get("a100")
         eventually(lambda: kube.watches, "a watch")
         kube.missing = {"instancetypes"}
         kube.break_watches(gone())
-        clock.settle(1)  # a server that forgets what it has just listed is not asked at once
+        clock.settle(1)  # a 410 right after a list causes a backoff
         clock.advance(1)
         eventually(lambda: not informer.items())

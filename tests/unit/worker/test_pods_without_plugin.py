@@ -1,4 +1,4 @@
-"""A Pod that cannot end because its node has lost the plugin says so itself."""
+"""The Event on Pods that are stuck in Terminating on a node without the plugin."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.harness import ControllerHarness, add_node, register
 
 
-def test_a_pod_that_cannot_end_says_why() -> None:
-    """Only one that was deleted, mounts a model, and has had the time to end."""
+def test_a_stuck_pod_gets_an_event() -> None:
+    """Only Pods that mount a model and are past their grace period get it."""
     kube = EmulatedKube()
     run = ControllerHarness(kube)
     add_node(kube, "node-a")
@@ -29,17 +29,17 @@ def test_a_pod_that_cannot_end_says_why() -> None:
     pod("of-another-driver", "secrets.example", run.clock.now())
     run.controllers.append(PodsWithoutPlugin(kube, run.clock, run, run.informers, run.events))
 
-    def told(after_seconds: float) -> dict[str, int]:
+    def event_counts(after_seconds: float) -> dict[str, int]:
         run.advance(after_seconds)
         found = kube.all(EVENTS)
         assert all("node node-a" in event["message"] for event in found)
         return {event["involvedObject"]["name"]: event["count"] for event in found}
 
     with run:
-        assert told(600) == {}
+        assert event_counts(600) == {}
         register(kube, "node-a", registered=False)
-        assert told(50) == {}, "an upgrade of the plugin takes some seconds"
-        assert told(20) == {"stuck": 1}
-        assert told(300) == {"stuck": 2}, "an Event is forgotten after an hour"
+        assert event_counts(50) == {}, "an upgrade of the plugin takes some seconds"
+        assert event_counts(20) == {"stuck": 1}
+        assert event_counts(300) == {"stuck": 2}, "an Event is forgotten after an hour"
         register(kube, "node-a")
-        assert told(600) == {"stuck": 2}
+        assert event_counts(600) == {"stuck": 2}

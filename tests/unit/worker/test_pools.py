@@ -1,4 +1,4 @@
-"""Which stores select which nodes: the index is what matching everything with everything gives."""
+"""The index of stores and nodes, compared with brute-force matching."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ def change(kube: EmulatedKube, rng: random.Random) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_index_follows_every_change(seed: int) -> None:
-    """Both ways round, from what the lists hold and through every change that follows."""
-    rng, kube = random.Random(seed), EmulatedKube()  # noqa: S311 - dice, not secrets
+    """Both directions are correct after the initial lists and after each random change."""
+    rng, kube = random.Random(seed), EmulatedKube()  # noqa: S311 - test data
     for _ in range(6):
         change(kube, rng)
     informers = Informers(kube, SteppedClock())

@@ -40,7 +40,7 @@ BINDING: Json = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": 3 * SIZE}}
 
 @pytest.fixture
 def kube() -> EmulatedKube:
-    """Return two GPU nodes, and a grant of three copies over the pool."""
+    """Two GPU nodes, and a binding with a budget of three copies."""
     kube = cluster("node-a", "node-b")
     add(kube, MODEL_STORE_BINDINGS, "binding", BINDING)
     return kube
@@ -58,7 +58,7 @@ def lookups(kube: EmulatedKube, clock: SteppedClock | None = None) -> LookupGrou
     return Lookups(kube, clock or SteppedClock()).open(8)
 
 
-def validated(kube: EmulatedKube, spec: Json, *, old: Json | None = None) -> str:
+def denied_field(kube: EmulatedKube, spec: Json, *, old: Json | None = None) -> str:
     """Return the field that is refused first, "" for none."""
     admission = PrefetchAdmission(kube, SteppedClock())
     return field(admission.validate_prefetch(review(spec, old=old), lookups(kube)))
@@ -70,49 +70,49 @@ def field(denials: tuple[Denial, ...]) -> str:
 
 
 def test_the_namespaces_other_prefetches_count(kube: EmulatedKube) -> None:
-    """By what they would warm now, or by what they have; those on their way out do not."""
+    """They count with their placement or their status, unless they are terminating."""
     add_artifact(kube, "other", digest=OTHER)
     add_prefetch(kube, "second", artifactRef={"name": "other"})
     add_prefetch(kube, "warm", artifactRef={"name": "other"})
-    assert validated(kube, prefetch_spec()) == "spec"
+    assert denied_field(kube, prefetch_spec()) == "spec"
     add_prefetch(kube, "second", artifactRef={"name": "other"}, placement={"instanceTypes": ["x"]})
-    assert validated(kube, prefetch_spec()) == "", "it means no node"
+    assert denied_field(kube, prefetch_spec()) == "", "it selects no node"
     body = kube.stored(MODEL_PREFETCHES, "second", "team-a")
     kube.put(MODEL_PREFETCHES, body | {"status": {"desiredNodes": 2}})
-    assert validated(kube, prefetch_spec()) == "spec", "it has not let go yet"
+    assert denied_field(kube, prefetch_spec()) == "spec", "its status has two nodes"
     body["metadata"]["deletionTimestamp"] = "2026-09-25T06:00:00Z"
     kube.put(MODEL_PREFETCHES, body | {"status": {"desiredNodes": 2}})
-    assert validated(kube, prefetch_spec()) == ""
+    assert denied_field(kube, prefetch_spec()) == ""
 
 
 def test_invalid_prefetches_use_no_budget(kube: EmulatedKube) -> None:
     """A broken prefetch, or one of an artifact that is missing, does not lock its namespace."""
     add_prefetch(kube, "broken", retention={"ttlAfterLastUse": "9" * 30 + "h"})
     add_prefetch(kube, "orphan", artifactRef={"name": "gone"})
-    assert validated(kube, prefetch_spec()) == ""
+    assert denied_field(kube, prefetch_spec()) == ""
 
 
 def test_an_unchanged_spec_is_not_validated_again(kube: EmulatedKube) -> None:
     """An old prefetch can still be labelled and deleted."""
     spec = prefetch_spec(artifactRef={"name": "gone"})
-    assert validated(kube, spec, old=spec) == ""
+    assert denied_field(kube, spec, old=spec) == ""
     assert kube.calls == []
 
 
 def test_derived_targets_come_from_deployments_and_kinds(kube: EmulatedKube) -> None:
-    """Read when they are needed; a cluster without these kinds has no such targets."""
+    """Without those CRDs there are no derived targets."""
     derived = prefetch_spec(placement={}, minReady=1)
     kube.missing = {"modeldeployments", "instancetypes"}
-    assert validated(kube, derived) == "spec.minReady"
+    assert denied_field(kube, derived) == "spec.minReady"
     kube.missing = set()
     kind = {"generalGroup": "generic"}
     add(kube, INSTANCE_TYPES, "small", kind, namespace="")
     serving = {"model": {"artifactRef": {"name": "model"}}, "roles": [{"instanceType": "small"}]}
     add(kube, MODEL_DEPLOYMENTS, "serving", serving)
-    assert validated(kube, derived) == "spec.minReady"
+    assert denied_field(kube, derived) == "spec.minReady"
     labels = {"feature.gpustack.ai/acceleratable": "false"}
     kube.put(NODES, {"metadata": {"name": "node-c", "labels": labels}})
-    assert validated(kube, derived) == ""
+    assert denied_field(kube, derived) == ""
 
 
 def test_nodes_come_from_the_informer_once_synced(kube: EmulatedKube) -> None:
@@ -124,21 +124,21 @@ def test_nodes_come_from_the_informer_once_synced(kube: EmulatedKube) -> None:
     try:
         eventually(lambda: kube.count("watch nodes"))
         assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
-        assert kube.count("list nodes") == 2, "the copy's own list, and no other"
+        assert kube.count("list nodes") == 2, "only the informer's list"
     finally:
         admission.stop()
 
 
-class Author(threading.Thread):
+class Creator(threading.Thread):
     """A client that creates a prefetch, which is stored if it is admitted."""
 
     def __init__(
-        self, kube: EmulatedKube, admission: PrefetchAdmission, asking: LookupGroup, name: str
+        self, kube: EmulatedKube, admission: PrefetchAdmission, group: LookupGroup, name: str
     ) -> None:
         super().__init__(daemon=True)
         self._kube = kube
         self._admission = admission
-        self._lookups = asking
+        self._lookups = group
         self._name = name
         self.refused: str | None = None
 
@@ -153,33 +153,33 @@ class Author(threading.Thread):
             add_prefetch(self._kube, self._name, artifactRef={"name": self._name})
 
 
-def paused(kube: EmulatedKube, clock: SteppedClock, authors: Sequence[Author]) -> bool:
-    """Say whether all who are not done wait for another's prefetch, and nothing is looked up."""
+def all_waiting(kube: EmulatedKube, clock: SteppedClock, creators: Sequence[Creator]) -> bool:
+    """Return whether all live creators wait for another prefetch and no lookup is running."""
 
-    def looking() -> bool:
+    def lookup_running() -> bool:
         return any(thread.name == "look-up" for thread in threading.enumerate())
 
-    calls, alive = len(kube.calls), sum(author.is_alive() for author in authors)
-    rest = not looking() and clock.waiting == alive and not looking()
-    return rest and len(kube.calls) == calls
+    calls, alive = len(kube.calls), sum(creator.is_alive() for creator in creators)
+    idle = not lookup_running() and clock.waiting == alive and not lookup_running()
+    return idle and len(kube.calls) == calls
 
 
 @pytest.fixture
 def clock() -> SteppedClock:
-    """Return time that stands still."""
+    """A manual clock."""
     return SteppedClock()
 
 
 def test_concurrent_prefetches_cannot_exceed_the_budget(
     kube: EmulatedKube, clock: SteppedClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Of six that each fit alone one is stored, and the others are refused by what it takes."""
+    """Of six prefetches that each fit alone, one is stored and five are denied."""
     listed, together, read = itertools.count(), threading.Barrier(6), kube.list_page
 
     def list_page(selection: ListSelection, continue_token: str = "") -> ListPage:
         page = read(selection, continue_token)
         if selection.resource is MODEL_PREFETCHES and next(listed) < 6:
-            together.wait(20)  # nobody is judged before everybody has seen that nothing is stored
+            together.wait(20)  # all six must see an empty list
         return page
 
     monkeypatch.setattr(kube, "list_page", list_page)
@@ -187,14 +187,14 @@ def test_concurrent_prefetches_cannot_exceed_the_budget(
     names = [f"model-{number}" for number in range(6)]
     for number, name in enumerate(names):
         add_artifact(kube, name, digest=f"sha256:{number:064}")
-    authors = [Author(kube, admission, lookups(kube, clock), name) for name in names]
-    for author in authors:
-        author.start()
+    creators = [Creator(kube, admission, lookups(kube, clock), name) for name in names]
+    for creator in creators:
+        creator.start()
 
-    while any(author.is_alive() for author in authors):
-        eventually(lambda: paused(kube, clock, authors), "their wait")
+    while any(creator.is_alive() for creator in creators):
+        eventually(lambda: all_waiting(kube, clock, creators), "their wait")
         clock.advance(0.5)
-    assert sorted(author.refused or "" for author in authors) == ["", *["spec"] * 5]
+    assert sorted(creator.refused or "" for creator in creators) == ["", *["spec"] * 5]
     assert len(kube.all(MODEL_PREFETCHES)) == 1
 
 
@@ -206,17 +206,17 @@ def test_an_admitted_prefetch_is_waited_for(
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     assert field(admission.validate_prefetch(review(prefetch_spec()), lookups(kube))) == ""
-    author = Author(kube, admission, lookups(kube, clock), "other")
-    author.start()
-    eventually(lambda: paused(kube, clock, [author]), "its wait")
+    creator = Creator(kube, admission, lookups(kube, clock), "other")
+    creator.start()
+    eventually(lambda: all_waiting(kube, clock, [creator]), "its wait")
     clock.advance(4)
-    eventually(lambda: paused(kube, clock, [author]), "its wait after another look")
-    assert author.is_alive()
+    eventually(lambda: all_waiting(kube, clock, [creator]), "its wait after a retry")
+    assert creator.is_alive()
     if stored:
         add_prefetch(kube)
     clock.advance(1)
-    author.join(20)
-    assert author.refused == ("spec" if stored else "")
+    creator.join(20)
+    assert creator.refused == ("spec" if stored else "")
 
 
 def test_a_change_notification_ends_the_wait(kube: EmulatedKube, clock: SteppedClock) -> None:
@@ -224,13 +224,13 @@ def test_a_change_notification_ends_the_wait(kube: EmulatedKube, clock: SteppedC
     admission, shared = PrefetchAdmission(kube, clock), Lookups(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     assert admission.validate_prefetch(review(prefetch_spec()), shared.open(8)) == ()
-    author = Author(kube, admission, shared.open(8), "other")
-    author.start()
-    eventually(lambda: paused(kube, clock, [author]), "its wait")
+    creator = Creator(kube, admission, shared.open(8), "other")
+    creator.start()
+    eventually(lambda: all_waiting(kube, clock, [creator]), "its wait")
     add_prefetch(kube)
     shared.notify_change()
-    author.join(20)
-    assert author.refused == "spec"
+    creator.join(20)
+    assert creator.refused == "spec"
 
 
 def test_the_wait_ends_at_the_reviews_deadline(kube: EmulatedKube, clock: SteppedClock) -> None:
@@ -238,12 +238,12 @@ def test_the_wait_ends_at_the_reviews_deadline(kube: EmulatedKube, clock: Steppe
     admission = PrefetchAdmission(kube, clock)
     add_artifact(kube, "other", digest=OTHER)
     assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
-    author = Author(kube, admission, Lookups(kube, clock).open(0.25), "other")
-    author.start()
-    eventually(lambda: paused(kube, clock, [author]), "its wait")
+    creator = Creator(kube, admission, Lookups(kube, clock).open(0.25), "other")
+    creator.start()
+    eventually(lambda: all_waiting(kube, clock, [creator]), "its wait")
     clock.advance(0.25)
-    author.join(20)
-    assert author.refused == "other prefetches of this namespace are being stored"
+    creator.join(20)
+    assert creator.refused == "other prefetches of this namespace are being stored"
 
 
 def test_an_admission_stops_counting_once_listed(kube: EmulatedKube, clock: SteppedClock) -> None:

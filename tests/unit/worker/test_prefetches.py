@@ -1,4 +1,4 @@
-"""Prefetches at work: Pods come and go, pins are a union, and a cluster at rest is not written."""
+"""The ModelPrefetch controller: idle clusters, retries and rejected Pods."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from tests.unit.worker.prefetch_harness import (
 PINNED = {"pinned": True}
 
 
-def test_a_cluster_at_rest_is_not_written() -> None:
-    """Hours without a change, and reports that change nothing that counts, cost no write."""
+def test_an_idle_cluster_causes_no_writes() -> None:
+    """Neither time nor download progress causes a write."""
     kube = cluster("node-a")
     add_report(kube, "node-a", model_entry("Downloading", downloadedBytes=1))
     with running(kube) as run:
@@ -35,7 +35,7 @@ def test_a_cluster_at_rest_is_not_written() -> None:
 
 
 def test_a_failed_attempt_is_replaced_after_its_pause() -> None:
-    """The Pod that failed stays as the record until then."""
+    """The failed Pod is kept during the backoff."""
     kube = cluster("node-a")
     with running(kube) as run:
         add_prefetch(kube)
@@ -51,8 +51,8 @@ def test_a_failed_attempt_is_replaced_after_its_pause() -> None:
         assert attempt == "2"
 
 
-def test_an_unfinished_creation_is_not_repeated() -> None:
-    """What the server has already is not made twice, and not told as a failure."""
+def test_a_pod_missing_from_the_cache_is_not_duplicated() -> None:
+    """AlreadyExists causes neither a second Pod nor an Event."""
     kube = cluster("node-a")
     with running(kube) as run:
         add_prefetch(kube)
@@ -60,7 +60,7 @@ def test_an_unfinished_creation_is_not_repeated() -> None:
         (pod,) = kube.all(PODS)
         pod["metadata"]["labels"] = {}
         pod["metadata"]["ownerReferences"] = []
-        kube.put(PODS, pod)  # the copy no longer takes it for ours, as if it had not seen it yet
+        kube.put(PODS, pod)  # hides it from the informer
         run.advance(60)
         assert len(kube.all(PODS)) == 1
         assert kube.all(EVENTS) == []

@@ -1,4 +1,4 @@
-"""The certificate is replaced while two replicas judge reviews: no call fails for TLS reasons."""
+"""Certificate rotation with several replicas causes no TLS error in a webhook call."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ class Service:
         self.cluster = cluster
         self.replicas = replicas
 
-    def judge(self) -> None:
-        """Have each replica judge a review, on the API server's call."""
+    def call_webhooks(self) -> None:
+        """Make the API server call each replica's webhook."""
         for replica in self.replicas:
             replica.serve()
             metadata = {"name": "model", "namespace": "default"}
@@ -43,12 +43,12 @@ class Service:
                 artifact | {"spec": spec}, options=WriteOptions(dry_run=True)
             )
 
-    def shown(self) -> set[str]:
-        """Return the certificates that the replicas show."""
+    def served(self) -> set[str]:
+        """Return the certificates that the replicas serve."""
         ports = [int(each.worker.url.rpartition(":")[2]) for each in self.replicas]
         return {ssl.get_server_certificate(("127.0.0.1", port)) for port in ports}
 
-    def kept(self) -> str:
+    def stored(self) -> str:
         """Return the certificate in the Secret, "" while there is none."""
         found = self.cluster.client.list("v1", "Secret", namespace=NAMESPACE)
         held = [each["data"] for each in found if each["metadata"]["name"] == SECRET]
@@ -59,7 +59,7 @@ class Service:
         self.cluster.client.delete("v1", "Secret", SECRET, namespace=NAMESPACE)
 
     def replace(self) -> None:
-        """Put a certificate of somebody else's there."""
+        """Write another certificate into the Secret."""
         secret = self.cluster.client.get("v1", "Secret", SECRET, namespace=NAMESPACE)
         data = tls_secret_data(generate_identity(HOSTS))
         self.cluster.client.update(secret | {"data": data})
@@ -74,14 +74,14 @@ class Service:
 
 @pytest.fixture
 def service() -> Iterator[Service]:
-    """Give two replicas on a cluster whose clock the test moves."""
+    """Two replicas on a cluster with a manual clock."""
     clock = ManualClock()
     with Cluster(clock=clock, translate=host_fault) as cluster, ExitStack() as stack:
         Embedded(cluster, values={"publicApi": {"enabled": False}}).install()
         replicas = [Replica(cluster, name) for name in ("one", "two")]
         for replica in replicas:
             stack.enter_context(replica)
-            clock.advance(APART_SECONDS)  # they look at different times
+            clock.advance(APART_SECONDS)  # they refresh at different times
         eventually(lambda: any(each.worker.leading for each in replicas))
         service = Service(cluster, replicas)
         yield service
@@ -95,12 +95,12 @@ def service() -> Iterator[Service]:
 def test_no_review_fails_while_the_certificate_is_replaced(
     service: Service, rotate: Callable[[Service], None]
 ) -> None:
-    """From the old certificate to the new one every call to every replica is judged."""
-    before = service.kept()
+    """Every replica answers throughout, and all end up with the new certificate."""
+    before = service.stored()
     rotate(service)
     for _ in range(STEPS):
-        service.judge()
+        service.call_webhooks()
         service.cluster.clock.advance(STEP_SECONDS)  # type: ignore[union-attr]  # it is manual
         service.cluster.settle()
-    service.judge()
-    assert service.shown() == {service.kept()} != {before}
+    service.call_webhooks()
+    assert service.served() == {service.stored()} != {before}

@@ -1,4 +1,4 @@
-"""The startup taint goes when a node can mount, and no other taint with it."""
+"""Removal of the startup taint."""
 
 from __future__ import annotations
 

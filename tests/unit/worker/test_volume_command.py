@@ -1,4 +1,4 @@
-"""`gpustack-delivery volume`: what it prints, and what it says when there is nothing to print."""
+"""The output and errors of `gpustack-delivery volume`."""
 
 from __future__ import annotations
 
@@ -58,8 +58,8 @@ def test_prints_the_volume(
     assert kube.closed
 
 
-def test_says_why_there_is_none() -> None:
-    """An artifact that is not there or not resolved is named, with its condition."""
+def test_a_missing_or_unresolved_artifact_is_an_error() -> None:
+    """The message has the artifact's name or its condition."""
     kube = cluster(REFUSED)
     with pytest.raises(ConfigurationFault, match=r"AccessDenied: no right$"):
         find_mountable(kube, "team-a", "tiny")

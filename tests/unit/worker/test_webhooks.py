@@ -1,4 +1,4 @@
-"""The webhooks' wire: reviews as an API server sends them, and the answers it understands."""
+"""AdmissionReview requests and responses."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_denial_names_the_fields(client: WebhookClient) -> None:
 
 
 def test_an_artifact_stored_without_a_revision_can_be_labelled(client: WebhookClient) -> None:
-    """One that was made before the webhooks: what is added to its spec would be refused."""
+    """Defaulting the revision of an existing artifact would violate its immutability."""
     stored = {"spec": {"source": {"huggingFace": {"repository": "org/model"}}}}
     fields = {"operation": "UPDATE", "old": stored, "new": stored | {"metadata": {"labels": {}}}}
     response = client.review("modelartifacts", path="/mutate", **fields)
@@ -71,7 +71,7 @@ def test_images_ask_for_the_clusters_version(
 
 
 def warnings_of_deletion(client: WebhookClient) -> list[str]:
-    """Have the artifact `qwen` of `team` deleted, which always passes."""
+    """Review the deletion of team/qwen and return the warnings."""
     metadata = {"name": "qwen", "namespace": "team", "finalizers": [FINALIZER]}
     old = {"metadata": metadata}
     answer = client.review("modelartifacts", namespace="team", operation="DELETE", old=old)
@@ -113,8 +113,8 @@ def test_a_deletion_names_the_pods_that_still_mount(client: WebhookClient) -> No
     assert warnings_of_deletion(client) == []
 
 
-def test_a_deletion_names_who_holds_the_artifact(client: WebhookClient) -> None:
-    """It waits for them, and new Pods mount the artifact meanwhile."""
+def test_a_deletion_names_the_consumers(client: WebhookClient) -> None:
+    """The warning says that the artifact stays mountable while they reference it."""
     for name, artifact in {"chat": "qwen", "other": "llama"}.items():
         metadata = {"name": name, "namespace": "team"}
         spec = {"model": {"artifactRef": {"name": artifact}}}
@@ -130,7 +130,7 @@ def test_a_deletion_names_who_holds_the_artifact(client: WebhookClient) -> None:
 
 
 def test_a_failed_lookup_denies(client: WebhookClient) -> None:
-    """An API that does not answer refuses with an internal error, so that kubelet tries again."""
+    """The denial is a 500, so that the client retries."""
     client.kube.trouble = [Unreachable("etcd is away", code=503)]
     response = client.review(
         "nodemodelstores/status", name="node-a", operation="UPDATE", user=PLUGIN, extra=BOUND
@@ -146,7 +146,7 @@ def test_a_failed_lookup_denies(client: WebhookClient) -> None:
 def test_a_review_without_a_rule_is_denied(
     client: WebhookClient, target: str, operation: str
 ) -> None:
-    """A review nobody has a rule for is refused with what to change in the configuration."""
+    """The message says to correct the webhook configuration."""
     response = client.review(target, operation=operation)
     assert not response["allowed"]
     assert "webhook configuration" in response["status"]["message"]
@@ -166,14 +166,14 @@ def test_a_review_without_a_rule_is_denied(
     ],
 )
 def test_garbage_is_refused(client: WebhookClient, body: bytes) -> None:
-    """What is no review is answered with 400 and one line."""
+    """A body that is not an AdmissionReview gets a 400 with one line."""
     status, answer = client.send("/validate/modelartifacts", body)
     assert status == 400
     assert answer.count(b"\n") == 1
 
 
 def test_only_post(client: WebhookClient) -> None:
-    """A browser is told how webhooks are called."""
+    """Other methods get a 405."""
     assert client.send("/validate/modelartifacts", b"", method="GET")[0] == 405
 
 
@@ -181,7 +181,7 @@ VOLUME = {"csi": {"driver": "model.csi.gpustack.ai", "volumeAttributes": {"artif
 
 
 def test_a_pod_review_fails_during_an_api_outage(client: WebhookClient) -> None:
-    """An outage is no missing artifact: the Pod is to be tried again."""
+    """The outage is a retryable 500, not a missing artifact."""
     client.kube.trouble = [Unreachable("the API server does not answer")]
     pod = {"spec": {"volumes": [VOLUME]}}
     response = client.review("pods", path="/mutate", group="", namespace="a", new=pod)

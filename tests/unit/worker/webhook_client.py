@@ -19,7 +19,7 @@ PLUGIN = "system:serviceaccount:gpustack-system:model-manager"
 
 
 class WebhookClient:
-    """The API server, as far as it calls webhooks."""
+    """Calls the webhooks and records their metrics."""
 
     def __init__(self, kube: EmulatedKube, clock: SteppedClock, timeout: str = "10s") -> None:
         self.kube = kube
@@ -40,7 +40,7 @@ class WebhookClient:
         self.reviews.append((resource, result))
 
     def send(self, path: str, body: bytes, method: str = "POST") -> tuple[int, bytes]:
-        """Send anything."""
+        """Send a raw body; return the response's status and body."""
         request = Request(method, path, path, self._query, Headers(), body)
         response = self.webhooks.handle(request)
         assert isinstance(response.body, bytes)

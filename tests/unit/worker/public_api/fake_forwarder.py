@@ -11,7 +11,7 @@ from gpustack_delivery.ports import ForwardedRequest
 
 
 class Reply:
-    """An answer as `ports.ForwardedReply`; a body that is no bytes becomes JSON."""
+    """A `ports.ForwardedReply`; a body other than bytes is encoded as JSON."""
 
     def __init__(self, status: int, body: Any = b"", etag: str = "") -> None:
         self.status = status

@@ -1,4 +1,4 @@
-"""OpenAPI of the public versions: what it says, and when it is made anew."""
+"""The content and refresh of the public OpenAPI documents."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def paths(plural: str, kind: str, *, namespaced: bool = True) -> Json:
 
 
 def stored_document(note: str = "") -> Json:
-    """Return what an API server might say of the stored version."""
+    """Return a minimal OpenAPI document of the stored version."""
     schemas: Json = {f"{META}{name}": {"type": "object"} for name in ("ObjectMeta", "ListMeta")}
     for kind in ("ModelArtifact", "NodeModelStore", "Instance"):
         name = f"ai.gpustack.worker.v1alpha1.{kind}"
@@ -115,14 +115,14 @@ def stored_document(note: str = "") -> Json:
 def references(value: Any, prefix: str) -> Iterator[str]:
     """Yield every name that a document refers to."""
     if isinstance(value, dict):
-        for key, held in value.items():
+        for key, child in value.items():
             if key == "$ref":
-                assert held.startswith(prefix)
-                yield held.removeprefix(prefix)
-            yield from references(held, prefix)
+                assert child.startswith(prefix)
+                yield child.removeprefix(prefix)
+            yield from references(child, prefix)
     elif isinstance(value, list):
-        for held in value:
-            yield from references(held, prefix)
+        for child in value:
+            yield from references(child, prefix)
 
 
 def methods(document: Json) -> dict[str, set[str]]:
@@ -132,9 +132,9 @@ def methods(document: Json) -> dict[str, set[str]]:
 
 def test_paths_have_the_served_verbs_and_nothing_else() -> None:
     """No status, no deletecollection, no kind that is not served, and the limits of each kind."""
-    made = documents(stored_document())
+    public = documents(stored_document())
     artifacts = f"{PUBLIC}/namespaces/{{namespace}}/modelartifacts"
-    assert methods(made[GROUP_KEY]) == {
+    assert methods(public[GROUP_KEY]) == {
         f"{PUBLIC}/modelartifacts": {"get"},
         artifacts: {"get", "post"},
         f"{artifacts}/{{name}}": {"get", "put", "patch", "delete"},
@@ -142,7 +142,7 @@ def test_paths_have_the_served_verbs_and_nothing_else() -> None:
         f"{PUBLIC}/nodemodelstores": {"get"},
         f"{PUBLIC}/nodemodelstores/{{name}}": {"get", "delete"},
     }
-    assert methods(made[SETTINGS_KEY]) == {
+    assert methods(public[SETTINGS_KEY]) == {
         "/apis/gpustack.ai/v1/settings": {"get"},
         SETTINGS: {"get"},
         f"{SETTINGS}/{{name}}": {"get", "put", "patch"},
@@ -160,18 +160,18 @@ def test_names_are_public_everywhere() -> None:
         assert ("ModelArtifact" in text) == (key == GROUP_KEY)
 
 
-def test_only_what_is_understood_is_offered() -> None:
+def test_only_supported_media_types_are_listed() -> None:
     """Media types that this server does not read or write are left out of its documents."""
-    made = documents(stored_document())
-    patch = made[GROUP_KEY]["paths"][f"{PUBLIC}/namespaces/{{namespace}}/modelartifacts/{{name}}"]
+    public = documents(stored_document())
+    patch = public[GROUP_KEY]["paths"][f"{PUBLIC}/namespaces/{{namespace}}/modelartifacts/{{name}}"]
     assert set(patch["patch"]["requestBody"]["content"]) == set(MEDIA[:4])
     assert set(patch["get"]["responses"]["200"]["content"]) == {"application/json"}
-    setting = made[SETTINGS_KEY]["paths"][f"{SETTINGS}/{{name}}"]["patch"]
+    setting = public[SETTINGS_KEY]["paths"][f"{SETTINGS}/{{name}}"]["patch"]
     assert set(setting["requestBody"]["content"]) == {MEDIA[0], MEDIA[1], MEDIA[3]}
 
 
-def test_version_2_says_the_same_and_is_never_stricter() -> None:
-    """Every reference leads somewhere; free and nullable fields lose what would refuse them."""
+def test_version_2_is_never_stricter() -> None:
+    """All references resolve; schemaless and nullable fields lose their constraints."""
     document = swagger(documents(stored_document()).values())
     assert set(references(document, "#/definitions/")) == set(document["definitions"])
     artifact = document["definitions"]["ai.gpustack.worker.v1.ModelArtifact"]
@@ -192,14 +192,14 @@ def stored_reply(version: str) -> Reply:
     return Reply(200, stored_document(version), version)
 
 
-def following(front: FakeForwarder) -> OpenApi:
-    """Return an API that has read once what is stored."""
-    api = OpenApi(front, ManualClock())
+def loaded(forwarder: FakeForwarder) -> OpenApi:
+    """Return an `OpenApi` after its first fetch."""
+    api = OpenApi(forwarder, ManualClock())
     api.read()
     return api
 
 
-def ask(api: OpenApi, path: str, tag: str = "") -> tuple[int, str, Any]:
+def get(api: OpenApi, path: str, tag: str = "") -> tuple[int, str, Any]:
     """Return status, ETag and body of an answer."""
     headers = Headers([("If-None-Match", tag)] if tag else [])
     response = api.handle(Request("GET", path, path, "", headers, b""))
@@ -209,52 +209,52 @@ def ask(api: OpenApi, path: str, tag: str = "") -> tuple[int, str, Any]:
 
 
 def test_the_index_leads_to_documents_by_their_hash() -> None:
-    """Who has a document by its hash is sent it again only when the stored version changed."""
-    front = FakeForwarder(stored_reply("one"))
-    api = following(front)
-    index = ask(api, "/openapi/v3")[2]["paths"]
+    """A document's ETag is its hash, which changes with the stored version's document."""
+    forwarder = FakeForwarder(stored_reply("one"))
+    api = loaded(forwarder)
+    index = get(api, "/openapi/v3")[2]["paths"]
     assert set(index) == {GROUP_KEY, SETTINGS_KEY}
     url = index[GROUP_KEY]["serverRelativeURL"]
     assert url.startswith(f"/openapi/v3/{GROUP_KEY}?hash=")
     path, _, digest = url.partition("?hash=")
-    status, tag, document = ask(api, path)
+    status, tag, document = get(api, path)
     assert (status, tag) == (200, f'"{digest}"')
     assert "ai.gpustack.worker.v1.ModelArtifact" in document["components"]["schemas"]
-    assert ask(api, path, tag) == (304, tag, None)
-    assert [request.target for request in front.requests] == [STORED_PATH]
-    front.reply = Reply(304)
+    assert get(api, path, tag) == (304, tag, None)
+    assert [request.target for request in forwarder.requests] == [STORED_PATH]
+    forwarder.reply = Reply(304)
     assert api.read()
-    assert front.requests[-1].headers["If-None-Match"] == "one"
-    front.reply = stored_reply("two")
+    assert forwarder.requests[-1].headers["If-None-Match"] == "one"
+    forwarder.reply = stored_reply("two")
     assert api.read()
-    status, changed, document = ask(api, path, tag)
+    status, changed, document = get(api, path, tag)
     assert (status, changed != tag) == (200, True)
     assert (
         document["components"]["schemas"]["ai.gpustack.worker.v1.ModelArtifact"]["description"]
         == "two"
     )
-    assert ask(api, "/openapi/v2")[2]["swagger"] == "2.0"
+    assert get(api, "/openapi/v2")[2]["swagger"] == "2.0"
 
 
 @pytest.mark.parametrize("failure", [Unreachable("down"), Reply(403, {}), Reply(200, [])])
 def test_it_is_unavailable_until_the_first_fetch(failure: Reply | Unreachable) -> None:
     """Clients get a 503 until then; a later failure keeps the last documents."""
-    front = FakeForwarder(failure, max_timeout_seconds=5)
-    api = following(front)
+    forwarder = FakeForwarder(failure, max_timeout_seconds=5)
+    api = loaded(forwarder)
     with pytest.raises(StatusError) as refused:
-        ask(api, "/openapi/v3")
+        get(api, "/openapi/v3")
     assert refused.value.code == 503
-    front.reply = stored_reply("one")
+    forwarder.reply = stored_reply("one")
     assert api.read()
-    assert ask(api, "/openapi/v3")[0] == 200
-    front.reply = failure
+    assert get(api, "/openapi/v3")[0] == 200
+    forwarder.reply = failure
     assert not api.read()
-    assert ask(api, "/openapi/v3")[0] == 200
+    assert get(api, "/openapi/v3")[0] == 200
 
 
-def test_other_paths_are_not_there() -> None:
-    """Nothing lies beside the documents."""
+def test_unknown_paths_are_not_found() -> None:
+    """Only the index and the documents are served."""
     for path in ("/openapi/", "/openapi/v3/apis/apps/v1", "/openapi/v4", "/openapi/v2/x"):
         with pytest.raises(StatusError) as refused:
-            ask(following(FakeForwarder(stored_reply("one"))), path)
+            get(loaded(FakeForwarder(stored_reply("one"))), path)
         assert refused.value.code == 404

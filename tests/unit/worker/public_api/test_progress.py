@@ -1,4 +1,4 @@
-"""The bounds of live readings, and what a silent or odd plugin does to an answer."""
+"""Live progress: its limits, and plugins that time out or send invalid data."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ DIGEST = "sha256:" + "12" * 32
 NAMESPACE = "gpustack-system"
 
 
-class Plugins:
-    """Plugins that answer, or not, and count how many are asked at once."""
+class FakePlugins:
+    """Plugins with canned responses, which count concurrent requests."""
 
     def __init__(self, answers: dict[str, Any]) -> None:
         self._answers = answers
         self._lock = threading.Lock()
-        self._now = 0
-        self.most = 0
+        self._concurrent = 0
+        self.max_concurrent = 0
         self.asked: list[str] = []
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
-        """Return what an address was told to say; raise for one that was told nothing."""
+        """Return an address's response, or raise if it has none."""
         assert (port, timeout_seconds) == (32444, 2.0)
         with self._lock:
-            self._now += 1
-            self.most = max(self.most, self._now)
+            self._concurrent += 1
+            self.max_concurrent = max(self.max_concurrent, self._concurrent)
             self.asked.append(address)
         try:
             if address not in self._answers:
@@ -50,7 +50,7 @@ class Plugins:
             return answer if isinstance(answer, bytes) else json.dumps(answer).encode()
         finally:
             with self._lock:
-                self._now -= 1
+                self._concurrent -= 1
 
 
 def artifact() -> Json:
@@ -83,8 +83,8 @@ def add_node(kube: EmulatedKube, number: int, downloaded: int, *, ready: bool = 
 
 
 @contextmanager
-def deliveries(kube: EmulatedKube, plugins: Plugins, status: int = 200) -> Iterator[Deliveries]:
-    """Give deliveries whose informers are whole."""
+def deliveries(kube: EmulatedKube, plugins: FakePlugins, status: int = 200) -> Iterator[Deliveries]:
+    """Yield `Deliveries` with synced informers."""
     forwarder = FakeForwarder(Reply(status, artifact()), max_timeout_seconds=3)
     found = Deliveries(kube, forwarder, ManualClock(), plugins, NAMESPACE)
     found.start()
@@ -100,11 +100,11 @@ def test_at_most_64_nodes_are_asked_16_at_once() -> None:
     kube = EmulatedKube()
     for number in range(80):
         add_node(kube, number, 10)
-    plugins = Plugins({f"node-{number:03d}": downloads(20) for number in range(2, 80)})
+    plugins = FakePlugins({f"node-{number:03d}": downloads(20) for number in range(2, 80)})
     with deliveries(kube, plugins) as found:
         answer = found.progress("team-a", "model")
     assert len(plugins.asked) == LIVE_NODES
-    assert 0 < plugins.most <= LIVE_AT_ONCE
+    assert 0 < plugins.max_concurrent <= LIVE_AT_ONCE
     assert (answer["downloading"], answer["live"]) == (80, LIVE_NODES - 2)
     assert answer["downloadingBytes"] == 80 * 10 + (LIVE_NODES - 2) * 10
     assert answer["downloadingPercent"] == 1
@@ -122,25 +122,25 @@ def test_stale_or_invalid_readings_are_ignored() -> None:
         "node-003": {"downloads": [{"downloadedBytes": 900}]},
         "node-004": downloads(900),
     }
-    plugins = Plugins(answers)
+    plugins = FakePlugins(answers)
     with deliveries(kube, plugins) as found:
         answer = found.progress("team-a", "model")
     assert (answer["live"], answer["downloadingBytes"]) == (1, 5 * 500)
     assert "node-004" not in plugins.asked
 
 
-def test_an_artifact_that_is_not_there_is_not_found() -> None:
+def test_a_missing_artifact_is_not_found() -> None:
     """The API server's 404 reaches the client."""
-    with deliveries(EmulatedKube(), Plugins({}), status=404) as found:
+    with deliveries(EmulatedKube(), FakePlugins({}), status=404) as found:
         with pytest.raises(StatusError) as refused:
             found.progress("team-a", "model")
         assert refused.value.code == 404
 
 
-def test_before_the_reports_are_read_nothing_is_counted() -> None:
+def test_progress_is_unavailable_until_synced() -> None:
     """The client gets a 503 instead of wrong zeros."""
     found = Deliveries(
-        EmulatedKube(), FakeForwarder(Reply(200, artifact())), ManualClock(), Plugins({}), "ns"
+        EmulatedKube(), FakeForwarder(Reply(200, artifact())), ManualClock(), FakePlugins({}), "ns"
     )
     with pytest.raises(StatusError) as refused:
         found.progress("team-a", "model")
@@ -167,8 +167,8 @@ class _BlockedBody:
 
 
 @pytest.mark.parametrize("kind", ["silent", "refusing", "huge", "absent"])
-def test_a_port_that_does_not_answer_well_is_given_up(kind: str) -> None:
-    """Silence, a refusal, a body beyond 1 MiB and a closed port are all one fault, in time."""
+def test_plugin_errors_raise_host_fault(kind: str) -> None:
+    """This covers a timeout, HTTP 500, a body over 1 MiB and a closed port."""
 
     def handle(_request: Request) -> Response:
         if kind == "silent":

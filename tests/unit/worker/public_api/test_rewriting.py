@@ -43,7 +43,7 @@ def test_publishes_objects_lists_and_rows() -> None:
     assert published(status) == status
 
 
-def test_objects_must_say_the_public_version() -> None:
+def test_objects_must_have_the_public_version() -> None:
     """Another version, no object and an unknown format are refused; YAML is read."""
     body = {"apiVersion": PUBLIC, "metadata": managed(PUBLIC)}
     stored = {"apiVersion": STORED, "metadata": managed(STORED)}
@@ -110,8 +110,8 @@ def test_other_patches() -> None:
         assert refused.value.code == code, media
 
 
-def test_delete_options_are_of_any_group() -> None:
-    """Options that a client wrote in the public group are those of the core."""
+def test_delete_options_are_converted_to_core_v1() -> None:
+    """Other bodies and protobuf are rejected."""
     options = {"apiVersion": PUBLIC, "kind": "DeleteOptions", "preconditions": {"uid": "u"}}
     assert json.loads(delete_options(encoded(options), "application/json")) == options | {
         "apiVersion": "v1"

@@ -1,4 +1,4 @@
-"""Settings as objects: what is in force, and what is wrong with the rest."""
+"""The status of Setting objects."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.unit.emulated_kube import EmulatedKube
 
 
 def test_value_and_problem() -> None:
-    """A stored value that is not in force is not shown; a doubtful one is in force."""
+    """An invalid value has no `status.value`; an implausible one has it, with a message."""
     store = SettingsStore(EmulatedKube(), "gpustack-system", {})
     bad, odd = settings.LOW_WATERMARK.name, settings.DOWNLOAD_BANDWIDTH.name
     shown = store.objects(SettingsSecret({bad: "60%", odd: "100"}, "1"))
@@ -21,7 +21,7 @@ def test_value_and_problem() -> None:
 
 
 def test_a_misspelled_seed() -> None:
-    """It shows at the Setting that was meant, until that has a value of its own."""
+    """The nearest Setting reports it until that Setting has a stored value."""
     seeds = {"GPUSTACK_MODEL_STORE_HIGH_WATERMARKS": "85"}
     store = SettingsStore(EmulatedKube(), "gpustack-system", seeds)
     meant = settings.HIGH_WATERMARK.name

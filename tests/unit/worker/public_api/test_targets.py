@@ -1,4 +1,4 @@
-"""What a request is for: strict paths, verbs, rights and forms."""
+"""Parsing of paths, verbs, RBAC attributes and Accept headers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ROOT = "/apis/worker.gpustack.ai/v1"
 ARTIFACTS = f"{ROOT}/namespaces/team-a/modelartifacts"
 
 
-def asked(method: str, path: str, query: str = "") -> Request:
+def request(method: str, path: str, query: str = "") -> Request:
     """Return a request."""
     return Request(method, path, path, query, Headers())
 
@@ -38,7 +38,7 @@ def asked(method: str, path: str, query: str = "") -> Request:
 )
 def test_reads_the_verb(method: str, path: str, query: str, verb: str) -> None:
     """The verb is what RBAC calls it, and a watch is one whenever the API server thinks so."""
-    target = parse(asked(method, path, query))
+    target = parse(request(method, path, query))
     assert target.verb == verb
     assert target.action.verb == verb
     assert ("watch=true" in target.query_without()) == (verb == "watch")
@@ -67,19 +67,19 @@ def test_reads_the_verb(method: str, path: str, query: str, verb: str) -> None:
         ("POST", f"{ROOT}/nodemodelstores", 405),
     ],
 )
-def test_refuses_what_is_not_served(method: str, path: str, code: int) -> None:
-    """No path climbs, and no verb passes that a resource does not have."""
+def test_rejects_unknown_paths_and_verbs(method: str, path: str, code: int) -> None:
+    """Path traversal is a 404, and an unsupported verb a 405."""
     with pytest.raises(StatusError) as refused:
-        parse(asked(method, path))
+        parse(request(method, path))
     assert refused.value.code == code
 
 
-def test_a_selected_name_counts_for_the_right() -> None:
+def test_a_name_selector_is_authorized_by_name() -> None:
     """As in the API server, a list of one name is allowed by a rule that names it."""
-    target = parse(asked("GET", ARTIFACTS, "fieldSelector=metadata.name%3Dm&limit=5"))
+    target = parse(request("GET", ARTIFACTS, "fieldSelector=metadata.name%3Dm&limit=5"))
     assert (target.action.name, target.action.namespace) == ("m", "team-a")
     assert target.query_without("limit") == "fieldSelector=metadata.name%3Dm"
-    other = parse(asked("GET", ARTIFACTS, "fieldSelector=metadata.name%21%3Dm"))
+    other = parse(request("GET", ARTIFACTS, "fieldSelector=metadata.name%21%3Dm"))
     assert other.action.name == ""
 
 
@@ -100,12 +100,12 @@ def test_a_selected_name_counts_for_the_right() -> None:
         ),
     ],
 )
-def test_chooses_the_first_form_it_knows(accept: str, expected: ResponseFormat) -> None:
-    """A form that is not served is passed over for the next one."""
+def test_chooses_the_first_supported_format(accept: str, expected: ResponseFormat) -> None:
+    """Unsupported entries in the Accept header are skipped."""
     assert negotiate_format(accept) is expected
 
 
-def test_refuses_forms_it_does_not_know() -> None:
+def test_rejects_unsupported_formats() -> None:
     """Protobuf alone is not served."""
     with pytest.raises(StatusError) as refused:
         negotiate_format("application/vnd.kubernetes.protobuf")

@@ -29,7 +29,7 @@ def event(kind: str, name: str, version: str) -> bytes:
 
 
 class WatchReply(Reply):
-    """One answer of the API server: some lines, and how it goes on."""
+    """An upstream watch that sends some lines, then ends or raises `then`."""
 
     def __init__(self, *lines: bytes, then: ApiFault | None = None, status: int = 200) -> None:
         super().__init__(status, {})
@@ -46,27 +46,27 @@ class WatchReply(Reply):
             raise self._then
 
     def close(self) -> None:
-        """Note it."""
+        """Set `closed`."""
         self.closed = True
 
 
-class Server:
-    """Answers one watch after the other; each ends after as much silence as is waited through."""
+class FakeApiServer:
+    """Returns the replies in order; each advances the clock by the read timeout."""
 
     def __init__(self, *answers: WatchReply) -> None:
         self.clock = ManualClock()
-        self.asked: list[dict[str, str]] = []
+        self.queries: list[dict[str, str]] = []
         self._answers = list(answers)
 
     def forward(self, request: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
         """Note the query and give the next answer."""
-        self.asked.append(dict(parse_qsl(urlsplit(request.target).query)))
+        self.queries.append(dict(parse_qsl(urlsplit(request.target).query)))
         answer = self._answers.pop(0)
         answer.before_the_end = lambda: self.clock.advance(timeout_seconds)
         return answer
 
     def watch(self, query: str) -> PublicWatchBody:
-        """Return what a client gets that watches with some query."""
+        """Open a public watch with this query."""
         query = f"watch=1&{query}"
         request = Request("GET", f"{PATH}?{query}", PATH, query, Headers())
         response = ModelsApi(self, self.clock).handle(parse(request), request, lambda: False)
@@ -80,50 +80,52 @@ def received(events: PublicWatchBody) -> list[str]:
     return [f"{one['type']} {one['object']['metadata']['name']}" for one in received]
 
 
-def silent(*lines: bytes) -> WatchReply:
-    """Return an answer that falls silent after some lines."""
+def timing_out(*lines: bytes) -> WatchReply:
+    """Return a watch that times out after these lines."""
     return WatchReply(*lines, then=ReadTimeout("silent"))
 
 
 def test_a_watch_resumes_from_the_newest_version() -> None:
     """Initial events are ordered by name, so the last version is not the newest."""
     begin = (event("ADDED", "a", "900"), event("ADDED", "b", "500"))
-    server = Server(silent(*begin), silent(), WatchReply(event("MODIFIED", "a", "910")))
+    server = FakeApiServer(
+        timing_out(*begin), timing_out(), WatchReply(event("MODIFIED", "a", "910"))
+    )
     query = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&resourceVersion=400"
     events = server.watch(f"{query}&labelSelector=x%3Dy&timeoutSeconds=400")
     assert received(events) == ["ADDED a", "ADDED b", "MODIFIED a"]
     always = {"watch": "true", "labelSelector": "x=y", "allowWatchBookmarks": "true"}
-    assert server.asked[0] == dict(parse_qsl(query)) | always | {"timeoutSeconds": "400"}
+    assert server.queries[0] == dict(parse_qsl(query)) | always | {"timeoutSeconds": "400"}
     again = always | {"resourceVersion": "900"}
-    assert server.asked[1:] == [
+    assert server.queries[1:] == [
         {**again, "timeoutSeconds": "250"},
         {**again, "timeoutSeconds": "100"},
     ]
 
 
 def test_a_watch_without_events_repeats_its_request() -> None:
-    """Whoever starts from a version, or from whatever there is, misses nothing."""
+    """The client's own resourceVersion is kept, so no event is missed."""
     for begin in ({}, {"resourceVersion": "0"}, {"resourceVersion": "400"}):
-        server = Server(silent(), WatchReply(event("ADDED", "a", "500")))
+        server = FakeApiServer(timing_out(), WatchReply(event("ADDED", "a", "500")))
         assert received(server.watch(urlencode(begin))) == ["ADDED a"]
-        asked = {name: server.asked[1].get(name) for name in begin}
+        asked = {name: server.queries[1].get(name) for name in begin}
         assert asked == begin
 
 
 def test_filtered_bookmarks_advance_the_version() -> None:
-    """The stored version's bookmarks say where to go on."""
+    """The watch resumes from a bookmark that the client did not receive."""
     bookmark = event("BOOKMARK", "", "700")
-    server = Server(silent(bookmark), WatchReply())
+    server = FakeApiServer(timing_out(bookmark), WatchReply())
     assert received(server.watch("resourceVersion=400")) == []
-    assert server.asked[1]["resourceVersion"] == "700"
+    assert server.queries[1]["resourceVersion"] == "700"
 
 
 @pytest.mark.parametrize(("asked", "seconds"), [("300", 300), ("", 1800), ("x", 1800)])
-def test_a_watch_ends_when_its_time_is_over(asked: str, seconds: int) -> None:
+def test_a_watch_ends_at_its_timeout(asked: str, seconds: int) -> None:
     """It lasts for timeoutSeconds, by default 30 minutes; the next one is authorized again."""
-    server = Server(*(silent() for _ in range(seconds)))
+    server = FakeApiServer(*(timing_out() for _ in range(seconds)))
     assert received(server.watch(f"timeoutSeconds={asked}")) == []
-    assert (server.clock.monotonic(), len(server.asked)) == (seconds, seconds / 150)
+    assert (server.clock.monotonic(), len(server.queries)) == (seconds, seconds / 150)
 
 
 @pytest.mark.parametrize(
@@ -138,15 +140,15 @@ def test_a_watch_ends_when_its_time_is_over(asked: str, seconds: int) -> None:
 )
 def test_other_upstream_errors_end_the_watch(answer: WatchReply) -> None:
     """Only read timeouts are retried."""
-    server = Server(silent(event("ADDED", "a", "1")), answer)
+    server = FakeApiServer(timing_out(event("ADDED", "a", "1")), answer)
     assert received(server.watch("")) == ["ADDED a"]
-    assert len(server.asked) == 2
+    assert len(server.queries) == 2
 
 
 def test_close_during_a_reconnect_closes_the_new_watch() -> None:
-    """A client that hangs up while the watch is taken up again leaves no connection behind."""
+    """No upstream connection leaks."""
     late = WatchReply()
-    server = Server(silent(), late)
+    server = FakeApiServer(timing_out(), late)
     events = server.watch("")
     forward = server.forward
 
