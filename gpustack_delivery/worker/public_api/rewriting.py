@@ -9,6 +9,7 @@ Rule: VW-RES-01.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -159,13 +160,13 @@ def decode_body(raw: bytes) -> Any:
     Raises:
         StatusError: it is neither.
     """
-    try:
+    with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return msgspec.json.decode(raw)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        pass
     try:
-        return yaml.load(raw, _PlainLoader)  # noqa: S506 - a SafeLoader
-    except (yaml.YAMLError, UnicodeDecodeError, RecursionError):
+        body = yaml.load(raw, _PlainLoader)  # noqa: S506 - a SafeLoader
+        # Rejects what JSON cannot express, such as a null key.
+        return msgspec.json.decode(msgspec.json.encode(body))
+    except Exception:  # noqa: BLE001 - PyYAML raises arbitrary errors for a bad date or tagged value
         raise bad_request("the body is neither JSON nor YAML") from None
 
 

@@ -12,6 +12,7 @@ from gpustack_delivery.worker.public_api.rewriting import (
     JSON_PATCH,
     PUBLIC,
     STORED,
+    decode_body,
     delete_options,
     published,
     stored_object,
@@ -124,3 +125,21 @@ def test_delete_options_are_converted_to_core_v1() -> None:
         with pytest.raises(StatusError) as refused:
             delete_options(body, media)
         assert refused.value.code == code
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        pytest.param(b"[" * 100_000, id="deep nesting"),
+        b"a: 2026-13-45",
+        b"a: !!bool x",
+        b"a: !!timestamp x",
+        b"null: 1",
+        rb'a: "\ud800"',
+    ],
+)
+def test_a_body_that_cannot_become_json_is_a_bad_request(raw: bytes) -> None:
+    """No exception of a parser or of the encoder escapes."""
+    with pytest.raises(StatusError) as raised:
+        decode_body(raw)
+    assert raised.value.code == 400
