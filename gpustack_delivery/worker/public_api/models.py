@@ -23,11 +23,12 @@ from gpustack_delivery.vocabulary.resources import STORED_VERSION, Json
 from gpustack_delivery.worker.public_api.rewriting import (
     APPLY_PATCH,
     delete_options,
+    media_type,
     published,
     stored_object,
     stored_patch,
 )
-from gpustack_delivery.worker.public_api.statuses import JSON, StatusError, unavailable
+from gpustack_delivery.worker.public_api.statuses import JSON, StatusError, bad_request, unavailable
 from gpustack_delivery.worker.public_api.tables import (
     INCLUDE_OBJECT_VALUES,
     LAYOUTS,
@@ -109,10 +110,13 @@ class ModelsApi:
         if target.verb != "patch":
             return msgspec.json.encode(stored_object(request.body, content_type))
         patch = stored_patch(request.body, content_type)
-        if content_type.startswith(APPLY_PATCH) and not may_create():
+        if media_type(content_type) == APPLY_PATCH and not may_create():
+            metadata = patch.get("metadata") or {}
+            if not isinstance(metadata, dict):
+                raise bad_request("metadata must be an object")
             # With a UID an apply can only update, never create.
             uid = self._stored(target)["metadata"]["uid"]
-            patch["metadata"] = {"uid": uid} | (patch.get("metadata") or {})
+            patch["metadata"] = metadata | {"uid": metadata.get("uid") or uid}
         return msgspec.json.encode(patch)
 
     def _stored(self, target: RequestTarget) -> Json:
