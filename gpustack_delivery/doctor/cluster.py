@@ -179,13 +179,15 @@ def store_problem(store: NodeModelStore) -> str:
 
 def _hubs(kube: Kube) -> str:
     """Report the hubs that the worker cannot reach, from the artifacts' conditions."""
-    unreachable = [
-        f"{item['metadata']['namespace']}/{item['metadata']['name']}: {one.message}"
+    # One entry per artifact, though both of its conditions may have this reason.
+    errors = {
+        f"{item['metadata']['namespace']}/{item['metadata']['name']}": one.message
         for item in list_all(kube, MODEL_ARTIFACTS)
         for one in map(Condition.from_wire, (item.get("status") or {}).get("conditions") or ())
         if one.reason == ResolutionReason.SOURCE_UNAVAILABLE
-    ]
-    if unreachable:
+    }
+    if errors:
+        unreachable = [f"{name}: {message}" for name, message in errors.items()]
         raise Problem(
             f"the worker does not reach them for {_first_three(unreachable)}",
             "correct the Settings of endpoint, proxy and CA bundle, or let the worker out",

@@ -114,6 +114,7 @@ def test_an_unreachable_hub(env: Installation, capsys: pytest.CaptureFixture[str
     output = run_doctor(env.cluster, capsys)["hubs"]
     assert output.startswith("the worker does not reach them for team-a/qwen: ")
     assert "HTTP 503" in output
+    assert output.count("team-a/qwen") == 1
     assert "; correct the Settings of endpoint, proxy and CA bundle" in output
     env.hub.faults.clear()
 
