@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.writers.__main__ import main
 from tests.writers.walk import Walk
 
 STEPS = 25
@@ -15,3 +16,11 @@ def test_no_update_is_lost(seed: int) -> None:
     with Walk(seed) as walk:
         for _ in range(STEPS):
             walk.step()
+
+
+@pytest.mark.parametrize("hours", ["x", "0", "1001", "nan"])
+def test_invalid_hours_are_rejected(hours: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """`terminal.number` accepts only numbers in its range."""
+    with pytest.raises(SystemExit):
+        main([f"--hours={hours}"])
+    assert "--hours" in capsys.readouterr().err

@@ -129,6 +129,13 @@ def test_nodes_come_from_the_informer_once_synced(kube: EmulatedKube) -> None:
         admission.stop()
 
 
+def test_a_failed_lookup_is_an_error_not_a_denial(kube: EmulatedKube) -> None:
+    """A failed list is not treated as an empty one."""
+    kube.failing["list modelartifacts"] = Unreachable("down")
+    with pytest.raises(Unreachable):
+        denied_field(kube, prefetch_spec())
+
+
 class Creator(threading.Thread):
     """A client that creates a prefetch, which is stored if it is admitted."""
 
