@@ -49,7 +49,7 @@ def pins_for_one_prefetch(patch: Patch) -> None:
             pins.withdraw(other)
         set_pins(pins, prefetch, digest, nodes)
 
-    patch.setattr(Pins, "wish", alone)
+    patch.setattr(Pins, "set_pins", alone)
 
 
 MUTANTS: Final[Mapping[str, Callable[[Patch], None]]] = {

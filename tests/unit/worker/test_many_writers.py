@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.writers.__main__ import main
+from tests.writers.mutants import MUTANTS
 from tests.writers.walk import Walk
 
 STEPS = 25
@@ -24,3 +25,9 @@ def test_invalid_hours_are_rejected(hours: str, capsys: pytest.CaptureFixture[st
     with pytest.raises(SystemExit):
         main([f"--hours={hours}"])
     assert "--hours" in capsys.readouterr().err
+
+
+def test_every_mutant_can_be_applied(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A rename that breaks a mutant shows here, since only `make walk` runs them."""
+    for apply in MUTANTS.values():
+        apply(monkeypatch)
