@@ -1,4 +1,4 @@
-"""Checks that ask the API server: its version and clock, what the chart installed, all nodes."""
+"""Cluster checks: the API server's version and clock, the chart's objects, and the nodes."""
 
 from __future__ import annotations
 
@@ -31,28 +31,20 @@ from gpustack_delivery.vocabulary.resources import (
     SECRETS,
     STORED_VERSION,
     Json,
-    Resource,
 )
 from gpustack_delivery.vocabulary.settings import SECRET_NAME, SETTINGS, read_secret
+from gpustack_delivery.worker.ca_bundles import VALIDATING_WEBHOOKS
+from gpustack_delivery.worker.objects import get_or_none, list_all
+from gpustack_delivery.worker.public_api.registration import API_SERVICES
 
 _TIMEOUT_SECONDS: Final = 15.0
 _MAX_SKEW_SECONDS: Final = 60
 _OLDEST_MINOR: Final = 29
-_WEBHOOKS: Final = Resource(
-    "admissionregistration.k8s.io",
-    "v1",
-    "validatingwebhookconfigurations",
-    "ValidatingWebhookConfiguration",
-    namespaced=False,
-)
-_API_SERVICES: Final = Resource(
-    "apiregistration.k8s.io", "v1", "apiservices", "APIService", namespaced=False
-)
 _PUBLIC_APIS: Final = ("v1.worker.gpustack.ai", "v1.gpustack.ai")
 
 
 def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Finding]:
-    """Check an installation; `namespace` is where a ModelArtifact is tried, and not stored."""
+    """Check an installation; a ModelArtifact is created in `namespace` as a dry run."""
     server = check("API server", partial(_version, kube))
     yield server
     if not server.ok:
@@ -109,7 +101,7 @@ def check_clock(kube: KubeClient, clock: Clock) -> str:
 def _webhooks(kube: KubeClient, namespace: str) -> str:
     """Call the webhooks by creating a ModelArtifact with dryRun."""
     labels = "app.kubernetes.io/name=gpustack-delivery"
-    if not kube.list_page(ListSelection(_WEBHOOKS, label_selector=labels)).items:
+    if not kube.list_page(ListSelection(VALIDATING_WEBHOOKS, label_selector=labels)).items:
         raise Problem("none is registered", "install the chart, with worker.enabled=true")
     body = {
         "apiVersion": MODEL_ARTIFACTS.api_version,
@@ -139,15 +131,13 @@ def _public_api(kube: Kube) -> str:
     """Check the APIServices: an unavailable one blocks the deletion of every namespace."""
     found = 0
     for name in _PUBLIC_APIS:
-        try:
-            service = kube.get(_API_SERVICES, name)
-        except NotFound:
+        if (service := get_or_none(kube, API_SERVICES, name)) is None:
             continue
         found += 1
         conditions = (service.get("status") or {}).get("conditions") or ()
         available: Json = next((one for one in conditions if one["type"] == "Available"), {})
         if available.get("status") != "True":
-            details = available.get("message", "nobody has looked yet")
+            details = available.get("message", "the API server has not checked it yet")
             raise Problem(
                 f"{name} is not available: {details}",
                 unreachable_worker_remedy(kube, details, 9444, "publicApi.enabled=false")
@@ -177,7 +167,7 @@ def _nodes(kube: Kube) -> str:
 
 
 def store_problem(store: NodeModelStore) -> str:
-    """Return what a node's conditions say is wrong, "" if nothing is."""
+    """Return the problem in a NodeModelStore's conditions, "" if there is none."""
     ready = find(store.status.conditions, READY)
     full = find(store.status.conditions, CAPACITY_LOW)
     if ready is None:
@@ -189,13 +179,15 @@ def store_problem(store: NodeModelStore) -> str:
 
 def _hubs(kube: Kube) -> str:
     """Report the hubs that the worker cannot reach, from the artifacts' conditions."""
-    unreachable = [
-        f"{item['metadata']['namespace']}/{item['metadata']['name']}: {one.message}"
+    # One entry per artifact, though both of its conditions may have this reason.
+    errors = {
+        f"{item['metadata']['namespace']}/{item['metadata']['name']}": one.message
         for item in list_all(kube, MODEL_ARTIFACTS)
         for one in map(Condition.from_wire, (item.get("status") or {}).get("conditions") or ())
         if one.reason == ResolutionReason.SOURCE_UNAVAILABLE
-    ]
-    if unreachable:
+    }
+    if errors:
+        unreachable = [f"{name}: {message}" for name, message in errors.items()]
         raise Problem(
             f"the worker does not reach them for {_first_three(unreachable)}",
             "correct the Settings of endpoint, proxy and CA bundle, or let the worker out",
@@ -226,16 +218,6 @@ def _settings(kube: Kube) -> str:
     if unknown := settings.unknown_seeds(variables):
         raise Problem(_first_three(unknown), "correct the chart's value worker.env")
     return "all can be used"
-
-
-def list_all(kube: Kube, resource: Resource) -> Iterator[Json]:
-    """Yield all objects of a kind."""
-    token = ""
-    while True:
-        page = kube.list_page(ListSelection(resource), token)
-        yield from page.items
-        if not (token := page.continue_token):
-            return
 
 
 def _first_three(found: list[str]) -> str:

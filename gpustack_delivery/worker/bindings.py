@@ -5,7 +5,7 @@ Rules: MP-BUD-01, MP-BUD-02, MP-BUD-03, MP-BUD-04.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container
 from typing import Final
 
 from gpustack_delivery.decisions.budget import account, measure
@@ -14,11 +14,12 @@ from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
-from gpustack_delivery.vocabulary.resources import MODEL_STORE_BINDINGS, Json
+from gpustack_delivery.vocabulary.resources import MODEL_STORE_BINDINGS
 from gpustack_delivery.vocabulary.stores import ModelStore, ModelStoreBinding
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.digest_index import DigestIndex
 from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.objects import apply_status
 
 FIELD_MANAGER: Final = "gpustack-delivery-bindings"
 REPORT_SECONDS: Final = 1.0
@@ -51,18 +52,15 @@ class Bindings:
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
-        self._controller.start()
-        for key in self._informers.bindings.items():
-            self._controller.enqueue(key)
+        self._controller.start(self._informers.bindings.items())
 
     def stop(self) -> None:
         """Stop, and wait for running reconciles."""
         self._controller.stop()
 
-    def _enqueue_in(self, namespaces: Iterable[str], delay_seconds: float = 0.0) -> None:
-        spaces = frozenset(namespaces)
+    def _enqueue_in(self, namespaces: Container[str], delay_seconds: float = 0.0) -> None:
         for key in self._informers.bindings.items():
-            if key[0] in spaces:
+            if key[0] in namespaces:
                 self._controller.enqueue(key, delay_seconds)
 
     def _binding_changed(
@@ -79,7 +77,7 @@ class Bindings:
     def _prefetch_changed(
         self, key: Key, old: ModelPrefetch | None, new: ModelPrefetch | None
     ) -> None:
-        if old is None or new is None or _named(old) != _named(new):
+        if old is None or new is None or _usage_inputs(old) != _usage_inputs(new):
             self._enqueue_in([key[0]])
 
     def _artifact_changed(
@@ -99,13 +97,13 @@ class Bindings:
         """Requeue the bindings whose usage changes with a node's entry."""
         if old is not None and new is not None and old.size_bytes == new.size_bytes:
             return
-        concerned = {
+        affected = {
             namespace
             for (namespace, _), prefetch in self._informers.prefetches.items().items()
             if _digest(self._informers.artifacts.get(prefetch.spec.artifact_name, namespace))
             == digest
         }
-        self._enqueue_in(concerned, REPORT_SECONDS)
+        self._enqueue_in(affected, REPORT_SECONDS)
 
     def _reconcile(self, key: Key) -> None:
         namespace, name = key
@@ -128,16 +126,12 @@ class Bindings:
         ]
         status = account(binding, missing, footprint, self._clock.now())
         if status != binding.status:
-            body: Json = {
-                "metadata": {"name": name, "namespace": namespace, "uid": binding.metadata.uid},
-                "status": status.to_wire(),
-            }
-            self._kube.apply(
-                MODEL_STORE_BINDINGS, body, field_manager=FIELD_MANAGER, subresource="status"
+            apply_status(
+                self._kube, MODEL_STORE_BINDINGS, binding.metadata, status.to_wire(), FIELD_MANAGER
             )
 
 
-def _named(prefetch: ModelPrefetch) -> tuple[str, bool]:
+def _usage_inputs(prefetch: ModelPrefetch) -> tuple[str, bool]:
     return prefetch.spec.artifact_name, prefetch.metadata.terminating
 
 

@@ -28,7 +28,6 @@ from gpustack_delivery.errors import (
     DeliveryError,
     Forbidden,
     Invalid,
-    NotFound,
 )
 from gpustack_delivery.httpd.certificates import (
     Authority,
@@ -40,6 +39,7 @@ from gpustack_delivery.httpd.certificates import (
 from gpustack_delivery.httpd.pem import read_certificates, read_text
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.resources import SECRETS
+from gpustack_delivery.worker.objects import get_or_none
 
 _CERTIFICATE: Final = "tls.crt"
 _KEY: Final = "tls.key"
@@ -101,7 +101,7 @@ class CertificateDirectory:
 
 
 class SharedSecret:
-    """A Secret of the operator namespace: the first replica makes it, every replica serves it."""
+    """A Secret in the operator namespace, created by the first replica and shared by all."""
 
     def __init__(self, kube: Kube, namespace: str, name: str, hosts: Sequence[str]) -> None:
         self._kube = kube
@@ -112,10 +112,7 @@ class SharedSecret:
     def read(self) -> ServingIdentity:
         """Read the Secret; create it if missing, and reissue it if it lacks a host name."""
         for _ in range(_ATTEMPTS):
-            try:
-                secret = self._kube.get(SECRETS, self._name, self._namespace)
-            except NotFound:
-                secret = None
+            secret = get_or_none(self._kube, SECRETS, self._name, self._namespace)
             try:
                 return self._create() if secret is None else self._ensure_hosts(secret)
             except (AlreadyExists, Conflict):
@@ -131,14 +128,18 @@ class SharedSecret:
     def _ensure_hosts(self, secret: Mapping[str, Any]) -> ServingIdentity:
         """Return the Secret's certificate, reissued if it is ours and lacks a host name."""
         current = self._decode(secret)
-        names, issuer = self._hosts_and_issuer(current)
+        pem = current.pair.certificate_pem
+        try:
+            names, issuer = hosts_of(pem), issuer_of(pem)
+        except ValueError:
+            raise self._unusable() from None
         missing = [host for host in self._hosts if host not in names]
         if not missing:
             return current
         if issuer != _AUTHORITY:
             _log.warning(
                 "the certificate in the Secret %s is not the worker's own and lacks %s: "
-                "issue it anew with these names",
+                "reissue it with these names",
                 self._name,
                 ", ".join(missing),
             )
@@ -149,7 +150,7 @@ class SharedSecret:
         try:
             # Keeps type and labels; the resourceVersion detects a concurrent replica.
             self._kube.update(SECRETS, {**secret, "data": self._encode(issued)["data"]})
-        except (Forbidden, Invalid):  # rights of an older chart, or a Secret that is immutable
+        except (Forbidden, Invalid):  # an older chart's RBAC rules, or an immutable Secret
             _log.warning(
                 "the Secret %s cannot be updated, and its certificate lacks %s: upgrade the chart "
                 "with the image, or delete the Secret",
@@ -157,16 +158,8 @@ class SharedSecret:
                 ", ".join(missing),
             )
             return current
-        _log.info("made the certificate in the Secret %s anew for %s", self._name, missing)
+        _log.info("reissued the certificate in the Secret %s for %s", self._name, missing)
         return issued
-
-    def _hosts_and_issuer(self, current: ServingIdentity) -> tuple[frozenset[str], str]:
-        """Return a certificate's hosts and its issuer."""
-        try:
-            pem = current.pair.certificate_pem
-            return hosts_of(pem), issuer_of(pem)
-        except ValueError:
-            raise self._unusable() from None
 
     def _encode(self, identity: ServingIdentity) -> dict[str, Any]:
         texts = {
@@ -273,7 +266,7 @@ class ServingCertificate:
         trust(self._identity.ca_pem)
 
     def context(self) -> ssl.SSLContext:
-        """Return the TLS context that a new connection begins with."""
+        """Return the TLS context for a new connection."""
         return self._context
 
     @property
@@ -292,7 +285,7 @@ class ServingCertificate:
             self._trust(identity.ca_pem)
             before, self._trusted = self._trusted, identity
             if identity != before:
-                _log.info("a replaced certificate is trusted, and served from the next look on")
+                _log.info("a replaced certificate is trusted, and served from the next refresh on")
                 return
         except (DeliveryError, ssl.SSLError, OSError, ValueError) as error:
             detail = error.detail if isinstance(error, DeliveryError) else ""

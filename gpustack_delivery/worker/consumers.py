@@ -1,8 +1,8 @@
 """Runs the Pods of ModelDeployments and Instances in clusters without the full operator.
 
-A deployment has so many Pods for each of its roles, and a Pod that ended is replaced; an instance
-has one Pod, which stays as it ended. A Pod is rendered once, when its artifacts are resolved:
-changed templates count for Pods made afterwards, as in a ReplicaSet. A role or an instance without
+A deployment has `replicas` Pods for each of its roles, and a finished Pod is replaced; an instance
+has one Pod, which is never replaced. A Pod is rendered once, when its artifacts are resolved:
+changed templates apply only to later Pods, as in a ReplicaSet. A role or an instance without
 containers runs nothing.
 
 Rules: NS-MNT-01, NS-MNT-02, NS-REQ-02, NS-REQ-04, SC-PRF-01, SC-PRF-02.
@@ -11,9 +11,10 @@ Rules: NS-MNT-01, NS-MNT-02, NS-REQ-02, NS-REQ-04, SC-PRF-01, SC-PRF-02.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from gpustack_delivery.decisions.consuming import MountedArtifact, PodOwner, render, template_fault
 from gpustack_delivery.decisions.preference import HOSTNAME, holders
@@ -26,8 +27,6 @@ from gpustack_delivery.vocabulary.conditions import FALSE, find
 from gpustack_delivery.vocabulary.consumers import (
     INSTANCES,
     MODEL_DEPLOYMENTS,
-    Instance,
-    ModelDeployment,
     ModelVolume,
 )
 from gpustack_delivery.vocabulary.metadata import Metadata
@@ -42,21 +41,19 @@ _THREADS: Final = 2
 _VOLUME: Final = "model"
 _RETRY_SECONDS: Final = 5.0
 
-Consumer: TypeAlias = ModelDeployment | Instance
-
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """What one consumer wants to run: templates by Pod name, and the volumes of each."""
+    """A consumer's desired Pods: templates by Pod name, and their volumes."""
 
     owner: PodOwner
     templates: Mapping[str, Json]
     volumes: Sequence[ModelVolume]
-    replaces: bool
+    is_deployment: bool
 
 
 class Consumers:
-    """Keeps every consumer's Pods, from `start` to `stop`."""
+    """The controllers of ModelDeployments and Instances."""
 
     def __init__(
         self, kube: Kube, clock: Clock, observer: Observer, informers: Informers, settings: Settings
@@ -75,12 +72,8 @@ class Consumers:
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
-        self._deployments.start()
-        self._instances.start()
-        for key in self._informers.deployments.items():
-            self._deployments.enqueue(key)
-        for key in self._informers.instances.items():
-            self._instances.enqueue(key)
+        self._deployments.start(self._informers.deployments.items())
+        self._instances.start(self._informers.instances.items())
 
     def stop(self) -> None:
         """Stop, and wait for running reconciles."""
@@ -88,9 +81,9 @@ class Consumers:
         self._instances.stop()
 
     def _pod_changed(self, _key: Key, old: ConsumerPod | None, new: ConsumerPod | None) -> None:
-        for pod in (old, new):
-            for owner in pod.metadata.owners if pod else ():
-                key = (pod.metadata.namespace if pod else "", owner.name)
+        for pod in filter(None, (old, new)):
+            for owner in pod.metadata.owners:
+                key = (pod.metadata.namespace, owner.name)
                 if owner.kind == MODEL_DEPLOYMENTS.kind:
                     self._deployments.enqueue(key)
                 elif owner.kind == INSTANCES.kind:
@@ -124,7 +117,7 @@ class Consumers:
         }
         model = ModelVolume(_VOLUME, found.mount_path, found.artifact_name)
         volumes = [model] if found.artifact_name else []
-        return self._run(_Plan(owner, templates, volumes, replaces=True))
+        return self._sync_pods(_Plan(owner, templates, volumes, is_deployment=True))
 
     def _reconcile_instance(self, key: Key) -> float | None:
         found = self._informers.instances.get(key[1], key[0])
@@ -134,7 +127,7 @@ class Consumers:
         if self._is_malformed(owner, [found.template]):
             return None
         templates = {found.metadata.name: found.template} if _has_containers(found.template) else {}
-        return self._run(_Plan(owner, templates, found.volumes, replaces=False))
+        return self._sync_pods(_Plan(owner, templates, found.volumes, is_deployment=False))
 
     def _is_malformed(self, owner: PodOwner, templates: Iterable[Json]) -> bool:
         """Record an Event if a template is invalid; existing Pods are then left alone."""
@@ -143,86 +136,83 @@ class Consumers:
         if not fault and any(one.get("spec") and not _has_containers(one) for one in given):
             fault = "spec.containers of the template is missing or empty, so it makes no Pod"
         if fault:
-            self._events.record(owner.resource, owner.metadata, WARNING, "InvalidTemplate", fault)
+            self._warn(owner, "InvalidTemplate", fault)
         return bool(fault)
 
-    def _run(self, plan: _Plan) -> float | None:
+    def _sync_pods(self, plan: _Plan) -> float | None:
         """Delete surplus and finished Pods, and create missing ones."""
         pods = {pod.metadata.name: pod for pod in self._pods_of(plan.owner.metadata)}
         for name, pod in pods.items():
-            ended = plan.replaces and pod.ended
+            ended = plan.is_deployment and pod.ended
             if (name not in plan.templates or ended) and not pod.metadata.terminating:
-                self._delete(pod.metadata)
+                with suppress(NotFound, Conflict):  # already deleted or replaced
+                    self._kube.delete(PODS, name, pod.metadata.namespace, uid=pod.metadata.uid)
         missing = plan.templates.keys() - pods.keys()
-        uses = self._uses(plan) if missing else []
-        if uses is None:
+        mounts = self._mounts(plan) if missing else []
+        if mounts is None:
             return None  # requeued when the artifact changes
-        hostnames = self._hostnames(uses) if missing else {}
+        hostnames = self._hostnames(mounts) if missing else {}
         requeue = None
         for name in sorted(missing):
-            body = render(plan.owner, name, plan.templates[name], uses, hostnames)
+            body = render(plan.owner, name, plan.templates[name], mounts, hostnames)
             try:
                 self._kube.create(PODS, body, plan.owner.metadata.namespace)
             except AlreadyExists:
                 requeue = _RETRY_SECONDS  # not in the cache yet, or not ours
             except (Invalid, Forbidden) as fault:
                 message = f"the Pod {name} is refused: {fault.detail or fault}"
-                about = plan.owner.resource, plan.owner.metadata
-                self._events.record(*about, WARNING, "FailedCreate", message)
+                self._warn(plan.owner, "FailedCreate", message)
                 raise
         return requeue
+
+    def _warn(self, owner: PodOwner, reason: str, message: str) -> None:
+        self._events.record(owner.resource, owner.metadata, WARNING, reason, message)
 
     def _pods_of(self, owner: Metadata) -> Iterator[ConsumerPod]:
         for pod in self._informers.consumer_pods.items().values():
             if any(each.controller and each.uid == owner.uid for each in pod.metadata.owners):
                 yield pod
 
-    def _uses(self, plan: _Plan) -> list[MountedArtifact] | None:
-        """Return what a new Pod mounts, None while an artifact is not resolved.
+    def _mounts(self, plan: _Plan) -> list[MountedArtifact] | None:
+        """Return the artifacts that a new Pod mounts, None while one is not resolved.
 
         A deployment under Engine delivery leaves hub artifacts to the engine.
         """
         namespace, found = plan.owner.metadata.namespace, []
         by_node = self._settings.values()[DELIVERY_MODE.name] == NODE_DELIVERY
         for each in plan.volumes:
-            name, about = each.artifact_name, (plan.owner.resource, plan.owner.metadata)
+            name = each.artifact_name
             artifact = self._informers.artifacts.get(name, namespace)
             if artifact is None:
                 message = f"there is no ModelArtifact {name} in {namespace} yet"
-                self._events.record(*about, WARNING, "ArtifactMissing", message)
+                self._warn(plan.owner, "ArtifactMissing", message)
                 return None
             if not artifact.status.is_resolved:
                 resolved = find(artifact.status.conditions, RESOLVED)
                 if resolved and resolved.status == FALSE:
                     message = f"Pods wait for the ModelArtifact {name}: {resolved.message}"
-                    self._events.record(*about, WARNING, "ArtifactNotResolved", message)
+                    self._warn(plan.owner, "ArtifactNotResolved", message)
                 return None
-            by_engine = plan.replaces and not by_node
+            by_engine = plan.is_deployment and not by_node
             if not (by_engine and isinstance(artifact.spec.source, HubSource)):
                 found.append(MountedArtifact(each.name, each.mount_path, artifact))
         return found
 
-    def _hostnames(self, uses: Sequence[MountedArtifact]) -> dict[str, list[str]]:
+    def _hostnames(self, mounts: Sequence[MountedArtifact]) -> dict[str, list[str]]:
         """Return the hosts to prefer for every digest."""
         informers = self._informers
         stores = {key[1]: store for key, store in informers.node_stores.items().items()}
         with_driver = {key[1] for key, lists in informers.csi_nodes.items().items() if lists}
         labels = {key[1]: node.labels for key, node in informers.nodes.items().items()}
         return {
-            use.digest: [
+            mount.digest: [
                 labels[node][HOSTNAME]
-                for node in holders(use.digest, stores, with_driver)
+                for node in holders(mount.digest, stores, with_driver)
                 if HOSTNAME in labels.get(node, {})
             ]
-            for use in uses
-            if use.digest
+            for mount in mounts
+            if mount.digest
         }
-
-    def _delete(self, pod: Metadata) -> None:
-        try:
-            self._kube.delete(PODS, pod.name, pod.namespace, uid=pod.uid)
-        except (NotFound, Conflict):
-            return  # already deleted or replaced
 
 
 def _resolution(artifact: ModelArtifact) -> tuple[bool, str]:

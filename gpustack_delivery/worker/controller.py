@@ -14,7 +14,7 @@ import heapq
 import logging
 import random
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeAlias
 
 from gpustack_delivery.errors import ApiFault, Conflict, DeliveryError, NotFound
@@ -59,8 +59,9 @@ class Controller:
             for number in range(threads)
         ]
 
-    def start(self) -> None:
-        """Start the threads."""
+    def start(self, keys: Iterable[Key] = ()) -> None:
+        """Enqueue the initial keys and start the threads."""
+        self.enqueue_all(keys)
         for thread in self._threads:
             thread.start()
 
@@ -78,6 +79,11 @@ class Controller:
         with self._changed:
             self._schedule(key, self._clock.monotonic() + delay_seconds)
 
+    def enqueue_all(self, keys: Iterable[Key]) -> None:
+        """Schedule an immediate reconcile of each key."""
+        for key in keys:
+            self.enqueue(key)
+
     def _schedule(self, key: Key, due: float) -> None:
         if due >= self._due.get(key, float("inf")):
             return
@@ -88,7 +94,7 @@ class Controller:
     def _work(self) -> None:
         while (key := self._take()) is not None:
             began = self._clock.monotonic()
-            requeue, failed = self._pass(key)
+            requeue, failed = self._try_reconcile(key)
             self._observer.reconciled(self._name, self._clock.monotonic() - began, failed=failed)
             with self._changed:
                 self._running.discard(key)
@@ -118,7 +124,7 @@ class Controller:
                 self._clock.wait(self._changed, wait)
             return None
 
-    def _pass(self, key: Key) -> tuple[float | None, bool]:
+    def _try_reconcile(self, key: Key) -> tuple[float | None, bool]:
         """Reconcile one key; return the requeue delay and whether it failed."""
         try:
             requeue = self._reconcile(key)

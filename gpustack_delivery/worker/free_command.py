@@ -1,4 +1,4 @@
-"""`gpustack-delivery free-artifacts`: takes the worker's finalizer from every ModelArtifact.
+"""`gpustack-delivery free-artifacts`: removes the worker's finalizer from every ModelArtifact.
 
 After an uninstall no worker removes the finalizer, which would block the deletion of artifacts and
 their namespaces. Helm runs this command after deleting the release. A running worker would add the
@@ -8,6 +8,7 @@ finalizer again.
 from __future__ import annotations
 
 import argparse
+from contextlib import closing, suppress
 from typing import Final
 
 from gpustack_delivery.adapters.cluster_flags import add_cluster_arguments, open_cluster
@@ -17,10 +18,10 @@ from gpustack_delivery.terminal import say
 from gpustack_delivery.vocabulary.artifact import FINALIZER
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
-from gpustack_delivery.worker.informers import list_all
+from gpustack_delivery.worker.objects import list_all
 
 EXAMPLES: Final = """\
-  gpustack-delivery free-artifacts              # everywhere, after an uninstall
+  gpustack-delivery free-artifacts              # in all namespaces, after an uninstall
   gpustack-delivery free-artifacts -n team-a    # in one namespace
 """
 
@@ -33,16 +34,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Remove the finalizers and print their number."""
     kube, _ = open_cluster(args)
-    try:
+    with closing(kube):
         freed = free(kube, args.namespace or "")
-    finally:
-        kube.close()
     say(f"{freed} ModelArtifacts freed")
     return 0
 
 
 def free(kube: Kube, namespace: str = "") -> int:
-    """Take the finalizer from the artifacts of a namespace, or of all; return how many had it.
+    """Remove the finalizer in one namespace or in all; return how many artifacts had it.
 
     Raises:
         ApiFault: the API server does not answer, or does not allow it.
@@ -58,17 +57,13 @@ def free(kube: Kube, namespace: str = "") -> int:
 
 def _free(kube: Kube, artifact: Metadata) -> bool:
     namespace, name = artifact.key
-    while FINALIZER in artifact.finalizers:
-        others = [other for other in artifact.finalizers if other != FINALIZER]
-        change = {"finalizers": others, "resourceVersion": artifact.resource_version}
-        try:
-            kube.merge_patch(MODEL_ARTIFACTS, name, {"metadata": change}, namespace)
-            return True
-        except NotFound:
-            return False
-        except Conflict:  # somebody else changed it meanwhile
+    with suppress(NotFound):
+        while FINALIZER in artifact.finalizers:
+            others = [other for other in artifact.finalizers if other != FINALIZER]
+            change = {"finalizers": others, "resourceVersion": artifact.resource_version}
             try:
+                kube.merge_patch(MODEL_ARTIFACTS, name, {"metadata": change}, namespace)
+                return True
+            except Conflict:
                 artifact = Metadata.from_wire(kube.get(MODEL_ARTIFACTS, name, namespace))
-            except NotFound:
-                return False
     return False

@@ -8,7 +8,7 @@ Rules: AR-HF-01, AR-MS-01.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from typing import TypeAlias
 
 from gpustack_delivery.adapters.http import Http
@@ -40,10 +40,8 @@ def open_hub(
         ca_pem=ca_pem,
         rate_limits=rate_limits,
     )
-    try:
+    with closing(http):
         yield hub_client(kind, access, http)
-    finally:
-        http.close()
 
 
 class Hubs:
@@ -54,12 +52,12 @@ class Hubs:
         kube: Kube,
         namespace: str,
         values: Callable[[], Mapping[str, str]],
-        opened: OpenHub = open_hub,
+        open_client: OpenHub = open_hub,
     ) -> None:
         self._kube = kube
         self._namespace = namespace
         self._values = values
-        self._open = opened
+        self._open = open_client
 
     def open(self, kind: HubKind) -> AbstractContextManager[Hub]:
         """Open a hub client for one query.

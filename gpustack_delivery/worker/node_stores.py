@@ -51,11 +51,16 @@ class NodeStores:
             kube,
             clock,
             observer,
-            changed=self._enqueue,
-            wanted=self._has_store,
+            on_change=self._enqueue,
+            should_read=self._has_store,
             address=self._kubelet,
         )
-        self._subscribe()
+        informers.node_stores.subscribe(self._store_changed)
+        informers.csi_nodes.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
+        informers.nodes.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
+        informers.csi_drivers.subscribe(lambda _key, _old, _new: self._enqueue_all())
+        informers.stores.subscribe(self._pool_changed)
+        self._settings.subscribe(self._enqueue_all)
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
@@ -67,15 +72,6 @@ class NodeStores:
         """Stop, and wait for running reconciles."""
         self._controller.stop()
         self._kubelets.stop()
-
-    def _subscribe(self) -> None:
-        informers = self._informers
-        informers.node_stores.subscribe(self._store_changed)
-        informers.csi_nodes.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
-        informers.nodes.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
-        informers.csi_drivers.subscribe(lambda _key, _old, _new: self._enqueue_all())
-        informers.stores.subscribe(self._pool_changed)
-        self._settings.subscribe(self._enqueue_all)
 
     def _store_changed(
         self, key: Key, old: NodeModelStore | None, new: NodeModelStore | None
@@ -98,8 +94,9 @@ class NodeStores:
 
     def _enqueue_all(self) -> None:
         informers = self._informers
-        for key in informers.nodes.items().keys() | informers.node_stores.items().keys():
-            self._controller.enqueue(key)
+        self._controller.enqueue_all(
+            informers.nodes.items().keys() | informers.node_stores.items().keys()
+        )
 
     def _has_store(self, node: str) -> bool:
         informers = self._informers

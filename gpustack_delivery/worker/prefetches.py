@@ -37,13 +37,14 @@ from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
-from gpustack_delivery.vocabulary.resources import MODEL_PREFETCHES, PODS, Json
+from gpustack_delivery.vocabulary.resources import MODEL_PREFETCHES, PODS
 from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
 from gpustack_delivery.vocabulary.stores import ModelStoreBinding
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.digest_index import DigestIndex
 from gpustack_delivery.worker.events import WARNING, EventRecorder
 from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.objects import apply_status
 from gpustack_delivery.worker.pins import FIELD_MANAGER, Pins
 from gpustack_delivery.worker.settings import Settings
 from gpustack_delivery.worker.targets import Targets
@@ -84,14 +85,20 @@ class Prefetches:
         self._controller = Controller(
             "prefetches", self._reconcile, clock, observer, threads=_THREADS
         )
-        self._subscribe()
+        informers.prefetches.subscribe(self._prefetch_changed)
+        informers.artifacts.subscribe(self._artifact_changed)
+        informers.bindings.subscribe(self._binding_changed)
+        informers.warm_ups.subscribe(self._pod_changed)
+        self._targets.subscribe(self._controller.enqueue)
+        self._digest_index.subscribe(self._entry_changed)
+        self._settings.subscribe(self._enqueue_all)
 
     def start(self) -> None:
         """Start reconciling; the informers must be synced."""
         for key, prefetch in self._informers.prefetches.items().items():
             if not prefetch.metadata.terminating:
                 facts = self._gather(prefetch)
-                self._pins.wish(key, facts.digest, pins(facts, self._clock.now()))
+                self._pins.set_pins(key, facts.digest, pins(facts, self._clock.now()))
         self._pins.start()
         self._controller.start()
         self._enqueue_all()
@@ -101,19 +108,8 @@ class Prefetches:
         self._controller.stop()
         self._pins.stop()
 
-    def _subscribe(self) -> None:
-        informers = self._informers
-        informers.prefetches.subscribe(self._prefetch_changed)
-        informers.artifacts.subscribe(self._artifact_changed)
-        informers.bindings.subscribe(self._binding_changed)
-        informers.warm_ups.subscribe(self._pod_changed)
-        self._targets.subscribe(self._controller.enqueue)
-        self._digest_index.subscribe(self._entry_changed)
-        self._settings.subscribe(self._enqueue_all)
-
     def _enqueue_all(self) -> None:
-        for key in self._informers.prefetches.items():
-            self._controller.enqueue(key)
+        self._controller.enqueue_all(self._informers.prefetches.items())
 
     def _prefetch_changed(
         self, key: Key, old: ModelPrefetch | None, new: ModelPrefetch | None
@@ -125,7 +121,7 @@ class Prefetches:
     def _artifact_changed(
         self, key: Key, old: ModelArtifact | None, new: ModelArtifact | None
     ) -> None:
-        if old is not None and new is not None and _identity(old) == _identity(new):
+        if old is not None and new is not None and _warm_up_inputs(old) == _warm_up_inputs(new):
             return
         for name, prefetch in self._informers.prefetches.items().items():
             if (name[0], prefetch.spec.artifact_name) == key:
@@ -139,14 +135,14 @@ class Prefetches:
                 self._controller.enqueue(name)
 
     def _pod_changed(self, _key: Key, old: WarmUpPod | None, new: WarmUpPod | None) -> None:
-        for pod in (old, new):
-            for owner in pod.metadata.owners if pod else ():
-                if owner.kind == MODEL_PREFETCHES.kind and pod:
+        for pod in filter(None, (old, new)):
+            for owner in pod.metadata.owners:
+                if owner.kind == MODEL_PREFETCHES.kind:
                     self._controller.enqueue((pod.metadata.namespace, owner.name), REPORT_SECONDS)
 
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:
         if old and new and replace(old, downloaded_bytes=0) == replace(new, downloaded_bytes=0):
-            return  # how far a download is matters only when a Pod may have stalled
+            return  # download progress matters only when a Pod may have stalled
         for key, prefetch in self._informers.prefetches.items().items():
             artifact = self._informers.artifacts.get(prefetch.spec.artifact_name, key[0])
             resolved = artifact.status.resolved if artifact else None
@@ -164,17 +160,11 @@ class Prefetches:
         facts = self._gather(prefetch)
         planned = plan(facts, self._clock.now())
         self._pod_progress[key] = dict(planned.pod_progress)
-        self._pins.wish(key, facts.digest, planned.pinned)
+        self._pins.set_pins(key, facts.digest, planned.pinned)
         waits = [planned.requeue_seconds, self._apply_plan(facts, planned)]
         if planned.status != prefetch.status:
-            metadata = prefetch.metadata
-            body: Json = {
-                "metadata": {"name": name, "namespace": namespace, "uid": metadata.uid},
-                "status": planned.status.to_wire(),
-            }
-            self._kube.apply(
-                MODEL_PREFETCHES, body, field_manager=FIELD_MANAGER, subresource="status"
-            )
+            status = planned.status.to_wire()
+            apply_status(self._kube, MODEL_PREFETCHES, prefetch.metadata, status, FIELD_MANAGER)
         return min((wait for wait in waits if wait is not None), default=None)
 
     def _gather(self, prefetch: ModelPrefetch) -> PrefetchFacts:
@@ -197,7 +187,7 @@ class Prefetches:
         )
         entries = self._digest_index.entries(facts.digest) if facts.digest else {}
         # Of thousands of targets nearly all hold the content: only the others may need a Pod.
-        lacking = tuple(name for name in targets if not _holds(entries.get(name)))
+        lacking = tuple(name for name in targets if not _is_ready(entries.get(name)))
         templates = self._templates(artifact, lacking)
         return replace(
             facts,
@@ -255,12 +245,12 @@ def _spec_version(prefetch: ModelPrefetch) -> tuple[object, ...]:
     return metadata.uid, metadata.generation, metadata.terminating
 
 
-def _holds(entry: ModelEntry | None) -> bool:
+def _is_ready(entry: ModelEntry | None) -> bool:
     return entry is not None and entry.state is ModelState.READY
 
 
-def _identity(artifact: ModelArtifact) -> tuple[object, ...]:
-    """Return what warming an artifact depends on."""
+def _warm_up_inputs(artifact: ModelArtifact) -> tuple[object, ...]:
+    """Return the fields of an artifact that warm-up depends on."""
     resolved = artifact.status.resolved
     return (
         artifact.metadata.uid,

@@ -15,10 +15,11 @@ from gpustack_delivery.decisions.pooling import PoolNode, describe, has_override
 from gpustack_delivery.informer import Key
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.vocabulary.node_store import NodeModelStore, NodeStoreSpec
-from gpustack_delivery.vocabulary.resources import MODEL_STORES, Json
+from gpustack_delivery.vocabulary.resources import MODEL_STORES
 from gpustack_delivery.vocabulary.stores import ModelStore
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.informers import Informers, NodeFacts
+from gpustack_delivery.worker.objects import apply_status
 from gpustack_delivery.worker.pools import Pools, affects_pools
 
 FIELD_MANAGER: Final = "gpustack-delivery-stores"
@@ -42,7 +43,7 @@ class Stores:
         self._controller = Controller("stores", self._reconcile, clock, observer, threads=_THREADS)
         informers.stores.subscribe(self._store_changed)
         informers.nodes.subscribe(self._node_changed)
-        informers.csi_nodes.subscribe(lambda key, _old, _new: self._enqueue_of(key[1]))
+        informers.csi_nodes.subscribe(lambda key, _old, _new: self._enqueue_stores_of(key[1]))
         informers.node_stores.subscribe(self._report_changed)
 
     def start(self) -> None:
@@ -55,8 +56,7 @@ class Stores:
         self._controller.stop()
 
     def _enqueue_all(self) -> None:
-        for key in self._informers.stores.items():
-            self._controller.enqueue(key)
+        self._controller.enqueue_all(self._informers.stores.items())
 
     def _store_changed(self, _key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
         """Requeue all stores, since any of them may overlap with the changed one."""
@@ -78,12 +78,12 @@ class Stores:
     ) -> None:
         node = key[1]
         if old is None or new is None:
-            self._enqueue_of(node)
+            self._enqueue_stores_of(node)
             return
         if old.spec != new.spec:
             self._spec_changed(node, old.spec, new.spec)
         if old.status.capacity != new.status.capacity:
-            self._enqueue_of(node, CAPACITY_SECONDS)
+            self._enqueue_stores_of(node, CAPACITY_SECONDS)
 
     def _spec_changed(self, node: str, old: NodeStoreSpec, new: NodeStoreSpec) -> None:
         """Requeue the stores whose overrides a node gained or lost."""
@@ -92,7 +92,7 @@ class Stores:
             if store is not None and has_overrides(old, store) != has_overrides(new, store):
                 self._enqueue(name, SPEC_SECONDS)
 
-    def _enqueue_of(self, node: str, delay_seconds: float = 0.0) -> None:
+    def _enqueue_stores_of(self, node: str, delay_seconds: float = 0.0) -> None:
         for name in self._pools.stores_of(node):
             self._enqueue(name, delay_seconds)
 
@@ -116,11 +116,7 @@ class Stores:
             store, self._overlapping(name, members), self._nodes(members), self._clock.now()
         )
         if status != store.status:
-            body: Json = {
-                "metadata": {"name": name, "uid": store.metadata.uid},
-                "status": status.to_wire(),
-            }
-            self._kube.apply(MODEL_STORES, body, field_manager=FIELD_MANAGER, subresource="status")
+            apply_status(self._kube, MODEL_STORES, store.metadata, status.to_wire(), FIELD_MANAGER)
 
     def _overlapping(self, name: str, members: Iterable[str]) -> list[ModelStore]:
         """Return the other stores that select nodes of a pool."""
@@ -129,7 +125,7 @@ class Stores:
         return [other for other in found if other is not None]
 
     def _nodes(self, members: Iterable[str]) -> dict[str, PoolNode]:
-        """Return what the informers hold of a pool's nodes."""
+        """Return a pool's nodes from the informers."""
         informers = self._informers
         return {
             name: PoolNode(

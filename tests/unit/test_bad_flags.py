@@ -1,4 +1,4 @@
-"""Every flag of every command with everything that is wrong for it: one line, and nothing done.
+"""Invalid values for every flag of every command: each gives one error line and no effect.
 
 `FLAGS` has a row for each flag; a flag without one fails, so that a new flag brings its row.
 """
@@ -19,9 +19,10 @@ from gpustack_delivery.commands import COMMANDS
 from gpustack_delivery.node import process as node_process
 from gpustack_delivery.node import registrar
 from gpustack_delivery.terminal import Parser
-from gpustack_delivery.worker import operator
+from gpustack_delivery.worker import manifest_command, operator
 from gpustack_delivery.worker import process as worker_process
 from tests.unit.fakes import refusing_address, write_kubeconfig
+from tests.unit.worker.fake_hub import FakeHub
 
 HUGE: Final = "9" * 5000
 ODD: Final = "\N{CJK UNIFIED IDEOGRAPH-6A21}\n\x1b[31m\N{RIGHT-TO-LEFT OVERRIDE}\udcff"
@@ -39,6 +40,7 @@ PAIR: Final = (
     *("", "team", "=a", "/x=a", "a b=c", f"a={ODD}"),
     *("worker.gpustack.ai/model-prefetch=a", "kueue.x-k8s.io/queue-name=a"),
 )
+CACHE_ROOT: Final = ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD)
 PATTERN: Final = ("", "x" * 300, "a\nb", ODD)
 
 FLAGS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
@@ -66,13 +68,13 @@ FLAGS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
         "--plugins-registry": (*PATH, "{file}/below", "/proc/none", "/" + "x" * 300),
     },
     "verify": {
-        "--cache-root": ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD),
+        "--cache-root": CACHE_ROOT,
         "DIGEST": ("", "sha256:", "sha256:" + "A" * 64, "../x", HUGE, ODD, "sha256:" + "0" * 64),
         "--output": CHOICE,
     },
     "gc": {
         "--dry-run": (),
-        "--cache-root": ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD),
+        "--cache-root": CACHE_ROOT,
         "--kubelet-dir": PATH,
         "--node-name": OPTIONAL_NAME,
         "--kubeconfig": KUBECONFIG,
@@ -81,12 +83,12 @@ FLAGS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
         "--output": CHOICE,
     },
     "export": {
-        "--cache-root": ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD),
+        "--cache-root": CACHE_ROOT,
         "TARGET": ("", "{file}/below"),
         "DIGEST": ("sha256:", "sha256:" + "A" * 64, "../x", HUGE, ODD, "sha256:" + "0" * 64),
     },
     "import": {
-        "--cache-root": ("", " ", "{missing}", "{file}", "{folder}", "{loop}", HUGE, ODD),
+        "--cache-root": CACHE_ROOT,
         "SOURCE": ("{missing}", "{file}", "{loop}", HUGE, ODD),
     },
     "worker": {
@@ -182,7 +184,7 @@ GOOD: Final[dict[str, tuple[str, ...]]] = {
     "manifest": (),
     "volume": ("--kubeconfig", "{tmp}/kubeconfig"),
     "free-artifacts": ("--kubeconfig", "{tmp}/kubeconfig"),
-    "doctor": ("--kubeconfig", "{tmp}/kubeconfig"),
+    "doctor": ("--kubeconfig", "{tmp}/kubeconfig", "--kubelet-dir", "{tmp}/kubelet"),
     "demo": (),
     "conformance": (),
     "completion": (),
@@ -221,13 +223,13 @@ def test_every_flag_has_its_row() -> None:
 
 
 def accepted() -> None:
-    """Stand for what a process waits for once its flags were taken: no row gets so far."""
+    """Replace the wait for a signal, which no invalid value may reach."""
     raise AssertionError("the value was accepted and the process serves")
 
 
 @pytest.fixture
-def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """Return a folder with one of each; no process begins to wait in it."""
+def workdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """A folder with the files that the placeholders in `FLAGS` name."""
     for name in ("kubelet", "folder", "empty-folder", "registry", "model"):
         (tmp_path / name).mkdir()
     (tmp_path / "folder" / "content").write_text("x")
@@ -241,6 +243,8 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
     monkeypatch.setattr(registrar, "DRIVER_SECONDS", 0.1)
     monkeypatch.setattr(operator, "_START_ATTEMPTS", 0)
+    monkeypatch.setattr(manifest_command, "open_hub", FakeHub().open)
+    monkeypatch.setenv("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1")
     for module in (node_process, worker_process):
         monkeypatch.setattr(module, "shutdown_signals", lambda: nullcontext(accepted))
     with refusing_address() as address:
@@ -248,19 +252,19 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         yield tmp_path
 
 
-def filled(world: Path, text: str) -> str:
-    """Return a value with the world's places in it."""
+def expand(workdir: Path, text: str) -> str:
+    """Replace the placeholders in a value with paths."""
     for name in ("missing", "file", "folder", "empty-folder", "empty", "loop"):
-        text = text.replace(f"{{{name}}}", str(world / name))
-    return text.replace("{tmp}", str(world))
+        text = text.replace(f"{{{name}}}", str(workdir / name))
+    return text.replace("{tmp}", str(workdir))
 
 
-def arguments(world: Path, command: str, flag: str, value: str) -> list[str]:
-    """Return a command line that is right but for one value."""
-    given = [command, *(filled(world, word) for word in GOOD[command])]
-    value = filled(world, value)
+def arguments(workdir: Path, command: str, flag: str, value: str) -> list[str]:
+    """Return a command line with exactly one invalid value."""
+    given = [command, *(expand(workdir, word) for word in GOOD[command])]
+    value = expand(workdir, value)
     if not flag.startswith("--"):
-        first = [str(world / "exported")] if (command, flag) == ("export", "DIGEST") else []
+        first = [str(workdir / "exported")] if (command, flag) == ("export", "DIGEST") else []
         return [*given, "--", *first, value]
     given += [f"{flag}={value}"]
     if flag.startswith("--peer-sync-") and flag != "--peer-sync-port":
@@ -268,17 +272,17 @@ def arguments(world: Path, command: str, flag: str, value: str) -> list[str]:
         given += [] if flag.endswith("account") else ["--peer-sync-service-account=a"]
     if command in POSITIONAL:
         positional = "a/b" if flag in ("--endpoint", "--ca-file") else POSITIONAL[command]
-        given.append(filled(world, positional))
+        given.append(expand(workdir, positional))
     return given
 
 
-def shown(value: str) -> str:
-    """Return the beginning of a value as a complaint shows it."""
+def quoted_prefix(value: str) -> str:
+    """Return the start of a value as an error message quotes it."""
     return repr(value)[1:-1][:60]
 
 
-def ends(given: list[str]) -> int:
-    """Run a command; return its status, whichever way it ends."""
+def exit_status(given: list[str]) -> int:
+    """Run a command and return its exit status."""
     try:
         return main(given)
     except SystemExit as end:
@@ -287,44 +291,47 @@ def ends(given: list[str]) -> int:
 
 @pytest.mark.parametrize(("command", "flag"), ROWS, ids=[" ".join(row) for row in ROWS])
 def test_a_wrong_value_is_one_line(
-    world: Path, capsys: pytest.CaptureFixture[str], command: str, flag: str
+    workdir: Path, capsys: pytest.CaptureFixture[str], command: str, flag: str
 ) -> None:
     """The line names the command and the flag; the status is not 0 and the disk is untouched."""
-    before = sorted(world.rglob("*"))
+    before = sorted(workdir.rglob("*"))
     for value in FLAGS[command][flag]:
-        status = ends(arguments(world, command, flag, value))
+        status = exit_status(arguments(workdir, command, flag, value))
         out, err = capsys.readouterr()
         assert status in (1, 2), value
         assert out == "", value
         line = err.removesuffix("\n")
         assert line.startswith(f"gpustack-delivery {command}: "), (value, err)
-        assert flag in line or (value and shown(filled(world, value)) in line), (value, err)
+        assert flag in line or (value and quoted_prefix(expand(workdir, value)) in line), (
+            value,
+            err,
+        )
         assert line.isprintable(), (value, err)
         assert len(line) < 1200, value
         assert "Traceback" not in err
-        # A cache is laid out before the plugin listens, and an empty one is nothing half done.
+        # The plugin creates an empty cache before it listens, which is harmless.
         if flag != "--cache-root":
-            shutil.rmtree(world / "cache", ignore_errors=True)
-        assert sorted(world.rglob("*")) == before, value
+            shutil.rmtree(workdir / "cache", ignore_errors=True)
+        assert sorted(workdir.rglob("*")) == before, value
 
 
 @pytest.mark.parametrize(
     ("command", "flag"), [row for row in ROWS if not FLAGS[row[0]][row[1]]], ids=" ".join
 )
 def test_a_switch_takes_no_value(
-    world: Path, capsys: pytest.CaptureFixture[str], command: str, flag: str
+    workdir: Path, capsys: pytest.CaptureFixture[str], command: str, flag: str
 ) -> None:
-    """Which is said of the switch by its name."""
-    assert ends(arguments(world, command, flag, "yes")) == 2
+    """The error names the switch."""
+    assert exit_status(arguments(workdir, command, flag, "yes")) == 2
     assert flag in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("command", sorted(COMMANDS.keys() - {"completion"}))
-def test_a_flag_is_written_out(
-    world: Path, capsys: pytest.CaptureFixture[str], command: str
+def test_flags_cannot_be_abbreviated(
+    workdir: Path, capsys: pytest.CaptureFixture[str], command: str
 ) -> None:
-    """A shortened flag is an unknown one: the next release may have two that begin like it."""
+    """An abbreviation could become ambiguous in the next release."""
     flag = next(flag for flag in FLAGS[command] if flag.startswith("--"))
-    given = arguments(world, command, flag[:-1], "x")
-    assert ends(given) == 2
+    given = arguments(workdir, command, flag[:-1], "x")
+    assert exit_status(given) == 2
     assert f"{flag[:-1]}=x" in capsys.readouterr().err

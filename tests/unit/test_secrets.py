@@ -1,4 +1,4 @@
-"""No secret leaves on a standard stream, wherever it came in and whatever breaks."""
+"""No credential appears on stdout or stderr, whatever its source and the error."""
 
 from __future__ import annotations
 
@@ -6,10 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from threading import Thread
 from typing import Final
 
 import pytest
@@ -18,6 +15,7 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.redaction import Token, describe_defect, withhold
 from gpustack_delivery.worker import manifest_command, operator
 from tests.unit.fakes import refusing_address, write_kubeconfig
+from tests.unit.origin import Origin
 from tests.unit.worker.fake_hub import FakeHub
 
 SECRET: Final = "Plant3d-value/with+odd=ends"
@@ -39,16 +37,23 @@ USERS: Final = {
 }
 
 
+@pytest.fixture(autouse=True)
+def no_stored_login(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep `manifest` from reading the developer's own token."""
+    monkeypatch.delenv("HF_TOKEN", raising=False)
+    monkeypatch.setenv("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1")
+
+
 @pytest.fixture
 def refusing() -> Iterator[str]:
-    """Return the address of a socket of ours that takes no connection."""
+    """A local address that refuses connections."""
     with refusing_address() as address:
         yield address
 
 
 @pytest.mark.parametrize("user", USERS.values(), ids=USERS)
 @pytest.mark.parametrize("command", ["volume", "worker"])
-def test_a_kubeconfigs_credential_stays(
+def test_a_kubeconfig_credential_is_not_printed(
     tmp_path: Path,
     capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
@@ -56,7 +61,7 @@ def test_a_kubeconfigs_credential_stays(
     command: str,
     user: object,
 ) -> None:
-    """The API server is not there, or the credential is no good."""
+    """The API server is unreachable, or the credential is invalid."""
     monkeypatch.setattr(operator, "_START_ATTEMPTS", 0)
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
     (tmp_path / "token").write_text(f"{SECRET}\n")
@@ -72,7 +77,7 @@ def test_a_kubeconfigs_credential_stays(
             "--webhook-port=0",
         ],
     }
-    assert said(capfd, *given[command], f"--kubeconfig={file}")
+    assert_fails_without_leak(capfd, *given[command], f"--kubeconfig={file}")
 
 
 @pytest.mark.parametrize(
@@ -84,7 +89,7 @@ def test_a_kubeconfigs_credential_stays(
     ],
     ids=["token", "token that no header carries", "proxy"],
 )
-def test_an_environments_credential_stays(
+def test_an_environment_credential_is_not_printed(
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
     refusing: str,
@@ -94,7 +99,7 @@ def test_an_environments_credential_stays(
     for name, value in environment.items():
         monkeypatch.setenv(name, value.replace("{refusing}", refusing))
         monkeypatch.setenv(name.lower(), value.replace("{refusing}", refusing))
-    assert said(capfd, "manifest", "org/model", f"--endpoint=http://{refusing}")
+    assert_fails_without_leak(capfd, "manifest", "org/model", f"--endpoint=http://{refusing}")
 
 
 @pytest.mark.parametrize(
@@ -108,48 +113,21 @@ def test_an_environments_credential_stays(
     ],
     ids=["password", "user", "query", "token flag", "hf-token flag"],
 )
-def test_a_flags_credential_stays(
+def test_a_credential_in_a_flag_is_not_printed(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], flags: list[str]
 ) -> None:
-    """No flag takes one, the complaint does not repeat it, and no hub is asked."""
+    """The flag is rejected before any request."""
     hub = FakeHub()
     monkeypatch.setattr(manifest_command, "open_hub", hub.open)
-    assert said(capfd, "manifest", "org/model", *flags)
+    assert_fails_without_leak(capfd, "manifest", "org/model", *flags)
     assert not hub.opened
 
 
-class _Signed(BaseHTTPRequestHandler):
-    """A hub that sends every question on to a signed URL that refuses the connection."""
-
-    refusing = ""
-
-    def do_GET(self) -> None:
-        self.send_response(302)
-        self.send_header(
-            "Location", f"http://{self.refusing}/file?X-Amz-Signature={SECRET}&Expires=1"
-        )
-        self.end_headers()
-
-    def log_message(self, *_: object) -> None:
-        """Say nothing."""
-
-
-@contextmanager
-def signing_hub() -> Iterator[str]:
-    """Serve such a hub."""
-    with HTTPServer(("127.0.0.1", 0), _Signed) as server:
-        Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
-
-
-def test_a_signed_url_stays(
-    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], refusing: str
-) -> None:
-    """The place that the hub names does not answer."""
-    monkeypatch.setattr(_Signed, "refusing", refusing)
-    with signing_hub() as url:
-        assert said(capfd, "manifest", "org/model", f"--endpoint={url}")
+def test_a_signed_url_is_not_printed(capfd: pytest.CaptureFixture[str], refusing: str) -> None:
+    """The hub redirects to a signed URL that refuses connections."""
+    signed = f"http://{refusing}/file?X-Amz-Signature={SECRET}&Expires=1"
+    with Origin(lambda _request, wire: wire.respond(302, Location=signed)) as hub:
+        assert_fails_without_leak(capfd, "manifest", "org/model", f"--endpoint={hub.url}")
 
 
 CRASH: Final = """
@@ -172,8 +150,8 @@ program.main(["demo"])
 """
 
 
-def test_a_crash_tells_no_secret() -> None:
-    """Tracebacks of the program and its threads, and what libraries log, keep a Token's value."""
+def test_a_crash_prints_no_token() -> None:
+    """Tokens are redacted in the tracebacks of all threads and in libraries' logs."""
     done = subprocess.run(  # noqa: S603 - our own program
         [sys.executable, "-c", CRASH, SECRET],
         capture_output=True,
@@ -197,18 +175,18 @@ def test_a_crash_tells_no_secret() -> None:
         "pattern 'a?b' matched no file",
     ],
 )
-def test_what_is_no_secret_is_said(text: str) -> None:
-    """A message that only looks like one stays whole."""
+def test_harmless_text_is_not_redacted(text: str) -> None:
+    """Text that only resembles a credential is unchanged."""
     assert withhold(text) == text
 
 
 def test_a_proxys_password_may_hold_a_slash() -> None:
-    """As people write it, though it should be escaped."""
+    """It is redacted even if the slash is not escaped."""
     assert withhold("http://ann:a/b@proxy:3128 refused") == "http://(withheld)@proxy:3128 refused"
 
 
-def test_a_token_that_is_gone_is_forgotten() -> None:
-    """Nothing remembers a credential longer than its user."""
+def test_redaction_does_not_keep_tokens_alive() -> None:
+    """A value is forgotten when its Token is garbage-collected."""
     value = "forgotten-4711"  # what the tests above hold may be waiting for the garbage collector
     token = Token(value)
     assert withhold(value) == "(withheld)"
@@ -216,8 +194,8 @@ def test_a_token_that_is_gone_is_forgotten() -> None:
     assert withhold(value) == value
 
 
-def said(capfd: pytest.CaptureFixture[str], *arguments: str) -> str:
-    """Run a command that fails; return its one line, in which no part of the secret stands."""
+def assert_fails_without_leak(capfd: pytest.CaptureFixture[str], *arguments: str) -> None:
+    """Assert that a command fails with one line that holds no part of the secret."""
     try:
         status = main(arguments)
     except SystemExit as end:
@@ -227,20 +205,19 @@ def said(capfd: pytest.CaptureFixture[str], *arguments: str) -> str:
     for part in (SECRET, SECRET.partition("/")[0], SECRET.rpartition("/")[2]):
         assert part not in out + err
     assert err.count("\n") == 1, err
-    return err
 
 
 @pytest.mark.parametrize(
     "text", ["hf_x\r\n", "\ufeffhf_x", '"hf_x"', "\u200b'hf_x' \n", "hf_x\xa0"]
 )
-def test_a_token_is_read_as_people_save_it(text: str) -> None:
-    """Notepad, `echo`, and a line of an `.env` file leave something around it."""
+def test_tokens_are_trimmed(text: str) -> None:
+    """Editors, `echo` and `.env` files add a BOM, whitespace or quotes."""
     assert Token.of_text(text) == Token("hf_x")
 
 
 @pytest.mark.parametrize("value", ["cGxhbnRlZA==", b"cGxhbnRlZA==", "it's\ncGxhbnRlZA==" * 99])
 def test_a_defect_is_logged_without_the_values_that_it_quotes(value: str | bytes) -> None:
-    """Data of a Secret looks like no token, and a long quote is cut before its closing mark."""
+    """Secret data has no recognizable form, and a truncated value has no closing quote."""
     with pytest.raises(ValueError, match="cGxhbnRlZA") as caught:
         int(value)
     described = describe_defect(caught.value)

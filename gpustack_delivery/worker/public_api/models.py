@@ -11,6 +11,7 @@ Rules: VW-RES-01, VW-RES-02, NS-OWN-09.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -18,25 +19,35 @@ import msgspec
 
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedReply, ForwardedRequest
-from gpustack_delivery.vocabulary.resources import STORED_VERSION, Json, Resource
+from gpustack_delivery.vocabulary.resources import STORED_VERSION, Json
 from gpustack_delivery.worker.public_api.rewriting import (
     APPLY_PATCH,
     delete_options,
+    media_type,
     published,
     stored_object,
     stored_patch,
 )
-from gpustack_delivery.worker.public_api.statuses import JSON, StatusError
-from gpustack_delivery.worker.public_api.tables import INCLUDED, LAYOUTS, TableLayout, bad_include
-from gpustack_delivery.worker.public_api.targets import RequestTarget, ResponseForm, form
+from gpustack_delivery.worker.public_api.statuses import JSON, StatusError, bad_request, unavailable
+from gpustack_delivery.worker.public_api.tables import (
+    INCLUDE_OBJECT_VALUES,
+    LAYOUTS,
+    TableLayout,
+    bad_include,
+)
+from gpustack_delivery.worker.public_api.targets import (
+    RequestTarget,
+    ResponseFormat,
+    negotiate_format,
+)
 from gpustack_delivery.worker.public_api.watching import BOOKMARK, PublicWatchBody, UpstreamWatch
 
 TIMEOUT_SECONDS: Final = 30.0
 _JSON: Final = "application/json"
-_PASSED_BACK: Final = ("Warning", "Retry-After")
+_FORWARDED_HEADERS: Final = ("Warning", "Retry-After")
 
 
-class Models:
+class ModelsApi:
     """Proxies requests and converts responses to the public version."""
 
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
@@ -57,15 +68,15 @@ class Models:
             StatusError: the request cannot be forwarded.
             ApiFault: the API server does not answer.
         """
-        wanted = form(request.headers.get("Accept") or "")
+        wanted = negotiate_format(request.headers.get("Accept") or "")
         layout = (
-            LAYOUTS.get(target.served.resource.plural) if wanted is ResponseForm.TABLE else None
+            LAYOUTS.get(target.served.resource.plural) if wanted is ResponseFormat.TABLE else None
         )
-        if layout and target.parameter("includeObject") not in INCLUDED:
+        if layout and target.parameter("includeObject") not in INCLUDE_OBJECT_VALUES:
             raise bad_include(target.parameter("includeObject"))
-        shown = ResponseForm.WHOLE if layout else wanted
+        upstream_format = ResponseFormat.OBJECT if layout else wanted
         headers = {
-            "Accept": _accept(shown, target.verb),
+            "Accept": _accept(upstream_format, target.verb),
             "User-Agent": request.headers.get("User-Agent") or "gpustack-delivery",
         }
         content_type = request.headers.get("Content-Type") or ""
@@ -75,8 +86,8 @@ class Models:
             headers["Content-Type"] = content_type if target.verb == "patch" else _JSON
         elif target.verb == "delete":
             body = delete_options(request.body, content_type)
-            headers["Content-Type"] = "application/json"
-        path = stored(target.served.resource).path(target.namespace, target.name)
+            headers["Content-Type"] = _JSON
+        path = _stored_path(target)
         hidden = ("includeObject",) if layout else ()
         if target.verb == "watch":
             forwarded = ForwardedRequest(request.method, path, headers)
@@ -99,22 +110,25 @@ class Models:
         if target.verb != "patch":
             return msgspec.json.encode(stored_object(request.body, content_type))
         patch = stored_patch(request.body, content_type)
-        if content_type.startswith(APPLY_PATCH) and not may_create():
+        if media_type(content_type) == APPLY_PATCH and not may_create():
+            metadata = patch.get("metadata") or {}
+            if not isinstance(metadata, dict):
+                raise bad_request("metadata must be an object")
             # With a UID an apply can only update, never create.
             uid = self._stored(target)["metadata"]["uid"]
-            patch["metadata"] = {"uid": uid} | (patch.get("metadata") or {})
+            patch["metadata"] = metadata | {"uid": metadata.get("uid") or uid}
         return msgspec.json.encode(patch)
 
     def _stored(self, target: RequestTarget) -> Json:
-        path = stored(target.served.resource).path(target.namespace, target.name)
-        forwarded = ForwardedRequest("GET", path, {"Accept": "application/json"})
+        path = _stored_path(target)
+        forwarded = ForwardedRequest("GET", path, {"Accept": _JSON})
         reply = self._forwarder.forward(forwarded, timeout_seconds=TIMEOUT_SECONDS)
         raw = reply.read()
         if reply.status == 404:
             message = f'"{target.name}" does not exist, and applying it needs the right to create'
             raise StatusError(403, "Forbidden", message)
         if reply.status >= 300:
-            raise StatusError(503, "ServiceUnavailable", "the object cannot be read now; try again")
+            raise unavailable("the object cannot be read now; try again")
         body: Json = msgspec.json.decode(raw)
         return body
 
@@ -123,14 +137,12 @@ class Models:
     ) -> Response:
         raw = reply.read()
         headers = list(JSON)
-        headers += [(name, value) for name in _PASSED_BACK if (value := reply.header(name))]
+        headers += [(name, value) for name in _FORWARDED_HEADERS if (value := reply.header(name))]
         try:
             body = published(msgspec.json.decode(raw))
         except (msgspec.DecodeError, AttributeError, TypeError, ValueError):
             # Probably a proxy's error page, or a server that is shutting down.
-            raise StatusError(
-                503, "ServiceUnavailable", f"the API server answered {reply.status} without JSON"
-            ) from None
+            raise unavailable(f"the API server answered {reply.status} without JSON") from None
         if layout and reply.status < 300 and target.verb in {"get", "list"}:
             items = body.get("items") if target.verb == "list" else [body]
             body = layout.table(
@@ -147,37 +159,35 @@ class Models:
         reply = upstream.open()
         if reply.status >= 300:
             return self._buffered_response(reply, target, None)
-        asked = target.parameter("allowWatchBookmarks").lower() not in {"", "false", "0"}
+        bookmarks = target.parameter("allowWatchBookmarks").lower() not in {"", "false", "0"}
         show = partial(self._format_event, layout, target.parameter("includeObject"))
-        events = PublicWatchBody(upstream, reply, show, bookmarks=asked)
+        events = PublicWatchBody(upstream, reply, show, bookmarks=bookmarks)
         return Response(200, list(JSON), events, live=True)
 
     def _format_event(
         self, layout: TableLayout | None, include: str, kind: str, body: Json
     ) -> Json:
-        """Return what an event of a watch shows: its object, or a table of it."""
+        """Return a watch event's object, as a Table if one was requested."""
         if layout is None or kind == "ERROR":
             return body
         objects = [] if kind == BOOKMARK else [body]
         return layout.table(objects, body.get("metadata") or {}, include, self._clock.now())
 
 
-def _accept(wanted: ResponseForm, verb: str) -> str:
+def _accept(wanted: ResponseFormat, verb: str) -> str:
     """Return an Accept header that makes the API server respond with JSON.
 
     The client's header is not forwarded, because Go clients prefer protobuf for metadata.
     """
     match wanted:
-        case ResponseForm.WHOLE:
+        case ResponseFormat.OBJECT:
             return _JSON
-        case ResponseForm.TABLE:
+        case ResponseFormat.TABLE:
             return f"{_JSON};as=Table;g=meta.k8s.io;v=v1,{_JSON}"
     kind = "PartialObjectMetadataList" if verb == "list" else "PartialObjectMetadata"
     return f"{_JSON};as={kind};g=meta.k8s.io;v=v1"
 
 
-def stored(resource: Resource) -> Resource:
-    """Return the stored version of a public resource."""
-    return Resource(
-        resource.group, STORED_VERSION, resource.plural, resource.kind, resource.namespaced
-    )
+def _stored_path(target: RequestTarget) -> str:
+    resource = replace(target.served.resource, version=STORED_VERSION)
+    return resource.path(target.namespace, target.name)

@@ -30,6 +30,7 @@ from gpustack_delivery.ports import (
 )
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState, NodeModelStore
+from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR
 from gpustack_delivery.vocabulary.resources import (
     GROUP,
     MODEL_ARTIFACTS,
@@ -45,13 +46,12 @@ LIVE_SECONDS: Final = 2.0
 # With the review's 2 seconds, and four waves of 2, the whole stays within 13.
 _ARTIFACT_SECONDS: Final = 3.0
 _DEFAULT_PORT: Final = 32444
-_SELECTOR: Final = "app.kubernetes.io/component=model-manager"
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class LivePlugin:
+class PluginEndpoint:
     """Where a node's plugin listens; the address is empty unless its Pod is ready."""
 
     node: str
@@ -59,7 +59,7 @@ class LivePlugin:
     port: int
 
     @classmethod
-    def from_wire(cls, body: Mapping[str, Any]) -> LivePlugin:
+    def from_wire(cls, body: Mapping[str, Any]) -> PluginEndpoint:
         """Read the plugin's Pod."""
         spec, status = body.get("spec") or {}, body.get("status") or {}
         ready = not body["metadata"].get("deletionTimestamp") and any(
@@ -80,7 +80,7 @@ class LivePlugin:
 
 
 class Deliveries:
-    """Measures deliveries, from `start` to `stop`.
+    """Computes the `progress` subresource, from `start` to `stop`.
 
     Args:
         kube: for the informers.
@@ -104,8 +104,8 @@ class Deliveries:
         self._stores = Informer(
             kube, clock, ListSelection(NODE_MODEL_STORES), NodeModelStore.from_wire
         )
-        pods = ListSelection(PODS, namespace, label_selector=_SELECTOR)
-        self._pods = Informer(kube, clock, pods, LivePlugin.from_wire)
+        pods = ListSelection(PODS, namespace, label_selector=COMPONENT_SELECTOR)
+        self._pods = Informer(kube, clock, pods, PluginEndpoint.from_wire)
 
     def start(self) -> None:
         """Start the informers."""
@@ -177,7 +177,7 @@ class Deliveries:
             readings = zip(downloading, read, strict=True)
             return {node: received for node, received in readings if received is not None}
 
-    def _received(self, plugin: LivePlugin, digest: str) -> int | None:
+    def _received(self, plugin: PluginEndpoint, digest: str) -> int | None:
         """Return the bytes that one node has of a digest, None if unknown."""
         try:
             raw = self._plugins.read(plugin.address, plugin.port, timeout_seconds=LIVE_SECONDS)

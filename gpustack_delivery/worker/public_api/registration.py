@@ -11,10 +11,10 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from gpustack_delivery.errors import NotFound
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.resources import Resource
 from gpustack_delivery.worker.certificates import bundle_with
+from gpustack_delivery.worker.objects import get_or_none
 from gpustack_delivery.worker.public_api.targets import SERVED, VERSION
 
 API_SERVICES: Final = Resource(
@@ -32,15 +32,13 @@ def inject_ca(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
     """
     for group in SERVED:
         name = f"{VERSION}.{group}"
-        try:
-            found = kube.get(API_SERVICES, name)
-        except NotFound:
+        if (found := get_or_none(kube, API_SERVICES, name)) is None:
             continue
         spec = found.get("spec") or {}
         target = spec.get("service") or {}
         ours = (target.get("name"), target.get("namespace")) == (service, namespace)
-        held = spec.get("caBundle") or ""
-        if not ours or (bundle := bundle_with(held, ca_pem)) == held:
+        current = spec.get("caBundle") or ""
+        if not ours or (bundle := bundle_with(current, ca_pem)) == current:
             continue
         # No resourceVersion: the status changes often, and only the bundle is patched.
         kube.merge_patch(API_SERVICES, name, {"spec": {"caBundle": bundle}})

@@ -9,13 +9,14 @@ Rule: VW-RES-01.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 import yaml
 
 from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION, Json
-from gpustack_delivery.worker.public_api.statuses import StatusError
+from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
 from gpustack_delivery.worker.public_api.targets import VERSION
 
 PUBLIC: Final = f"{GROUP}/{VERSION}"
@@ -57,12 +58,12 @@ def stored_object(raw: bytes, content_type: str) -> Json:
     """
     if media_type(content_type) not in {"application/json", "application/yaml", ""}:
         raise _unsupported("application/json, application/yaml")
-    body = decoded(raw)
+    body = decode_body(raw)
     if not isinstance(body, dict):
-        raise _malformed("the body must be an object")
+        raise bad_request("the body must be an object")
     found = body.get("apiVersion", "")
     if found != PUBLIC:
-        raise _malformed(
+        raise bad_request(
             f"the API version in the data ({found}) does not match the expected API version "
             f"({PUBLIC})"
         )
@@ -78,15 +79,15 @@ def stored_patch(raw: bytes, content_type: str) -> Any:
     media = media_type(content_type)
     if media not in _PATCHES:
         raise _unsupported(", ".join(_PATCHES))
-    body = decoded(raw)
+    body = decode_body(raw)
     if media == JSON_PATCH:
         if not isinstance(body, list) or not all(isinstance(step, dict) for step in body):
-            raise _malformed("a JSON patch must be a list of operations")
+            raise bad_request("a JSON patch must be a list of operations")
         return [_step(step) for step in body]
     if not isinstance(body, dict):
-        raise _malformed("the patch must be an object")
+        raise bad_request("the patch must be an object")
     if media == APPLY_PATCH and body.get("apiVersion") != PUBLIC:
-        raise _malformed(f"an applied object must say apiVersion: {PUBLIC}")
+        raise bad_request(f"an applied object must say apiVersion: {PUBLIC}")
     return _renamed(body, PUBLIC, STORED)
 
 
@@ -100,9 +101,9 @@ def delete_options(raw: bytes, content_type: str) -> bytes:
         return raw
     if media_type(content_type) in _BINARY:
         raise _unsupported("application/json, application/yaml")
-    body = decoded(raw)
+    body = decode_body(raw)
     if not isinstance(body, dict):
-        raise _malformed("the body of a deletion must be DeleteOptions")
+        raise bad_request("the body of a deletion must be DeleteOptions")
     return msgspec.json.encode(body | {"apiVersion": "v1", "kind": "DeleteOptions"})
 
 
@@ -110,7 +111,7 @@ def _step(step: Json) -> Json:
     """Rename the versions in one operation of a JSON patch."""
     path, value = step.get("path", ""), step.get("value")
     if not isinstance(path, str):
-        raise _malformed("the path of a JSON patch operation must be a string")
+        raise bad_request("the path of a JSON patch operation must be a string")
     if path == "" and isinstance(value, dict):
         return step | {"value": _renamed(value, PUBLIC, STORED)}
     if path == "/metadata" and isinstance(value, dict):
@@ -153,24 +154,20 @@ def media_type(content_type: str) -> str:
     return content_type.partition(";")[0].strip().lower()
 
 
-def decoded(raw: bytes) -> Any:
+def decode_body(raw: bytes) -> Any:
     """Return a request's body, JSON or YAML.
 
     Raises:
         StatusError: it is neither.
     """
-    try:
+    with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return msgspec.json.decode(raw)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        pass
     try:
-        return yaml.load(raw, _PlainLoader)  # noqa: S506 - a SafeLoader
-    except (yaml.YAMLError, UnicodeDecodeError, RecursionError):
-        raise _malformed("the body is neither JSON nor YAML") from None
-
-
-def _malformed(message: str) -> StatusError:
-    return StatusError(400, "BadRequest", message)
+        body = yaml.load(raw, _PlainLoader)  # noqa: S506 - a SafeLoader
+        # Rejects what JSON cannot express, such as a null key.
+        return msgspec.json.decode(msgspec.json.encode(body))
+    except Exception:  # noqa: BLE001 - PyYAML raises arbitrary errors for a bad date or tagged value
+        raise bad_request("the body is neither JSON nor YAML") from None
 
 
 def _unsupported(accepted: str) -> StatusError:

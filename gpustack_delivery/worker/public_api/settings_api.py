@@ -7,8 +7,8 @@ Rule: OP-SET-01.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from typing import Final
 
 import msgspec
 
@@ -20,17 +20,29 @@ from gpustack_delivery.vocabulary.settings import read_secret
 from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.settings_edits import read_edit
 from gpustack_delivery.worker.public_api.settings_store import SettingsSecret, SettingsStore
-from gpustack_delivery.worker.public_api.statuses import JSON, StatusError, document, not_found
-from gpustack_delivery.worker.public_api.tables import INCLUDED, LAYOUTS, bad_include
-from gpustack_delivery.worker.public_api.targets import RequestTarget, ResponseForm, form
+from gpustack_delivery.worker.public_api.statuses import (
+    JSON,
+    StatusError,
+    bad_request,
+    document,
+    not_found,
+)
+from gpustack_delivery.worker.public_api.tables import INCLUDE_OBJECT_VALUES, LAYOUTS, bad_include
+from gpustack_delivery.worker.public_api.targets import (
+    RequestTarget,
+    ResponseFormat,
+    negotiate_format,
+)
+from gpustack_delivery.worker.public_api.watching import encode_event
 
 _RESOURCE: Final = targets.SETTINGS
 _LAYOUT: Final = LAYOUTS[_RESOURCE.plural]
 _META: Final = {"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata"}
+_EXPIRED: Final = StatusError(410, "Expired", "too old resource version").to_wire()
 
 
 class SettingsApi:
-    """Answers requests for Settings that have been allowed."""
+    """Handles authorized requests for Settings."""
 
     def __init__(self, kube: Kube, clock: Clock, store: SettingsStore) -> None:
         self._kube = kube
@@ -44,8 +56,11 @@ class SettingsApi:
             StatusError: it cannot be done.
             ApiFault: the API server does not answer.
         """
-        wanted = form(request.headers.get("Accept") or "")
-        if wanted is ResponseForm.TABLE and target.parameter("includeObject") not in INCLUDED:
+        wanted = negotiate_format(request.headers.get("Accept") or "")
+        if (
+            wanted is ResponseFormat.TABLE
+            and target.parameter("includeObject") not in INCLUDE_OBJECT_VALUES
+        ):
             raise bad_include(target.parameter("includeObject"))
         if target.name and target.namespace != self._store.namespace:
             raise not_found(_RESOURCE.group, _RESOURCE.plural, target.name)
@@ -79,23 +94,23 @@ class SettingsApi:
     def _selected(self, target: RequestTarget, current: SettingsSecret) -> list[Json]:
         """Return the Settings that a list or watch is about."""
         if target.parameter("labelSelector"):
-            raise StatusError(400, "BadRequest", "settings have no labels: name one instead")
+            raise bad_request("settings have no labels: name one instead")
         objects = self._store.objects(current)
         if target.namespace not in {"", self._store.namespace}:
             return []
         selector = target.parameter("fieldSelector")
         key, _, name = selector.partition("=")
         if selector and key != "metadata.name":
-            raise StatusError(400, "BadRequest", "settings can be selected by metadata.name alone")
+            raise bad_request("settings can be selected by metadata.name alone")
         return [one for each, one in objects.items() if not selector or each == name.lstrip("=")]
 
     def _formatted(
-        self, target: RequestTarget, objects: list[Json], metadata: Json, wanted: ResponseForm
+        self, target: RequestTarget, objects: list[Json], metadata: Json, wanted: ResponseFormat
     ) -> Json | None:
-        """Return the table or the metadata of some Settings if that is wanted."""
-        if wanted is ResponseForm.WHOLE:
+        """Return Settings as a Table or as metadata; None if full objects were requested."""
+        if wanted is ResponseFormat.OBJECT:
             return None
-        if wanted is ResponseForm.METADATA:
+        if wanted is ResponseFormat.METADATA:
             partial = [_META | {"metadata": one["metadata"]} for one in objects]
             if target.verb != "list":
                 return partial[0]
@@ -104,7 +119,7 @@ class SettingsApi:
         include = target.parameter("includeObject")
         return _LAYOUT.table(objects, metadata, include, self._clock.now())
 
-    def _watch(self, target: RequestTarget, wanted: ResponseForm) -> Response:
+    def _watch(self, target: RequestTarget, wanted: ResponseFormat) -> Response:
         if target.parameter("sendInitialEvents"):
             message = "sendInitialEvents: Forbidden: settings are listed first and then watched"
             raise StatusError(422, "Invalid", message)
@@ -118,15 +133,20 @@ class SettingsApi:
         def selected(state: SettingsSecret) -> dict[str, Json]:
             return {one["metadata"]["name"]: one for one in self._selected(target, state)}
 
-        events = _Events(watch, selected, show)
+        events = _SettingsWatchBody(watch, selected, show)
         events.begin(current, target.parameter("resourceVersion"))
         return Response(200, list(JSON), events, live=True)
 
 
-class _Events:
+class _SettingsWatchBody:
     """The body of a watch on Settings: one event per Setting that changes in the Secret."""
 
-    def __init__(self, watch: Watch, selected: Any, show: Any) -> None:
+    def __init__(
+        self,
+        watch: Watch,
+        selected: Callable[[SettingsSecret], dict[str, Json]],
+        show: Callable[[Json], Json],
+    ) -> None:
         self._watch = watch
         self._changes = iter(watch)
         self._selected = selected
@@ -156,7 +176,7 @@ class _Events:
                 change = next(self._changes)
             except Gone:
                 self._changes = iter(())
-                return _encode("ERROR", _EXPIRED)
+                return encode_event("ERROR", _EXPIRED)
             except ApiFault:
                 raise StopIteration from None
             if change.type != "BOOKMARK":
@@ -179,22 +199,7 @@ class _Events:
         self._known = found
 
     def _line(self, kind: str, one: Json) -> bytes:
-        return _encode(kind, self._show(one))
-
-
-_EXPIRED: Final = {
-    "kind": "Status",
-    "apiVersion": "v1",
-    "metadata": {},
-    "status": "Failure",
-    "message": "too old resource version",
-    "reason": "Expired",
-    "code": 410,
-}
-
-
-def _encode(kind: str, body: Json) -> bytes:
-    return msgspec.json.encode({"type": kind, "object": body}) + b"\n"
+        return encode_event(kind, self._show(one))
 
 
 def _unchanged_since(current: SettingsSecret, since: str) -> bool:

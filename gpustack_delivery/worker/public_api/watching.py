@@ -30,7 +30,7 @@ _log = logging.getLogger(__name__)
 
 
 class UpstreamWatch:
-    """Opens the stored version's watch, and opens it again for as long as the client wanted it.
+    """Opens the stored version's watch, and reopens it until the client's timeout.
 
     Args:
         forwarded: the first request, without a query.
@@ -124,11 +124,10 @@ class PublicWatchBody:
                 kind, body = event["type"], event["object"]
                 self._track_version((body.get("metadata") or {}).get("resourceVersion", ""))
             except (ApiFault, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
-                _log.info("a watch that is passed on broke off: %s", error)
+                _log.info("a proxied watch failed: %s", error)
                 raise StopIteration from None
             if kind != BOOKMARK or self._bookmarks:
-                shown = self._show(kind, published(body))
-                return msgspec.json.encode({"type": kind, "object": shown}) + b"\n"
+                return encode_event(kind, self._show(kind, published(body)))
 
     def close(self) -> None:
         """End the watch; thread-safe and idempotent."""
@@ -152,6 +151,11 @@ class PublicWatchBody:
         """Keep the highest resourceVersion, since initial events are ordered by name."""
         if _number(version) >= _number(self._version):
             self._version = version or self._version
+
+
+def encode_event(kind: str, body: Json) -> bytes:
+    """Return a watch event as one line of JSON."""
+    return msgspec.json.encode({"type": kind, "object": body}) + b"\n"
 
 
 def _number(version: str) -> int:

@@ -1,24 +1,18 @@
-"""What others do with our objects while no worker answers the webhooks."""
+"""Writes to ModelArtifacts while the webhooks are unreachable."""
 
 from __future__ import annotations
 
-from emulator.client import Client
 from emulator.contracts import Json
 from tests.unit.installed.installation import API, installed
 
 
-def stored(client: Client) -> Json:
-    """Return the artifact as it is now."""
-    return client.get(API, "ModelArtifact", "model", namespace="team-a")
-
-
 def test_only_a_new_spec_waits_for_the_worker() -> None:
-    """Labels and finalizers are written, and with them foreground deletions end."""
+    """Labels and finalizers stay writable, so foreground deletion can finish."""
     with installed() as installation:
         client = installation.cluster.client
         installation.artifact("model", "team-a")
         installation.embedded.close()
-        found = stored(client)
+        found = client.get(API, "ModelArtifact", "model", namespace="team-a")
         changes: list[Json] = [
             {"labels": {"team": "a"}},
             {"finalizers": ["example.io/x"]},

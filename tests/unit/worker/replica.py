@@ -10,8 +10,10 @@ from emulator.cluster import Cluster
 from gpustack_delivery.adapters.kube import connect
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.redaction import Token
+from gpustack_delivery.worker.certificates import ServingIdentity
 from gpustack_delivery.worker.operator import Worker
 from gpustack_delivery.worker.options import WorkerOptions
+from tests.unit.fakes import secret_data
 
 NAMESPACE = "gpustack-system"
 RELEASE = "gpustack-delivery"
@@ -19,8 +21,16 @@ ACCOUNT = f"{RELEASE}-worker"
 USER = f"system:serviceaccount:{NAMESPACE}:{ACCOUNT}"
 
 
+def tls_secret_data(identity: ServingIdentity) -> dict[str, str]:
+    """Return the `data` of the replicas' certificate Secret."""
+    pair = identity.pair
+    return secret_data(
+        {"tls.crt": pair.certificate_pem, "tls.key": pair.key_pem, "ca.crt": identity.ca_pem}
+    )
+
+
 class Replica:
-    """A replica, from `with` to its end; the webhooks' Service leads to the one started last."""
+    """A context manager that runs a replica and routes the webhook Service to it."""
 
     def __init__(
         self, cluster: Cluster, name: str, environment: Mapping[str, str] | None = None
@@ -42,7 +52,7 @@ class Replica:
         self.worker = Worker(options, cluster.clock, self._kube)
 
     def __enter__(self) -> Self:
-        """Start it, unless that is refused."""
+        """Start the worker, and clean up if that fails."""
         try:
             self.worker.start()
         except ConfigurationFault:
@@ -52,12 +62,12 @@ class Replica:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop it in order."""
+        """Stop the worker gracefully."""
         self.worker.stop()
         self._kube.close()
 
     def serve(self) -> None:
-        """Let the webhooks' Service lead here."""
+        """Route the webhook Service to this replica."""
         port = int(self.worker.url.rpartition(":")[2])
         self._routes[NAMESPACE, ACCOUNT] = ("127.0.0.1", port)
 

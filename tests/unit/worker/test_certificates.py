@@ -1,8 +1,7 @@
-"""The serving certificate: its three sources, and its replacement in service."""
+"""The serving certificate's sources and rotation."""
 
 from __future__ import annotations
 
-import base64
 import itertools
 import socket
 import ssl
@@ -11,60 +10,52 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import ApiFault, ConfigurationFault, Forbidden, Invalid, Unreachable
-from gpustack_delivery.httpd import Request, Response, Server
+from gpustack_delivery.errors import (
+    ApiFault,
+    ConfigurationFault,
+    Forbidden,
+    Invalid,
+    NotFound,
+    Unreachable,
+)
+from gpustack_delivery.httpd import Response, Server
 from gpustack_delivery.httpd.certificates import Authority, hosts_of
 from gpustack_delivery.vocabulary.resources import SECRETS
 from gpustack_delivery.worker.certificates import (
     CertificateDirectory,
-    InMemory,
     ServingCertificate,
     ServingIdentity,
     SharedSecret,
     generate_identity,
 )
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.world import NAMESPACE
+from tests.unit.worker.harness import NAMESPACE
+from tests.unit.worker.replica import tls_secret_data
 
 HOSTS = ["worker.gpustack-system.svc", "127.0.0.1"]
 
 
 def shared(kube: EmulatedKube, *more: str) -> SharedSecret:
-    """Return the source that replicas share, of one that serves more hosts."""
+    """Return a replica's Secret source, with optional extra hosts."""
     return SharedSecret(kube, NAMESPACE, "webhook", [*HOSTS, *more])
 
 
 def write(directory: Path, identity: ServingIdentity, *, with_ca: bool = True) -> None:
-    """Mount an identity."""
+    """Write a certificate's files."""
     (directory / "tls.crt").write_text(identity.pair.certificate_pem)
     (directory / "tls.key").write_text(identity.pair.key_pem)
     if with_ca:
         (directory / "ca.crt").write_text(identity.ca_pem)
 
 
-def test_first_replica_makes_it_and_all_share_it() -> None:
-    """Whoever comes second serves what the first made."""
-    kube = EmulatedKube()
-    first, second = shared(kube).read(), shared(kube).read()
-    assert first == second
-    (secret,) = kube.all(SECRETS)
-    assert secret["type"] == "kubernetes.io/tls"
-
-
 def test_two_replicas_at_once() -> None:
-    """The one that loses the race serves the other's."""
+    """The replica that loses the race to create the Secret serves the winner's certificate."""
     kube = EmulatedKube()
     winner = shared(kube).read()
-    (held,) = kube.all(SECRETS)
-    kube.remove(SECRETS, "webhook", NAMESPACE)
-    create = kube.create
-
-    def late(*args: object, **kwargs: object) -> object:
-        kube.put(SECRETS, held)
-        return create(*args, **kwargs)  # type: ignore[arg-type]
-
-    kube.create = late  # type: ignore[method-assign, assignment]
+    kube.trouble = [NotFound("not created yet", code=404)]
     assert shared(kube).read() == winner
+    assert kube.count("create") == 2
+    assert [secret["type"] for secret in kube.all(SECRETS)] == ["kubernetes.io/tls"]
 
 
 @pytest.mark.parametrize(
@@ -78,7 +69,7 @@ def test_two_replicas_at_once() -> None:
     ],
 )
 def test_broken_secret_says_what_to_do(data: dict[str, str] | None) -> None:
-    """A Secret without a certificate is not overwritten: a person decides."""
+    """A Secret without a valid certificate is reported, not overwritten."""
     kube = EmulatedKube()
     metadata = {"name": "webhook", "namespace": NAMESPACE}
     kube.put(SECRETS, {"metadata": metadata, "data": data})
@@ -86,38 +77,23 @@ def test_broken_secret_says_what_to_do(data: dict[str, str] | None) -> None:
         shared(kube).read()
 
 
-def test_a_revoked_permission_is_logged(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The certificate stays in service, and the log says what the worker may not."""
-    source = shared(EmulatedKube())
-    serving = ServingCertificate(source)
-
-    def refused() -> ServingIdentity:
-        raise Forbidden("answered 403 Forbidden", detail='cannot get resource "secrets"')
-
-    monkeypatch.setattr(source, "read", refused)
-    serving.refresh()
-    assert 'cannot get resource "secrets"' in caplog.text
-
-
-def test_a_certificate_that_lacks_a_served_name_is_made_anew() -> None:
-    """The new one is for the old names too, and the authority before it stays trusted."""
+def test_a_certificate_without_a_host_is_reissued() -> None:
+    """It keeps the old hosts, and the previous CA stays trusted."""
     kube = EmulatedKube()
     before = shared(kube).read()
-    made = shared(kube, "public-api.svc").read()
-    assert hosts_of(made.pair.certificate_pem) == {*HOSTS, "public-api.svc"}
-    assert made.ca_pem.endswith(before.ca_pem)
-    assert made.ca_pem.count("BEGIN CERTIFICATE") == 2
+    reissued = shared(kube, "public-api.svc").read()
+    assert hosts_of(reissued.pair.certificate_pem) == {*HOSTS, "public-api.svc"}
+    assert reissued.ca_pem.endswith(before.ca_pem)
+    assert reissued.ca_pem.count("BEGIN CERTIFICATE") == 2
     again = shared(kube, "another.svc").read()
     assert again.ca_pem.count("BEGIN CERTIFICATE") == 2
     assert again.ca_pem.endswith(
-        made.ca_pem.partition("-----END CERTIFICATE-----\n")[0] + "-----END CERTIFICATE-----\n"
+        reissued.ca_pem.partition("-----END CERTIFICATE-----\n")[0] + "-----END CERTIFICATE-----\n"
     )
 
 
 def test_replicas_that_serve_different_hosts_agree_after_one_round() -> None:
-    """Each name is added once; then nobody writes, whoever reads and however often."""
+    """Each host is added once, and further reads write nothing."""
     kube = EmulatedKube()
     one, other = shared(kube, "one.svc"), shared(kube, "other.svc")
     one.read()
@@ -144,19 +120,15 @@ def test_concurrent_reissues_converge() -> None:
     assert [shared(kube, "public-api.svc").read()] == faster
 
 
-def test_a_certificate_of_somebody_elses_is_served_as_it_is(
+def test_a_foreign_certificate_is_not_reissued(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The worker replaces only what it made; the missing names are said."""
+    """Its missing hosts are logged."""
     kube = EmulatedKube()
-    held = shared(kube).read()
+    existing = shared(kube).read()
     foreign = Authority("cert-manager").issue("worker", HOSTS)
     (secret,) = kube.all(SECRETS)
-    texts = (foreign.certificate_pem, foreign.key_pem, held.ca_pem)
-    data = {
-        key: base64.b64encode(text.encode()).decode()
-        for key, text in zip(("tls.crt", "tls.key", "ca.crt"), texts, strict=True)
-    }
+    data = tls_secret_data(ServingIdentity(foreign, existing.ca_pem))
     kube.put(SECRETS, {**secret, "data": data})
     assert shared(kube, "public-api.svc").read().pair == foreign
     assert "lacks public-api.svc" in caplog.text
@@ -166,20 +138,15 @@ def test_a_certificate_of_somebody_elses_is_served_as_it_is(
 def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: ApiFault) -> None:
     """This covers the RBAC rules of an older chart and an immutable Secret."""
     kube = EmulatedKube()
-    held = shared(kube).read()
-    update = kube.update
-
-    def refused(*args: object, **kwargs: object) -> object:
-        raise refusal
-
-    kube.update = refused  # type: ignore[method-assign, assignment]
-    assert shared(kube, "public-api.svc").read() == held
-    kube.update = update  # type: ignore[method-assign]
-    assert shared(kube, "public-api.svc").read() != held
+    existing = shared(kube).read()
+    kube.failing["update"] = refusal
+    assert shared(kube, "public-api.svc").read() == existing
+    kube.failing.clear()
+    assert shared(kube, "public-api.svc").read() != existing
 
 
 def test_directory(tmp_path: Path) -> None:
-    """A mounted pair is served with its CA, or vouches for itself without one."""
+    """Without a ca.crt, the certificate is its own CA."""
     identity = generate_identity(HOSTS)
     with pytest.raises(ConfigurationFault, match=r"tls\.crt"):
         CertificateDirectory(tmp_path).read()
@@ -197,8 +164,8 @@ def test_mismatched_pair_is_refused(tmp_path: Path) -> None:
         ServingCertificate(CertificateDirectory(tmp_path))
 
 
-def shown(server: Server, ca_pem: str) -> bytes:
-    """Return the certificate that a server shows a client who trusts a CA."""
+def served_certificate(server: Server, ca_pem: str) -> bytes:
+    """Return a server's certificate, verified against a CA."""
     context = ssl.create_default_context(cadata=ca_pem)
     with (
         socket.create_connection(("127.0.0.1", server.port)) as plain,
@@ -207,15 +174,15 @@ def shown(server: Server, ca_pem: str) -> bytes:
         return secure.getpeercert(binary_form=True) or b""
 
 
-class Alternating:
-    """A source that gives one of some certificates, until it is turned to the next."""
+class RotatingSource:
+    """A source that cycles through certificates."""
 
     def __init__(self, identities: list[ServingIdentity]) -> None:
         self._identities = itertools.cycle(identities)
-        self.turn()
+        self.rotate()
 
-    def turn(self) -> None:
-        """Give the next one from now on."""
+    def rotate(self) -> None:
+        """Switch to the next certificate."""
         self._identity = next(self._identities)
 
     def read(self) -> ServingIdentity:
@@ -223,27 +190,22 @@ class Alternating:
         return self._identity
 
 
-def answer(_request: Request) -> Response:
-    """Answer anything."""
-    return Response()
-
-
 def test_replaced_without_a_restart(tmp_path: Path) -> None:
     """New connections see the new certificate; a bad replacement changes nothing."""
     write(tmp_path, generate_identity(HOSTS))
     certificate = ServingCertificate(CertificateDirectory(tmp_path))
-    with Server(answer, name="test", tls=certificate.context) as server:
-        first = shown(server, certificate.ca_pem)
+    with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
+        first = served_certificate(server, certificate.ca_pem)
         certificate.refresh()
-        assert shown(server, certificate.ca_pem) == first
+        assert served_certificate(server, certificate.ca_pem) == first
         (tmp_path / "tls.crt").write_text("not a certificate")
         for _ in range(3):
             certificate.refresh()
-        assert shown(server, certificate.ca_pem) == first
+        assert served_certificate(server, certificate.ca_pem) == first
         write(tmp_path, generate_identity(HOSTS))
         for _ in range(2):
             certificate.refresh()
-        assert shown(server, certificate.ca_pem) != first
+        assert served_certificate(server, certificate.ca_pem) != first
 
 
 def test_the_ca_is_published_before_the_certificate_is_served(tmp_path: Path) -> None:
@@ -261,57 +223,53 @@ def test_the_ca_is_published_before_the_certificate_is_served(tmp_path: Path) ->
     assert trusted == [certificate.ca_pem]
     new = generate_identity(HOSTS)
     write(tmp_path, new)
-    with Server(answer, name="test", tls=certificate.context) as server:
-        for told in (1, 2):
+    with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
+        for count in (1, 2):
             certificate.refresh()
-            assert len(trusted) == told
-            assert shown(server, trusted[0])
+            assert len(trusted) == count
+            assert served_certificate(server, trusted[0])
         certificate.refresh()
         assert trusted[1:] == [new.ca_pem, new.ca_pem]
-        assert shown(server, new.ca_pem)
+        assert served_certificate(server, new.ca_pem)
 
 
-def test_no_handshake_fails_at_the_moment_of_the_replacement() -> None:
-    """Whoever connects meanwhile is shown one certificate or the other, and each with its key."""
+def test_no_handshake_fails_during_rotation() -> None:
+    """Every connection gets a certificate with its matching key."""
     identities = [generate_identity(HOSTS) for _ in range(2)]
     bundle = "".join(each.ca_pem for each in identities)
-    source = Alternating(identities)
+    source = RotatingSource(identities)
     certificate = ServingCertificate(source)
     over, seen = threading.Event(), set()
 
     def replace() -> None:
         while not over.is_set():
-            source.turn()
+            source.rotate()
             for _ in range(2):
                 certificate.refresh()
 
-    with Server(answer, name="test", tls=certificate.context) as server:
+    with Server(lambda _: Response(), name="test", tls=certificate.context) as server:
         replacing = threading.Thread(target=replace)
         replacing.start()
         try:
             for _ in range(150):
-                seen.add(shown(server, bundle))
+                seen.add(served_certificate(server, bundle))
         finally:
             over.set()
             replacing.join()
     assert len(seen) <= 2
 
 
-def test_an_outage_keeps_the_certificate() -> None:
-    """While the API server is away the certificate in service stays."""
+def test_an_outage_keeps_the_certificate(caplog: pytest.LogCaptureFixture) -> None:
+    """A failed read is logged with its detail, and a later refresh recovers."""
     kube = EmulatedKube()
     certificate = ServingCertificate(shared(kube))
     before = certificate.ca_pem
-    kube.trouble = [Unreachable("away")]
-    certificate.refresh()
+    kube.trouble = [Unreachable("down"), Forbidden("403", detail='cannot get resource "secrets"')]
+    for _ in range(2):
+        certificate.refresh()
+    assert 'cannot get resource "secrets"' in caplog.text
     assert certificate.ca_pem == before
     kube.remove(SECRETS, "webhook", NAMESPACE)
     for _ in range(2):
         certificate.refresh()
     assert certificate.ca_pem != before
-
-
-def test_in_memory() -> None:
-    """Without a source the process generates one certificate."""
-    source = InMemory(HOSTS)
-    assert source.read() == source.read()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.writers.__main__ import main
+from tests.writers.mutants import MUTANTS
 from tests.writers.walk import Walk
 
 STEPS = 25
@@ -15,3 +17,17 @@ def test_no_update_is_lost(seed: int) -> None:
     with Walk(seed) as walk:
         for _ in range(STEPS):
             walk.step()
+
+
+@pytest.mark.parametrize("hours", ["x", "0", "1001", "nan"])
+def test_invalid_hours_are_rejected(hours: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """`terminal.number` accepts only numbers in its range."""
+    with pytest.raises(SystemExit):
+        main([f"--hours={hours}"])
+    assert "--hours" in capsys.readouterr().err
+
+
+def test_every_mutant_can_be_applied(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A rename that breaks a mutant shows here, since only `make walk` runs them."""
+    for apply in MUTANTS.values():
+        apply(monkeypatch)

@@ -1,4 +1,4 @@
-"""NodeModelStores come with the plugin, follow the Settings, and go with the driver."""
+"""The NodeModelStore controller: drift, invalid Settings and deleted Nodes."""
 
 from __future__ import annotations
 
@@ -8,19 +8,18 @@ from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.resources import EVENTS, NODE_MODEL_STORES, NODES
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.worker.node_stores_run import cluster, running, set_setting, spec
-from tests.unit.worker.world import add_node
+from tests.unit.worker.harness import add_node, set_setting
+from tests.unit.worker.node_store_harness import cluster, running, spec
 
 
 def owners(kube: EmulatedKube) -> list[str]:
-    """Return the UIDs of whoever owns the node's object."""
-    found = kube.find(NODE_MODEL_STORES, "node-a")
-    assert found is not None
+    """Return the UIDs of the NodeModelStore's owners."""
+    found = kube.stored(NODE_MODEL_STORES, "node-a")
     return [owner["uid"] for owner in found["metadata"]["ownerReferences"]]
 
 
 def test_a_foreign_edit_is_reverted() -> None:
-    """What somebody wrote into the spec, or took from its owners, is put right again."""
+    """A changed spec and a removed owner are restored."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))
@@ -31,7 +30,7 @@ def test_a_foreign_edit_is_reverted() -> None:
 
 
 def test_a_bad_setting_is_reported_and_changes_nothing() -> None:
-    """The last valid value stays, an Event names the check, and the mended value holds at once."""
+    """The last valid value stays, an Event names the check, and a correction applies at once."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))
@@ -65,21 +64,21 @@ def test_last_valid_value_outlives_the_worker() -> None:
     with running(kube) as run:
         run.until(lambda: spec(kube)["download"]["concurrency"] == 5)
         set_setting(kube, settings.DOWNLOAD_CONCURRENCY, "many")
-        run.rest()
+        run.settle()
     with running(kube) as run:
         set_setting(kube, settings.DOWNLOAD_CONCURRENCY, "more")
-        run.rest()
+        run.settle()
         assert spec(kube)["download"]["concurrency"] == 5
         add_node(kube, "node-b")
-        run.rest()
+        run.settle()
         assert spec(kube, "node-b") == {}
         set_setting(kube, settings.DOWNLOAD_CONCURRENCY, "6")
         run.until(lambda: spec(kube, "node-b"))
         assert spec(kube)["download"]["concurrency"] == 6
 
 
-def test_node_that_leaves() -> None:
-    """A Node's end is the garbage collector's work; an object nothing owns is ours to remove."""
+def test_only_unowned_stores_of_deleted_nodes_are_removed() -> None:
+    """Owned ones are left to the garbage collector."""
     kube = cluster()
     orphan = {"metadata": {"name": "ghost"}, "spec": {}}
     kube.put(NODE_MODEL_STORES, orphan)
@@ -87,30 +86,30 @@ def test_node_that_leaves() -> None:
         run.until(lambda: spec(kube))
         eventually(lambda: kube.find(NODE_MODEL_STORES, "ghost") is None)
         kube.remove(NODES, "node-a")
-        run.rest()
+        run.settle()
         assert spec(kube)
         kube.delete(NODE_MODEL_STORES, "node-a")
-        run.rest()
+        run.settle()
         assert spec(kube) == {}
 
 
-def test_node_that_comes_back_under_its_name() -> None:
-    """Its object is the new Node's, also if the collector still takes the one it found."""
+def test_a_recreated_node_owns_its_store() -> None:
+    """This holds even if the garbage collector deletes the old NodeModelStore late."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))
         kube.remove(NODES, "node-a")
         again = {"name": "node-a", "uid": "another", "labels": {"pool": "gpu"}}
         kube.put(NODES, {"metadata": again})
-        run.rest()
+        run.settle()
         assert owners(kube) == ["another"]
         kube.delete(NODE_MODEL_STORES, "node-a")
         run.until(lambda: spec(kube))
         assert owners(kube) == ["another"]
 
 
-def test_terminating_things_are_left_alone() -> None:
-    """Neither a Node nor an object on its way out is written."""
+def test_terminating_objects_are_skipped() -> None:
+    """Nothing is written for a terminating Node or NodeModelStore."""
     kube = cluster()
     leaving = {"name": "node-b", "uid": "u", "deletionTimestamp": "2026-09-25T06:00:00Z"}
     add_node(kube, "node-b")
@@ -118,5 +117,5 @@ def test_terminating_things_are_left_alone() -> None:
     held = {"name": "node-a", "deletionTimestamp": "2026-09-25T06:00:00Z", "finalizers": ["x/y"]}
     kube.put(NODE_MODEL_STORES, {"metadata": held, "spec": {}})
     with running(kube) as run:
-        run.rest()
+        run.settle()
     assert kube.count("apply") == 0

@@ -1,17 +1,15 @@
-"""Prefetches at work: Pods come and go, pins are a union, and a cluster at rest is not written."""
+"""The ModelPrefetch controller: idle clusters, retries and rejected Pods."""
 
 from __future__ import annotations
-
-from typing import Any
 
 from gpustack_delivery.errors import Forbidden
 from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_PREFETCHES, PODS
 from tests.unit.decisions.warm import DIGEST
-from tests.unit.worker.warming_run import (
+from tests.unit.worker.prefetch_harness import (
     add_prefetch,
     add_report,
     cluster,
-    held,
+    model_entry,
     pinned,
     pods,
     reason,
@@ -22,22 +20,22 @@ from tests.unit.worker.warming_run import (
 PINNED = {"pinned": True}
 
 
-def test_a_cluster_at_rest_is_not_written() -> None:
-    """Hours without a change, and reports that change nothing that counts, cost no write."""
+def test_an_idle_cluster_causes_no_writes() -> None:
+    """Neither time nor download progress causes a write."""
     kube = cluster("node-a")
-    add_report(kube, "node-a", held("Downloading", downloadedBytes=1))
+    add_report(kube, "node-a", model_entry("Downloading", downloadedBytes=1))
     with running(kube) as run:
         add_prefetch(kube, retention=PINNED)
         run.until(lambda: pinned(kube, "node-a") == [DIGEST])
         run.advance(60)
         before = kube.count("apply"), kube.count("create")
-        add_report(kube, "node-a", held("Downloading", downloadedBytes=500))
+        add_report(kube, "node-a", model_entry("Downloading", downloadedBytes=500))
         run.advance(3600)
         assert (kube.count("apply"), kube.count("create")) == before
 
 
 def test_a_failed_attempt_is_replaced_after_its_pause() -> None:
-    """The Pod that failed stays as the record until then."""
+    """The failed Pod is kept during the backoff."""
     kube = cluster("node-a")
     with running(kube) as run:
         add_prefetch(kube)
@@ -53,8 +51,8 @@ def test_a_failed_attempt_is_replaced_after_its_pause() -> None:
         assert attempt == "2"
 
 
-def test_an_unfinished_creation_is_not_repeated() -> None:
-    """What the server has already is not made twice, and not told as a failure."""
+def test_a_pod_missing_from_the_cache_is_not_duplicated() -> None:
+    """AlreadyExists causes neither a second Pod nor an Event."""
     kube = cluster("node-a")
     with running(kube) as run:
         add_prefetch(kube)
@@ -62,7 +60,7 @@ def test_an_unfinished_creation_is_not_repeated() -> None:
         (pod,) = kube.all(PODS)
         pod["metadata"]["labels"] = {}
         pod["metadata"]["ownerReferences"] = []
-        kube.put(PODS, pod)  # the copy no longer takes it for ours, as if it had not seen it yet
+        kube.put(PODS, pod)  # hides it from the informer
         run.advance(60)
         assert len(kube.all(PODS)) == 1
         assert kube.all(EVENTS) == []
@@ -71,16 +69,7 @@ def test_an_unfinished_creation_is_not_repeated() -> None:
 def test_a_rejected_pod_is_an_event_and_the_plan_continues() -> None:
     """After a quota error the status is still written, and the Pod is retried."""
     kube = cluster("node-a")
-
-    refused = Forbidden("exceeded quota", code=403)
-    create = kube.create
-
-    def refuse(resource: Any, body: Any, namespace: str = "") -> Any:
-        if resource is PODS:
-            raise refused
-        return create(resource, body, namespace)
-
-    kube.create = refuse  # type: ignore[method-assign]  # a policy for a while
+    kube.failing["create pods"] = Forbidden("exceeded quota", code=403)
     with running(kube) as run:
         add_prefetch(kube)
         run.until(lambda: kube.all(EVENTS))
@@ -89,7 +78,7 @@ def test_a_rejected_pod_is_an_event_and_the_plan_continues() -> None:
         assert "node-a" in event["message"]
         assert "quota" in event["message"]
         assert status(kube, MODEL_PREFETCHES, "warm")["desiredNodes"] == 1
-        kube.create = create  # type: ignore[method-assign]  # the end of it
+        kube.failing.clear()
         run.advance(30)
         assert pods(kube) == ["node-a"]
 

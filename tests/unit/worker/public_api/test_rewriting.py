@@ -12,6 +12,7 @@ from gpustack_delivery.worker.public_api.rewriting import (
     JSON_PATCH,
     PUBLIC,
     STORED,
+    decode_body,
     delete_options,
     published,
     stored_object,
@@ -43,7 +44,7 @@ def test_publishes_objects_lists_and_rows() -> None:
     assert published(status) == status
 
 
-def test_objects_must_say_the_public_version() -> None:
+def test_objects_must_have_the_public_version() -> None:
     """Another version, no object and an unknown format are refused; YAML is read."""
     body = {"apiVersion": PUBLIC, "metadata": managed(PUBLIC)}
     stored = {"apiVersion": STORED, "metadata": managed(STORED)}
@@ -110,8 +111,8 @@ def test_other_patches() -> None:
         assert refused.value.code == code, media
 
 
-def test_delete_options_are_of_any_group() -> None:
-    """Options that a client wrote in the public group are those of the core."""
+def test_delete_options_are_converted_to_core_v1() -> None:
+    """Other bodies and protobuf are rejected."""
     options = {"apiVersion": PUBLIC, "kind": "DeleteOptions", "preconditions": {"uid": "u"}}
     assert json.loads(delete_options(encoded(options), "application/json")) == options | {
         "apiVersion": "v1"
@@ -124,3 +125,21 @@ def test_delete_options_are_of_any_group() -> None:
         with pytest.raises(StatusError) as refused:
             delete_options(body, media)
         assert refused.value.code == code
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        pytest.param(b"[" * 100_000, id="deep nesting"),
+        b"a: 2026-13-45",
+        b"a: !!bool x",
+        b"a: !!timestamp x",
+        b"null: 1",
+        rb'a: "\ud800"',
+    ],
+)
+def test_a_body_that_cannot_become_json_is_a_bad_request(raw: bytes) -> None:
+    """No exception of a parser or of the encoder escapes."""
+    with pytest.raises(StatusError) as raised:
+        decode_body(raw)
+    assert raised.value.code == 400

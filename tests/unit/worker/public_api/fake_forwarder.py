@@ -1,0 +1,51 @@
+"""Canned responses to forwarded requests."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.ports import ForwardedRequest
+
+
+class Reply:
+    """A `ports.ForwardedReply`; a body other than bytes is encoded as JSON."""
+
+    def __init__(self, status: int, body: Any = b"", etag: str = "") -> None:
+        self.status = status
+        self._body = body if isinstance(body, bytes) else json.dumps(body).encode()
+        self._etag = etag
+
+    def header(self, name: str) -> str:
+        """Return the ETag, and no other header."""
+        return self._etag if name == "Etag" else ""
+
+    def read(self) -> bytes:
+        """Return the body."""
+        return self._body
+
+    def lines(self) -> Iterator[bytes]:
+        """Yield nothing."""
+        return iter(())
+
+    def close(self) -> None:
+        """Do nothing."""
+
+
+class FakeForwarder:
+    """A `ports.ApiForwarder` that records each request, and returns or raises `reply`."""
+
+    def __init__(self, reply: Reply | ApiFault, *, max_timeout_seconds: float = 30.0) -> None:
+        self.reply = reply
+        self.requests: list[ForwardedRequest] = []
+        self._max_timeout_seconds = max_timeout_seconds
+
+    def forward(self, request: ForwardedRequest, *, timeout_seconds: float) -> Reply:
+        """Check the timeout and respond."""
+        assert timeout_seconds <= self._max_timeout_seconds
+        self.requests.append(request)
+        if isinstance(self.reply, ApiFault):
+            raise self.reply
+        return self.reply
