@@ -62,7 +62,7 @@ cluster-test: $(READY) ## the product on a real Kubernetes, the oldest and the n
 conformance: $(READY) ## the specification against a manifest's programs, or TARGET=cluster KUBECONFIG= (MANIFEST=, PYTEST_ARGS=)
 	$(ON_$(TARGET)) --tb=no -rN --target $(TARGET) --manifest $(MANIFEST) $(PYTEST_ARGS)
 
-promises: $(READY) ## the small plugin under conformance/minimal: a broken promise fails its rule, another habit does not; needs root
+promises: $(READY) ## the small plugin under conformance/minimal: a broken promise fails its rule, an allowed variant does not; needs root
 	$(BIN)/python -m conformance.minimal.prove
 
 cluster-life: $(READY) ## reboots, killed plugins, drain, upgrade, rollback and removal on a real Kubernetes

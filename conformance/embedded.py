@@ -25,16 +25,15 @@ from gpustack_delivery.decisions.pods import PodAdditions
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.node.peers.options import OFF, PeerOptions
 from gpustack_delivery.node.peers.tokens import AUDIENCE
-from gpustack_delivery.node.plugin import Plugin, PluginOptions, PluginPorts
+from gpustack_delivery.node.plugin import Plugin, PluginOptions
 from gpustack_delivery.node.registrar import Registrar
-from gpustack_delivery.ports import Disk, Kube, Mounts
+from gpustack_delivery.ports import Disk, Mounts
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.terminal import Parser
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.operator import Worker
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.pod_flags import add_pod_arguments, additions
-from gpustack_delivery.worker.public_api.service import PublicApiPorts
 
 # A link in a checkout, its files in a package.
 CHART: Final = Path(str(resources.files("gpustack_delivery"))) / "chart"
@@ -48,11 +47,6 @@ _YEAR_SECONDS: Final = 365 * 24 * 3600
 def host_fault(error: OSError) -> HostFault:
     """Return what our adapters raise for an OSError, for the emulated mounts and disks to raise."""
     return HostFault(os.strerror(error.errno or 0), detail=str(error))
-
-
-def _ports(cluster: Cluster, kube: Kube, node: Node) -> PluginPorts:
-    # The emulator returns its own record types, which have the same fields as ours.
-    return PluginPorts(cluster.clock, kube, cast(Mounts, node.mounts), cast(Disk, node.disk))
 
 
 def _token_of(kubeconfig: Path) -> Token:
@@ -177,8 +171,8 @@ class Embedded:
             own_token=lambda: _token_of(kubeconfig),
         )
         kube = connect(str(kubeconfig))
-        public = PublicApiPorts(kube, _EmbeddedPorts(self._cluster, self.namespace, self._plugins))
-        worker = Worker(options, self._cluster.clock, kube, public=public)
+        plugins = _EmbeddedPorts(self._cluster, self.namespace, self._plugins)
+        worker = Worker(options, self._cluster.clock, kube, forwarder=kube, plugins=plugins)
         worker.start()
         self._worker = worker
         routes = self._cluster.webhooks.routes
@@ -207,7 +201,9 @@ class Embedded:
             peer_sync=self._peer_sync(node, pod),
         )
         kube = connect(str(kubeconfig))
-        plugin = Plugin(options, _ports(self._cluster, kube, node))
+        # The emulator has its own types for mounts and usage, with the same fields.
+        mounts, disk = cast(Mounts, node.mounts), cast(Disk, node.disk)
+        plugin = Plugin(options, clock=self._cluster.clock, kube=kube, mounts=mounts, disk=disk)
         plugin.start()
         registrar = Registrar(node.csi_socket, node.plugins_registry)
         registrar.start()

@@ -180,7 +180,7 @@ class Api:
         """Raise ApiError 403 unless the request is authorized."""
         self._state.authorize(access)
 
-    def tell_access(self, listener: Callable[[Access], None]) -> None:
+    def add_access_listener(self, listener: Callable[[Access], None]) -> None:
         """Call a listener before every authorization from now on."""
         self._state.listeners.append(listener)
 

@@ -6,7 +6,7 @@ due threads one at a time, and wait until the process is idle after each. That m
 deterministic.
 
 Threads that wait on the clock are tracked exactly, even between notification and wake-up. Other
-threads (socket readers, gRPC servers, downloads) are observed through the kernel (`stillness`).
+threads (socket readers, gRPC servers, downloads) are observed through the kernel (`idle`).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from emulator.contracts import Clock
-from emulator.stillness import wait_for_rest
+from emulator.idle import wait_until_idle
 
 
 def wait_until(
@@ -96,7 +96,7 @@ class ManualClock:
         self._advancing = threading.Lock()
         self._waiters: list[_Waiter] = []  # in the order in which they began to wait
         self._waiting: Counter[threading.Condition] = Counter()  # how many of them wait on each
-        self.guests: list[ClockFollower] = []
+        self.followers: list[ClockFollower] = []
 
     def now(self) -> float:
         return self._epoch + self.monotonic()
@@ -139,8 +139,8 @@ class ManualClock:
     def _advance_to(self, target: float) -> None:
         while (moment := self._next_up_to(target)) is not None:
             self._set_time(max(self.monotonic(), moment))
-            for guest in [g for g in self.guests if g.next_deadline() <= moment]:
-                guest.wake()
+            for follower in [one for one in self.followers if one.next_deadline() <= moment]:
+                follower.wake()
                 self.wait_idle()
             self._wake_due()
         self._set_time(target)
@@ -155,14 +155,14 @@ class ManualClock:
 
     def _next_up_to(self, target: float) -> float | None:
         """Return the earliest deadline, None if it is after the target."""
-        guests = list(self.guests)
-        moment = min([self._times[1], *(guest.next_deadline() for guest in guests)])
+        followers = list(self.followers)
+        moment = min([self._times[1], *(follower.next_deadline() for follower in followers)])
         return moment if moment <= target else None
 
     def _set_time(self, elapsed: float) -> None:
         self._times[0] = elapsed
-        for guest in list(self.guests):
-            guest.set_time(elapsed)
+        for follower in list(self.followers):
+            follower.set_time(elapsed)
 
     def _publish_deadline(self) -> None:
         """Publish the earliest deadline; the caller holds the lock."""
@@ -174,7 +174,9 @@ class ManualClock:
 
         Gives up after `patience_seconds`, so that a busy thread cannot stop time for good.
         """
-        wait_for_rest(self._any_active, patience_seconds=self._patience_seconds, asleep=self.asleep)
+        wait_until_idle(
+            self._any_active, patience_seconds=self._patience_seconds, asleep=self.asleep
+        )
 
     def asleep(self) -> frozenset[int]:
         """Return the native identifiers of the threads that wait on this clock."""
@@ -183,7 +185,12 @@ class ManualClock:
 
     def _any_active(self) -> bool:
         # No short circuit: each call also resets that process's CPU time baseline.
-        return any([self.stirring(), *(guest.is_active() for guest in list(self.guests))])
+        return any(
+            [
+                self.has_pending_wakeups(),
+                *(follower.is_active() for follower in list(self.followers)),
+            ]
+        )
 
     def _wake(self, waiter: _Waiter) -> None:
         with waiter.condition:
@@ -194,7 +201,7 @@ class ManualClock:
         if not gone:
             self.wait_idle()
 
-    def stirring(self) -> bool:
+    def has_pending_wakeups(self) -> bool:
         """Return whether a thread has been notified but has not run, or is about to wait.
 
         This reads the private queue of `threading.Condition`, which a thread leaves when it is

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from emulator.clock import ManualClock
-from emulator.stillness import runnable
+from emulator.idle import runnable
 
 
 class _JsonConnection:
@@ -213,12 +213,12 @@ class ClockService:
             self._followers.append(follower)
             if self._stopped:
                 follower.gone.set()
-        self._clock.guests.append(follower)
+        self._clock.followers.append(follower)
         try:
             line.send({"epoch": now - elapsed, "face": str(file)})
             follower.gone.wait()
         finally:
-            self._clock.guests.remove(follower)
+            self._clock.followers.remove(follower)
             file.unlink()
             with self._lock:
                 self._followers.remove(follower)

@@ -33,11 +33,11 @@ from emulator.faults.relay import Relay
 from emulator.folders import remove_folder
 from emulator.hubs.hub import Hub
 from emulator.hubs.huggingface import HuggingFaceHub
-from emulator.hubs.modelscope_api import ModelScopeHub, ModelScopeQuirks
+from emulator.hubs.modelscope import ModelScopeHub, ModelScopeQuirks
+from emulator.idle import wait_until_idle
 from emulator.kubelet.node_objects import NodeDescription
 from emulator.mounts import MountTable, NodeKernelMounts
 from emulator.node import ALLOCATABLE, Node
-from emulator.stillness import wait_for_rest
 
 _FIRST = ("Namespace", "CustomResourceDefinition", "ServiceAccount")
 # Longer than a loopback packet is in transit, during which no thread is runnable.
@@ -204,11 +204,11 @@ class Cluster:
         return hub
 
     def add_model_scope(
-        self, *, tls: bool = False, habits: ModelScopeQuirks | None = None
+        self, *, tls: bool = False, quirks: ModelScopeQuirks | None = None
     ) -> ModelScopeHub:
         """Add a ModelScope hub on this cluster's clock, plain or with the cluster's CA."""
         authority = self._plane.authority if tls else None
-        hub = ModelScopeHub(clock=self.clock, authority=authority, habits=habits)
+        hub = ModelScopeHub(clock=self.clock, authority=authority, quirks=quirks)
         self._hubs.append(hub.start())
         return hub
 
@@ -310,11 +310,11 @@ class Cluster:
             return before != seen or not self.api.idle()
 
         wait = partial(
-            wait_for_rest, patience_seconds=patience_seconds, quiet_seconds=_QUIET_SECONDS
+            wait_until_idle, patience_seconds=patience_seconds, quiet_seconds=_QUIET_SECONDS
         )
         if isinstance(clock := self.clock, ManualClock):
             clock.wait_idle()
-            return wait(lambda: busy() or clock.stirring(), asleep=clock.asleep)
+            return wait(lambda: busy() or clock.has_pending_wakeups(), asleep=clock.asleep)
         return wait(busy)
 
 

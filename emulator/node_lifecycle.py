@@ -17,7 +17,7 @@ from emulator.client import Client
 from emulator.contracts import Clock, DeleteOptions, Json, condition_of, new_condition
 from emulator.errors import ApiError
 from emulator.events import Recorder
-from emulator.follow import Follower, InformerController
+from emulator.informer import Informer, InformerController
 from emulator.timestamps import seconds_of, time
 
 _GRACE_HEARTBEATS = 4
@@ -35,9 +35,9 @@ class NodeLifecycle(InformerController):
         super().__init__(
             clock,
             "node-lifecycle",
-            Follower(client, ("v1", "Node"), self._node_seen, name="lifecycle:nodes"),
-            Follower(client, ("v1", "Pod"), self._pod_seen, name="lifecycle:pods"),
-            Follower(client, leases, self._lease_seen, name="lifecycle:leases", namespace=space),
+            Informer(client, ("v1", "Node"), self._node_seen, name="lifecycle:nodes"),
+            Informer(client, ("v1", "Pod"), self._pod_seen, name="lifecycle:pods"),
+            Informer(client, leases, self._lease_seen, name="lifecycle:leases", namespace=space),
         )
         self._client = client
         self._node_events = Recorder(client, clock, "node-controller")

@@ -14,7 +14,7 @@ from emulator.client import Client
 from emulator.contracts import Clock, Json, new_condition
 from emulator.errors import ApiError
 from emulator.events import Recorder
-from emulator.follow import Follower, InformerController
+from emulator.informer import Informer, InformerController
 from emulator.timestamps import time
 
 _NAME = "default-scheduler"
@@ -29,10 +29,10 @@ class Scheduler(InformerController):
         super().__init__(
             clock,
             "scheduler",
-            Follower(
+            Informer(
                 client, ("v1", "Node"), partial(self._note, self._nodes), name="scheduler:nodes"
             ),
-            Follower(client, ("v1", "Pod"), partial(self._note, self._pods), name="scheduler:pods"),
+            Informer(client, ("v1", "Pod"), partial(self._note, self._pods), name="scheduler:pods"),
         )
         self._client = client
         self._recorder = Recorder(client, clock, _NAME)

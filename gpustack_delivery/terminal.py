@@ -116,14 +116,14 @@ class Progress:
             self._shown = text
 
 
-def filled(text: str) -> str:
+def non_empty(text: str) -> str:
     """An argparse `type` that rejects blank text, such as an unset shell variable."""
     if not text.strip():
         raise argparse.ArgumentTypeError("must not be empty")
     return text
 
 
-def absolute(text: str) -> str:
+def absolute_path(text: str) -> str:
     """An argparse `type` that accepts only absolute paths."""
     if not text.startswith("/"):
         raise argparse.ArgumentTypeError(f"must be an absolute path: {text!r}")

@@ -8,8 +8,8 @@ from functools import cached_property
 from typing import Any, Final
 
 from emulator.contracts import Json
-from spec_tests import oracle
-from spec_tests.observe import ApiAs
+from spec_tests import contract
+from spec_tests.observe import UserClient
 from spec_tests.targets import Unsupported
 
 _RBAC: Final = "rbac.authorization.k8s.io"
@@ -19,14 +19,14 @@ class Access:
     """The part of `World` that deals with users and permissions."""
 
     api: Any
-    seat: Any
+    backend: Any
 
-    def as_user(self, user: str, extra: Mapping[str, str]) -> ApiAs:
+    def as_user(self, user: str, extra: Mapping[str, str]) -> UserClient:
         """Return a client that impersonates a user; "" is the cluster's administrator."""
-        return ApiAs(self.seat.cluster.kubeconfig("admin"), user, extra)
+        return UserClient(self.backend.cluster.kubeconfig("admin"), user, extra)
 
     @cached_property
-    def admin(self) -> ApiAs:
+    def admin(self) -> UserClient:
         """Return an HTTP client of the cluster's administrator."""
         return self.as_user("", {})
 
@@ -39,8 +39,8 @@ class Access:
             "authentication.kubernetes.io/pod-uid": "00000000-0000-0000-0000-000000000000",
             "authentication.kubernetes.io/node-name": node,
         }
-        path = f"/apis/{oracle.API}/nodemodelstores/{node}/status"
-        code, message = self.as_user(self.seat.plugin_user, extra).put(path, store)
+        path = f"/apis/{contract.API}/nodemodelstores/{node}/status"
+        code, message = self.as_user(self.backend.plugin_user, extra).put(path, store)
         assert code == 200, message
 
     def allow(self, user: str, resource: str, verb: str) -> None:
@@ -48,7 +48,7 @@ class Access:
         if not user:
             return
         name = f"test-{resource.replace('/', '-')}-{verb}"
-        rule = {"apiGroups": [oracle.GROUP], "resources": [resource], "verbs": [verb]}
+        rule = {"apiGroups": [contract.GROUP], "resources": [resource], "verbs": [verb]}
         metadata = {"metadata": {"name": name}}
         version = f"{_RBAC}/v1"
         self.api.create({"apiVersion": version, "kind": "ClusterRole", "rules": [rule], **metadata})
@@ -73,7 +73,9 @@ class Access:
             binding
             for kind in ("ClusterRoleBinding", "RoleBinding")
             for binding in self.api.list(f"{_RBAC}/v1", kind)
-            if any(_user(each) == self.seat.plugin_user for each in binding.get("subjects") or ())
+            if any(
+                _user(each) == self.backend.plugin_user for each in binding.get("subjects") or ()
+            )
         ]
         if not bindings:
             raise Unsupported("the plugin has no account of its own to take rights from")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from emulator.certificates import Authority
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.scenario import World
 
 
@@ -13,7 +13,7 @@ def trust(world: World, authority: Authority) -> None:
         {
             "apiVersion": "v1",
             "kind": "ConfigMap",
-            "metadata": {"name": "hub-ca", "namespace": oracle.OPERATOR_NAMESPACE},
+            "metadata": {"name": "hub-ca", "namespace": contract.OPERATOR_NAMESPACE},
             "data": {"ca.crt": authority.certificate_pem},
         }
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from emulator.contracts import Json
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 
@@ -100,7 +100,7 @@ def report_model(
 def _create(world: World, kind: str, name: str, spec: Json) -> Json:
     world.namespace(NAMESPACE)
     metadata = {"name": name, "namespace": NAMESPACE}
-    body = {"apiVersion": oracle.API, "kind": kind, "metadata": metadata, "spec": spec}
+    body = {"apiVersion": contract.API, "kind": kind, "metadata": metadata, "spec": spec}
     created: Json = world.api.create(body)
     world.advance(0)
     return created

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import yaml
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.observe import listing
 from spec_tests.strict_dict import plain
 
@@ -26,7 +26,7 @@ def of(world: Any) -> list[tuple[str, str]]:
         found.append((f"{name}: mounts", "\n".join(mounts)))
         found.append((f"{name}: cache", "\n".join(files)))
         found.append((f"{name}: NodeModelStore", _yaml(node.store())))
-    artifacts = [_yaml(each) for each in world.api.list(oracle.API, "ModelArtifact")]
+    artifacts = [_yaml(each) for each in world.api.list(contract.API, "ModelArtifact")]
     found.append(("artifacts", "---\n".join(artifacts)))
     found.append(("the end of the log", "\n".join(world.log.lines[-_LOG_LINES:])))
     return [(title, text) for title, text in found if text.strip()]

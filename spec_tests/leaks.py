@@ -7,15 +7,15 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.observe import files_with_secret
 
 _SIGNATURE: Final = re.compile(r"[Ss]ignature=([^&]{8,})")
 _WRITTEN: Final = (
     ("v1", "Event"),
     ("v1", "ConfigMap"),
-    (oracle.API, "ModelArtifact"),
-    (oracle.API, "NodeModelStore"),
+    (contract.API, "ModelArtifact"),
+    (contract.API, "NodeModelStore"),
 )
 _SHOWN: Final = 6
 """How much of a secret a finding shows."""
@@ -25,7 +25,7 @@ def search(world: Any, caches: Iterable[Path]) -> Mapping[str, list[str]]:
     """Return the findings in a world's log, objects and caches, by the rule they break."""
     queries = (entry.query for entry in world.hub.requests.entries(host="cdn"))
     signatures = {found for query in queries for found in _SIGNATURE.findall(query)}
-    secrets = {*world.planted, *world.seat.secrets, *signatures} - {""}
+    secrets = {*world.planted, *world.backend.secrets, *signatures} - {""}
     exposed = [*_in_text(world.log.text, "the log", secrets), *_in_objects(world.api, secrets)]
     stored = [leak for cache in caches for leak in _in_files(cache, world.planted - {""})]
     by_rule = {"NS-DL-22": [*exposed, *stored], "NS-FR-08": exposed}

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from emulator.contracts import Json
-from spec_tests.oracle import ExpectedTree
+from spec_tests.contract import ExpectedTree
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY, HubRepository
@@ -30,10 +30,10 @@ def as_listed(tree: ExpectedTree) -> ExpectedTree:
 class ModelScopeWorld:
     """The ModelScope hub of one world."""
 
-    def __init__(self, world: World, habits: Any = None) -> None:
+    def __init__(self, world: World, quirks: Any = None) -> None:
         """Add the hub, and have the worker and the nodes use it."""
         self.world = world
-        self.hub = world.seat.cluster.add_model_scope(habits=habits)
+        self.hub = world.backend.cluster.add_model_scope(quirks=quirks)
         if world.options.worker:
             world.set_setting(_ENDPOINT, self.hub.url)
         else:

@@ -16,7 +16,7 @@ from uuid import UUID
 
 from emulator.contracts import Json
 from emulator.errors import ApiError
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.observe import CsiAnswer, CsiSocket, MetricsPage, PublishCall, listing, read_metrics
 from spec_tests.pods import VOLUME, Artifact, Pod, PodWorld
 from spec_tests.strict_dict import StrictDict
@@ -85,7 +85,7 @@ class SpecNode:
         """Kill the plugin as SIGKILL does."""
         assert self._plugin is not None, f"{self.name} runs no plugin"
         plugin, self._plugin = self._plugin, None
-        self._world.seat.kill_plugin(self._emulated, plugin)
+        self._world.backend.kill_plugin(self._emulated, plugin)
 
     # CSI calls
 
@@ -105,10 +105,10 @@ class SpecNode:
         uid = str(UUID(hashlib.sha256(f"{space}/{pod}".encode()).hexdigest()[:32]))
         context = {
             **artifact.attributes,
-            oracle.EPHEMERAL: "true",
-            oracle.POD_NAMESPACE: space,
-            oracle.POD_NAME: pod,
-            oracle.POD_UID: uid,
+            contract.EPHEMERAL: "true",
+            contract.POD_NAMESPACE: space,
+            contract.POD_NAME: pod,
+            contract.POD_UID: uid,
         }
         return PublishCall(
             volume_id="csi-" + hashlib.sha256(f"{uid}{volume}".encode()).hexdigest(),
@@ -181,7 +181,7 @@ class SpecNode:
 
     def refresh_disk_usage(self) -> None:
         """Make the plugin measure its disk: by waiting five minutes, or else by a restart."""
-        if self._world.seat.max_advance_seconds < _COLLECTION_SECONDS:
+        if self._world.backend.max_advance_seconds < _COLLECTION_SECONDS:
             self.restart_plugin()
             self._world.until(self.observed, "a status after the start", within_seconds=10)
         else:
@@ -259,7 +259,7 @@ class SpecNode:
         """Return the node's NodeModelStore, or an empty object."""
         name = f"NodeModelStore {self.name}"
         try:
-            return StrictDict(self._world.api.get(oracle.API, "NodeModelStore", self.name), name)
+            return StrictDict(self._world.api.get(contract.API, "NodeModelStore", self.name), name)
         except ApiError as error:
             if error.code != 404:
                 raise

@@ -157,7 +157,7 @@ class _AnyStatus(HTTPErrorProcessor):
     https_response = http_response
 
 
-class ApiAs:
+class UserClient:
     """An HTTP client of the API server that impersonates a user, token extras included."""
 
     def __init__(self, kubeconfig: Path, user: str, extra: Mapping[str, str]) -> None:

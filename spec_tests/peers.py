@@ -12,9 +12,9 @@ from urllib.parse import quote, unquote
 from emulator.certificates import Authority, server_context
 from emulator.contracts import Json
 from emulator.http_server import Request, Response, Server
-from spec_tests import oracle
+from spec_tests import contract
+from spec_tests.contract import ExpectedTree
 from spec_tests.observe import unverified_context
-from spec_tests.oracle import ExpectedTree
 from spec_tests.scenario import World
 
 PORT: Final = "peer-sync"
@@ -24,7 +24,7 @@ _DEADLINE_SECONDS: Final = 30.0
 
 def plugin_pods(world: World) -> list[Json]:
     """Return the plugins' Pods: those in the operator's namespace that declare the peer port."""
-    pods = world.api.list("v1", "Pod", namespace=oracle.OPERATOR_NAMESPACE)
+    pods = world.api.list("v1", "Pod", namespace=contract.OPERATOR_NAMESPACE)
     return [pod for pod in pods if PORT in ports(pod)]
 
 
@@ -58,7 +58,7 @@ class PeerClient:
     def token(
         self,
         account: str = "",
-        audience: str = oracle.PEER_AUDIENCE,
+        audience: str = contract.PEER_AUDIENCE,
         *,
         seconds: int = 3600,
         pod: str = "",
@@ -67,11 +67,11 @@ class PeerClient:
 
         A plugin's token is bound to the node's plugin Pod, or to the one that `pod` names.
         """
-        name = account or self._world.seat.plugin_user.rpartition(":")[2]
+        name = account or self._world.backend.plugin_user.rpartition(":")[2]
         bound = "" if account else pod or self.pod
-        cluster = self._world.seat.cluster
+        cluster = self._world.backend.cluster
         issued: str = cluster.account_token(
-            (oracle.OPERATOR_NAMESPACE, name), pod=bound, audiences=(audience,), seconds=seconds
+            (contract.OPERATOR_NAMESPACE, name), pod=bound, audiences=(audience,), seconds=seconds
         )
         return issued
 
@@ -138,7 +138,7 @@ class FakePeer:
         self._lock = threading.Lock()
         self.asked: list[str] = []
         self.sent_bytes = 0
-        world.seat.cluster.add_node(name)
+        world.backend.cluster.add_node(name)
         address = _pod_address(world, name)
         self._server = Server(
             self._answer,
@@ -191,14 +191,14 @@ def _pod_address(world: World, node: str) -> str:
     (template, *_) = plugin_pods(world)
     name = f"fake-peer-{node}"
     labels = template["metadata"]["labels"]
-    metadata = {"name": name, "namespace": oracle.OPERATOR_NAMESPACE, "labels": labels}
+    metadata = {"name": name, "namespace": contract.OPERATOR_NAMESPACE, "labels": labels}
     container = {"name": "main", "image": "fake-peer"}
     declared = [{"name": PORT, "containerPort": world.options.peer_port}]
     spec = {"nodeName": node, "containers": [{**container, "ports": declared}]}
     world.api.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
     def address() -> str:
-        pod = world.api.get("v1", "Pod", name, namespace=oracle.OPERATOR_NAMESPACE)
+        pod = world.api.get("v1", "Pod", name, namespace=contract.OPERATOR_NAMESPACE)
         ready = any(
             c["type"] == "Ready" and c["status"] == "True"
             for c in pod["status"].get("conditions", ())
@@ -211,7 +211,7 @@ def _pod_address(world: World, node: str) -> str:
 def _claim(world: World, node: str, tree: ExpectedTree) -> None:
     """Write a status that lists the tree as Ready."""
     world.stand_in.configure(node)
-    store = world.api.get(oracle.API, "NodeModelStore", node)
+    store = world.api.get(contract.API, "NodeModelStore", node)
     entry = {"digest": tree.digest, "state": "Ready", "sizeBytes": tree.size_bytes}
     capacity = {"totalBytes": 1 << 40, "storedBytes": tree.size_bytes, "usedPercent": 0}
     store["status"] = {"capacity": capacity, "models": [entry]}

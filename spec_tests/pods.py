@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 from emulator.contracts import Json
-from spec_tests import oracle
-from spec_tests.oracle import ExpectedTree
+from spec_tests import contract
+from spec_tests.contract import ExpectedTree
 
 Found = TypeVar("Found")
 VOLUME: Final = "model"
@@ -28,7 +28,7 @@ class PodWorld(Protocol):
         """Return the emulator's client, as cluster admin."""
 
     @property
-    def seat(self) -> Any:
+    def backend(self) -> Any:
         """Return the target's backend."""
 
     @property
@@ -144,7 +144,7 @@ def pod_manifest(
 ) -> Json:
     """Return a hand-written Pod that mounts an artifact."""
     csi: Json = {
-        "driver": oracle.DRIVER,
+        "driver": contract.DRIVER,
         "readOnly": True,
         "volumeAttributes": {**artifact.attributes, **attributes},
     }

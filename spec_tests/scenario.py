@@ -21,14 +21,14 @@ from typing import Any, Final, TypeVar
 from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from emulator.hubs import HuggingFaceHub, LfsRule
-from spec_tests import evidence, leaks, oracle
+from spec_tests import contract, evidence, leaks
 from spec_tests.access import Access
+from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
-from spec_tests.oracle import ExpectedTree
 from spec_tests.pods import Artifact, Pod, pod_manifest
 from spec_tests.stand_in import StandIn
 from spec_tests.strict_dict import StrictDict
-from spec_tests.waiting import SOON_SECONDS, TooLate, eventually
+from spec_tests.waiting import SOON_SECONDS, WaitTimeout, eventually
 from spec_tests.worlds import TINY, Backend, HubRepository, WorldOptions
 
 Found = TypeVar("Found")
@@ -41,7 +41,7 @@ class World(Access):
 
     def __init__(self, backend: Backend, options: WorldOptions) -> None:
         """Add the nodes and wait until their plugins are registered."""
-        self.seat = backend
+        self.backend = backend
         self.options = options
         self.api = backend.cluster.client
         self.hub = backend.hub
@@ -76,11 +76,11 @@ class World(Access):
 
     def advance(self, seconds: float) -> None:
         """Advance the clock and wait until everything is idle."""
-        self.seat.advance(seconds)
+        self.backend.advance(seconds)
 
     def stay_idle(self, seconds: float) -> None:
         """Let time pass in which nothing should happen, capped where time is real."""
-        self.seat.advance(min(seconds, self.seat.max_advance_seconds))
+        self.backend.advance(min(seconds, self.backend.max_advance_seconds))
 
     def reconfigure(self, change: Callable[[Json], None]) -> None:
         """Change the node's configuration, and give its plugin time to see and apply it."""
@@ -92,7 +92,7 @@ class World(Access):
 
     def now(self) -> float:
         """Return the world's time, in seconds since the epoch."""
-        return float(self.seat.clock.now())
+        return float(self.backend.clock.now())
 
     def until(
         self, ask: Callable[[], Found | None], what: str, *, within_seconds: int = 0
@@ -102,7 +102,7 @@ class World(Access):
         Before giving up it advances a few seconds more, for programs that poll on the clock.
 
         Raises:
-            TooLate: the condition never held.
+            WaitTimeout: the condition never held.
         """
 
         def instead() -> str:
@@ -113,8 +113,8 @@ class World(Access):
             if answer:
                 return answer
             self.advance(1)
-        with suppress(TooLate):
-            return eventually(ask, what, patience_seconds=SOON_SECONDS)
+        with suppress(WaitTimeout):
+            return eventually(ask, what, timeout_seconds=SOON_SECONDS)
         for _ in range(_EXTRA_SECONDS):
             self.advance(1)
             if answer := ask():
@@ -151,7 +151,7 @@ class World(Access):
 
     def another_hub(self, **options: Any) -> HuggingFaceHub:
         """Return a hub beside the first, which serves within its `with` block."""
-        return HuggingFaceHub(clock=self.seat.clock, **options)
+        return HuggingFaceHub(clock=self.backend.clock, **options)
 
     def hub_requests(self, path: str = "*", *, host: str = "*") -> list[Any]:
         """Return the hub's log entries whose path and host match, oldest first."""
@@ -227,7 +227,7 @@ class World(Access):
         metadata = {"name": name, "namespace": namespace}
         created = self.api.create(
             {
-                "apiVersion": oracle.API,
+                "apiVersion": contract.API,
                 "kind": "ModelArtifact",
                 "metadata": metadata,
                 "spec": {"source": {"huggingFace": source}, **(spec or {})},
@@ -245,7 +245,7 @@ class World(Access):
     def stored(self, artifact: Artifact) -> Json:
         """Return an artifact as the API server holds it."""
         found = self.api.get(
-            oracle.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
+            contract.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
         )
         return StrictDict(found, f"ModelArtifact {artifact.name}")
 
@@ -264,7 +264,7 @@ class World(Access):
 
     def delete(self, artifact: Artifact) -> None:
         """Delete an artifact."""
-        self.api.delete(oracle.API, "ModelArtifact", artifact.name, namespace=artifact.namespace)
+        self.api.delete(contract.API, "ModelArtifact", artifact.name, namespace=artifact.namespace)
         self.advance(0)
 
     def pod(
@@ -291,8 +291,8 @@ class World(Access):
     def set_setting(self, name: str, value: str | None) -> None:
         """Store a Setting; None restores its default."""
         data = {name: None if value is None else base64.b64encode(value.encode()).decode()}
-        space = oracle.OPERATOR_NAMESPACE
-        self.api.patch("v1", "Secret", oracle.SETTINGS_SECRET, {"data": data}, namespace=space)
+        space = contract.OPERATOR_NAMESPACE
+        self.api.patch("v1", "Secret", contract.SETTINGS_SECRET, {"data": data}, namespace=space)
         self.advance(0)
 
     def remove_pod(self, namespace: str, name: str) -> None:
@@ -325,7 +325,7 @@ class World(Access):
         except ApiError:
             return False
         drivers = found.get("spec", {}).get("drivers") or []
-        return any(driver["name"] == oracle.DRIVER for driver in drivers)
+        return any(driver["name"] == contract.DRIVER for driver in drivers)
 
     def create_if_absent(self, body: Json) -> bool:
         """Create an object; return False if it already exists."""

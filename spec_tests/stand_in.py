@@ -12,7 +12,7 @@ from typing import Any
 
 from emulator.contracts import Json
 from emulator.errors import ApiError
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.waiting import eventually
 
@@ -31,7 +31,7 @@ class StandIn:
         owner = self._api.get("v1", "Node", node)
         self._api.create(
             {
-                "apiVersion": oracle.API,
+                "apiVersion": contract.API,
                 "kind": "NodeModelStore",
                 "metadata": {
                     "name": node,
@@ -57,7 +57,7 @@ class StandIn:
         """Change a node's spec, retrying if the plugin writes its status in between."""
 
         def update() -> bool:
-            store = self._api.get(oracle.API, "NodeModelStore", node)
+            store = self._api.get(contract.API, "NodeModelStore", node)
             change(store["spec"])
             try:
                 self._api.update(store)
@@ -72,7 +72,7 @@ class StandIn:
     def resolve(self, artifact: Artifact, commit: str) -> None:
         """Write the status of a successful resolution."""
         stored = self._api.get(
-            oracle.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
+            contract.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
         )
         now = self._time()
         stored["status"] = {
@@ -96,7 +96,7 @@ class StandIn:
     def set_resolved(self, artifact: Artifact, status: str | None) -> None:
         """Set or remove the Resolved condition, keeping status.resolved."""
         stored = self._api.get(
-            oracle.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
+            contract.API, "ModelArtifact", artifact.name, namespace=artifact.namespace
         )
         conditions = deepcopy(stored["status"]["conditions"])
         kept = [condition for condition in conditions if condition["type"] != "Resolved"]

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-PATIENCE_SECONDS: Final = 20.0
+WAIT_SECONDS: Final = 20.0
 """The default timeout; it is no part of the contract."""
 
 SOON_SECONDS: Final = 5.0
@@ -21,7 +21,7 @@ def pause(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
-class TooLate(AssertionError):
+class WaitTimeout(AssertionError):
     """A wait timed out."""
 
 
@@ -30,19 +30,19 @@ def eventually(
     what: str = "the condition",
     *,
     instead: Callable[[], object] = lambda: "nothing",
-    patience_seconds: float = PATIENCE_SECONDS,
+    timeout_seconds: float = WAIT_SECONDS,
     interval_seconds: float = 0.002,
 ) -> Found:
     """Poll until `ask` returns a true value, and return that value.
 
     Raises:
-        TooLate: on timeout; the message includes the result of `instead`.
+        WaitTimeout: on timeout; the message includes the result of `instead`.
     """
-    give_up = time.monotonic() + patience_seconds
+    give_up = time.monotonic() + timeout_seconds
     while True:
         answer = ask()
         if answer:
             return answer
         if time.monotonic() > give_up:
-            raise TooLate(f"{what}: not within {patience_seconds:g} s; there was {instead()}")
+            raise WaitTimeout(f"{what}: not within {timeout_seconds:g} s; there was {instead()}")
         pause(interval_seconds)

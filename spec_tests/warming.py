@@ -10,7 +10,7 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.errors import ApiError
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 
@@ -88,11 +88,13 @@ class PrefetchWorld:
     def change(self, kind: str, name: str, namespace: str = NAMESPACE, **spec: Any) -> None:
         """Change fields of an object's spec; None removes one."""
         space = "" if kind == "ModelStore" else namespace
-        self.api.patch(oracle.API, kind, name, {"spec": spec}, namespace=space)
+        self.api.patch(contract.API, kind, name, {"spec": spec}, namespace=space)
 
     def delete(self, kind: str, name: str, namespace: str = NAMESPACE) -> None:
         """Delete an object."""
-        self.api.delete(oracle.API, kind, name, namespace="" if kind == "ModelStore" else namespace)
+        self.api.delete(
+            contract.API, kind, name, namespace="" if kind == "ModelStore" else namespace
+        )
 
     def refused(self, act: Callable[..., object], *given: Any, **named: Any) -> str:
         """Call a function, expect an API error, and return its message."""
@@ -103,7 +105,7 @@ class PrefetchWorld:
     def register(self, node: str) -> None:
         """List the driver on a node's CSINode, as its plugin's registration would."""
         found = self.api.get("storage.k8s.io/v1", "CSINode", node)
-        found["spec"] = {"drivers": [{"name": oracle.DRIVER, "nodeID": node}]}
+        found["spec"] = {"drivers": [{"name": contract.DRIVER, "nodeID": node}]}
         self.api.update(found)
         self.world.until(
             lambda: self.world.nodes[node].store() or None, f"{node}'s object", within_seconds=60
@@ -128,7 +130,7 @@ class PrefetchWorld:
     def get(self, kind: str, name: str, namespace: str = NAMESPACE) -> Json:
         """Return an object."""
         space = "" if kind == "ModelStore" else namespace
-        found: Json = self.api.get(oracle.API, kind, name, namespace=space)
+        found: Json = self.api.get(contract.API, kind, name, namespace=space)
         return found
 
     def status(self, name: str = "warm", kind: str = "ModelPrefetch", **where: str) -> Json:
@@ -215,14 +217,14 @@ class PrefetchWorld:
             metadata["namespace"] = namespace
         if labels:
             metadata["labels"] = dict(labels)
-        body = {"apiVersion": oracle.API, "kind": kind, "metadata": metadata, "spec": spec}
+        body = {"apiVersion": contract.API, "kind": kind, "metadata": metadata, "spec": spec}
         created: Json = self.api.create(body)
         self.world.advance(0)
         return created
 
     def _ensure_kind(self, kind: str, plural: str, scope: str) -> None:
         """Define a kind that belongs to the full operator, if this cluster lacks it."""
-        name = f"{plural}.{oracle.GROUP}"
+        name = f"{plural}.{contract.GROUP}"
         version = {
             "name": "v1alpha1",
             "served": True,
@@ -245,7 +247,7 @@ class PrefetchWorld:
             "kind": "CustomResourceDefinition",
             "metadata": {"name": name},
             "spec": {
-                "group": oracle.GROUP,
+                "group": contract.GROUP,
                 "scope": scope,
                 "names": names,
                 "versions": [version],

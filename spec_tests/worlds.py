@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
+from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.targets import RunningPlugin
 
 TINY: Final = ExpectedTree(

@@ -9,7 +9,7 @@ import argparse
 from typing import Final
 
 from gpustack_delivery.commands import import_command
-from gpustack_delivery.terminal import filled
+from gpustack_delivery.terminal import non_empty
 
 EXAMPLES: Final = """\
   gpustack-delivery demo                         # all-MiniLM-L6-v2, 87 MB
@@ -22,7 +22,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument(
         "--model-dir",
-        type=filled,
+        type=non_empty,
         metavar="DIR",
         help="the folder to serve as the model's repository, such as a Hugging Face snapshot; "
         "by default the packaged all-MiniLM-L6-v2",

@@ -7,6 +7,7 @@ import binascii
 import hashlib
 import json
 import threading
+from functools import cache
 from typing import Any
 
 from cryptography.exceptions import InvalidSignature
@@ -92,7 +93,7 @@ class Signer:
     def _key(self) -> rsa.RSAPrivateKey:
         with self._lock:
             if self._made is None:
-                self._made = rsa.generate_private_key(public_exponent=65537, key_size=2048)
+                self._made = _signing_key()
             return self._made
 
 
@@ -127,3 +128,9 @@ def _encode(content: bytes) -> str:
 
 def _decode(text: str) -> bytes:
     return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
+
+
+@cache
+def _signing_key() -> rsa.RSAPrivateKey:
+    """Return one key for the whole process: generating it takes 100 ms."""
+    return rsa.generate_private_key(public_exponent=65537, key_size=2048)

@@ -35,7 +35,7 @@ _REASONS = {
 class Effect(Protocol):
     """A fault of one request."""
 
-    def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
         """Return the response; `answer` handles the request normally."""
 
 
@@ -53,7 +53,7 @@ class Refuse:
     message: str = "a fault that was asked for"
     retry_after: int = 0
 
-    def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
         reason = self.reason or _REASONS.get(self.code, "")
         response = _refusal(failure(self.code, reason, self.message, {}))
         if self.retry_after:
@@ -65,7 +65,7 @@ class Refuse:
 class Conflict:
     """A write fails with 409 Conflict."""
 
-    def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
         text = (
             "the object has been modified; please apply your changes to the latest version and "
             "try again"
@@ -79,7 +79,7 @@ class Delay:
 
     seconds: float | None = None
 
-    def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
         gate.wait(self.seconds)
         return answer()
 
@@ -90,7 +90,7 @@ class Hangup:
 
     done: bool = False
 
-    def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
         if self.done:
             answer()
         return Response(body=lambda _: None)
@@ -100,7 +100,7 @@ class Hangup:
 class Gone:
     """A list or watch fails with 410 Expired."""
 
-    def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
         version = route.parameter("resourceVersion") or "0"
         error = expired(f"too old resource version: {version} ({int(version or 0) + 1})")
         if route.verb == "watch":
@@ -112,7 +112,7 @@ class Gone:
 class Silence:
     """A watch stays open and sends no events."""
 
-    def strike(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
         return Response(200, [_JSON], _Silent(gate), live=True)
 
 

@@ -99,7 +99,7 @@ class RequestFaults(FaultRules[RequestRule]):
         if rule is None:
             response = handle(request)
         else:
-            response = rule.effect.strike(route, lambda: handle(request), self.gate)
+            response = rule.effect.apply(route, lambda: handle(request), self.gate)
         return self._track(response, route) if response.live else response
 
     def _track(self, response: Response, route: Route) -> Response:

@@ -5,7 +5,7 @@ from emulator.hubs.content import Bytes, DiskFile, GeneratedFile
 from emulator.hubs.errors import HubError
 from emulator.hubs.faults import FaultRule, Faults
 from emulator.hubs.huggingface import HuggingFaceHub
-from emulator.hubs.modelscope_api import ModelScopeHub, ModelScopeQuirks
+from emulator.hubs.modelscope import ModelScopeHub, ModelScopeQuirks
 from emulator.hubs.proxy import Proxy
 from emulator.hubs.repository import LfsRule, Repository
 from emulator.hubs.request_log import LoggedRequest, RequestLog

@@ -17,7 +17,7 @@ from emulator.clock import wait_until
 from emulator.contracts import Clock, Json
 from emulator.errors import ApiError
 from emulator.events import Recorder
-from emulator.follow import Follower
+from emulator.informer import Informer
 from emulator.kubelet.calls import Deadlines, PluginCalls
 from emulator.kubelet.node_objects import NodeDescription, NodeObjects
 from emulator.kubelet.pod_volumes import PodVolumes
@@ -75,7 +75,7 @@ class Kubelet:
             address=description.address,
             minor=machine.minor,
         )
-        self._follower = Follower(
+        self._informer = Informer(
             client,
             ("v1", "Pod"),
             self._seen,
@@ -91,7 +91,7 @@ class Kubelet:
         self._objects.register()
         self._plugins.start()
         self._heartbeat.start()
-        self._follower.start(self._recover)
+        self._informer.start(self._recover)
 
     def stop(self) -> None:
         """Stop at once, leaving containers and mounts in place."""
@@ -100,7 +100,7 @@ class Kubelet:
             self._condition.notify_all()
         self._calls.close()
         self._plugins.stop()
-        self._follower.stop()
+        self._informer.stop()
         for worker in list(self._workers.values()):
             worker.stop()
         for volumes in self._orphans.values():

@@ -18,9 +18,9 @@ import grpc
 
 from emulator.clock import wait_until
 from emulator.contracts import Clock
+from emulator.idle import yield_cpu
 from emulator.k8s_wire import plugins_pb2
 from emulator.plugin_calls import CSI_NODE, REGISTRATION, method
-from emulator.stillness import yield_cpu
 
 CALL_SECONDS = 120.0
 _UNCERTAIN_CODES = {"Canceled", "DeadlineExceeded", "Unavailable", "ResourceExhausted", "Aborted"}

@@ -22,7 +22,7 @@ from gpustack_delivery.adapters.http import (
     RateLimited,
     TransportFault,
 )
-from gpustack_delivery.adapters.transport import explained
+from gpustack_delivery.adapters.transport import with_status_hint
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
 from gpustack_delivery.redaction import Token
 
@@ -144,7 +144,7 @@ def unexpected_response(response: HttpResponse, status_text: str) -> HubFault:
         status_text: the status, and the hub's own code if it has one.
     """
     return unavailable(
-        explained(response.status, status_text),
+        with_status_hint(response.status, status_text),
         answered=response.status < 500,
         pause_seconds=response.pause_seconds,
     )

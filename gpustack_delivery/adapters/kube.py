@@ -18,7 +18,7 @@ from urllib.parse import urlencode, urlsplit
 import msgspec
 import urllib3.util
 
-from gpustack_delivery.adapters.kube_answers import decode, fault_of
+from gpustack_delivery.adapters.kube_responses import decode, fault_of
 from gpustack_delivery.adapters.kube_streams import (
     TRANSPORT_ERRORS,
     ForwardedResponse,

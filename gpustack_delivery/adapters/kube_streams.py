@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib3.exceptions import HTTPError
 from urllib3.exceptions import TimeoutError as TransportTimeout
 
-from gpustack_delivery.adapters.kube_answers import read_change
+from gpustack_delivery.adapters.kube_responses import parse_watch_event
 from gpustack_delivery.adapters.tls import certificate_fault
 from gpustack_delivery.errors import ReadTimeout, Unreachable
 from gpustack_delivery.ports import WatchEvent
@@ -29,7 +29,7 @@ class WatchStream:
     def __iter__(self) -> Iterator[WatchEvent]:
         # A timeout may only mean that nothing changed; the next watch detects a dead server.
         with suppress(ReadTimeout), closing(self._response.lines()) as lines:
-            yield from map(read_change, lines)
+            yield from map(parse_watch_event, lines)
 
     def close(self) -> None:
         """End the watch; thread-safe and idempotent."""

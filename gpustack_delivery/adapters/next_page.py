@@ -13,7 +13,7 @@ from urllib.parse import urljoin, urlsplit
 
 from gpustack_delivery.adapters.http import HttpResponse
 from gpustack_delivery.adapters.hub_api import unavailable
-from gpustack_delivery.adapters.redirects import same_place
+from gpustack_delivery.adapters.redirects import same_origin
 
 API: Final = "/api/models/"
 _PUBLIC: Final = {"huggingface.co", "www.huggingface.co", "hf.co"}
@@ -32,7 +32,7 @@ def next_page(endpoint: str, response: HttpResponse) -> str:
         return ""
     try:
         url = urljoin(response.url, target)
-        own = same_place(endpoint, url) and urlsplit(endpoint).scheme == urlsplit(url).scheme
+        own = same_origin(endpoint, url) and urlsplit(endpoint).scheme == urlsplit(url).scheme
         known = urlsplit(url).hostname in _PUBLIC | {urlsplit(endpoint).hostname}
     except (ValueError, KeyError):
         raise unavailable("the hub's link to the next page cannot be read") from None

@@ -25,7 +25,7 @@ class PluginPort:
     """Implements `ports.PluginDownloads`."""
 
     def __init__(self) -> None:
-        self._tls = ssl.create_default_context()
+        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._tls.check_hostname = False
         self._tls.verify_mode = ssl.CERT_NONE
 

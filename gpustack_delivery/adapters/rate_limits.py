@@ -27,7 +27,7 @@ _EPOCH: Final = 10**9  # a larger reset value is a Unix time, not a duration
 _TOO_MANY_REQUESTS: Final = 429
 
 
-def asked_pause(headers: Mapping[str, str], now: float) -> float:
+def requested_pause(headers: Mapping[str, str], now: float) -> float:
     """Return how many seconds a response asks the client to wait.
 
     Args:
@@ -93,7 +93,7 @@ class RateLimits:
         self, url: str, token: Token | None, status: int, headers: Mapping[str, str]
     ) -> float:
         """Record a response and return how many seconds it asks the client to wait."""
-        seconds = asked_pause(headers, self._clock.now())
+        seconds = requested_pause(headers, self._clock.now())
         # Except on a 429, Retry-After applies only to the request that got it.
         if seconds and (status == _TOO_MANY_REQUESTS or "Retry-After" not in headers):
             with self._lock:

@@ -50,7 +50,7 @@ class RedirectChain:
             raise RedirectRefused("too many redirects")
         self._redirects += 1
         target = _resolve(self.url, location)
-        if not same_place(self.url, target):
+        if not same_origin(self.url, target):
             self.token, self.trusted = None, False
         self.url = target
         return True
@@ -70,7 +70,7 @@ def _resolve(url: str, location: str) -> str:
     return parts._replace(netloc=parts.netloc.rpartition("@")[2], fragment="").geturl()
 
 
-def same_place(before: str, after: str) -> bool:
+def same_origin(before: str, after: str) -> bool:
     """Return whether a credential may be forwarded: same host and port, and no downgrade.
 
     Raises:

@@ -37,7 +37,7 @@ _STATUS_HINTS: Final = {
 }
 
 
-def explained(status: int, message: str) -> str:
+def with_status_hint(status: int, message: str) -> str:
     """Prefix a message with the meaning of its status code, if that is not obvious."""
     return ", ".join(filter(None, (_STATUS_HINTS.get(status), message)))
 
@@ -54,7 +54,7 @@ class RateLimited(TransportFault):
     """
 
     def __init__(self, seconds: float) -> None:
-        super().__init__(explained(429, "HTTP 429"))
+        super().__init__(with_status_hint(429, "HTTP 429"))
         self.seconds = seconds
 
 

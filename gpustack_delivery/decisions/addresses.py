@@ -113,7 +113,7 @@ def is_repository(name: str) -> bool:
     )
 
 
-def meant_repository(text: str) -> tuple[str, str]:
+def guess_repository(text: str) -> tuple[str, str]:
     """Guess repository and revision from a pasted URL or command; "" for what is not found."""
     plain = normalize("NFKC", text).translate(_TYPED).strip(_AROUND)
     plain = re.sub(r"\s*/\s*", "/", re.split("[?#]", plain)[0])

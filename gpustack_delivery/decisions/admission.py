@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from gpustack_delivery.decisions.addresses import (
+    guess_repository,
     is_image,
     is_repository,
-    meant_repository,
     object_name_fault,
 )
 from gpustack_delivery.vocabulary.artifact import (
@@ -146,7 +146,7 @@ def _validate_hub(source: HubSource) -> list[Denial]:
             "must be NAME or OWNER/NAME, each of at most 96 letters, digits, '_', '-' and '.', "
             "without '--' and '..', beginning and ending with a letter, a digit or '_'"
         )
-        name, revision = meant_repository(source.repository)
+        name, revision = guess_repository(source.repository)
         if name:
             message += f"; write {name}" + (f" and the revision {revision}" if revision else "")
         denials.append(Denial(f"{where}.repository", message))

@@ -16,7 +16,7 @@ from gpustack_delivery.errors import FailureReason
 
 FIRST_SECONDS: Final = 60.0
 LONGEST_SECONDS: Final = 3600.0
-FREE_OF_BACKOFF: Final = frozenset({FailureReason.INVALID_REQUEST, FailureReason.CANCELED})
+NO_BACKOFF_REASONS: Final = frozenset({FailureReason.INVALID_REQUEST, FailureReason.CANCELED})
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,17 +35,17 @@ def delay_seconds(failures: int) -> float:
 
 def backoff_after(reason: FailureReason, earlier_failures: int, now: float) -> Backoff:
     """Return the backoff after a failure at `now`."""
-    if reason in FREE_OF_BACKOFF:
+    if reason in NO_BACKOFF_REASONS:
         return Backoff(earlier_failures, now)
     failures = earlier_failures + 1
     return Backoff(failures, now + delay_seconds(failures))
 
 
-def holds_back(reason: FailureReason | None, last: Backoff, now: float) -> bool:
+def is_backing_off(reason: FailureReason | None, last: Backoff, now: float) -> bool:
     """Return whether a digest is still backing off.
 
     A retry time further ahead than its backoff is ignored: the record is damaged, or the clock was
     set back. One extra minute allows for clock corrections.
     """
-    counts = reason is not None and reason not in FREE_OF_BACKOFF
+    counts = reason is not None and reason not in NO_BACKOFF_REASONS
     return counts and now < last.retry_at <= now + delay_seconds(last.failures) + FIRST_SECONDS

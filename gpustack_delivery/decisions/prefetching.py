@@ -236,7 +236,7 @@ class _Pods:
             return 0.0
         last = ended[-1]
         ended_at = self._now if last.finished_at is None else last.finished_at
-        return ended_at + pause(last.attempt) - self._now
+        return ended_at + backoff_seconds(last.attempt) - self._now
 
     def _retry_left(self, node: str) -> float:
         """Return how long a failed node itself waits before it would try again."""
@@ -266,6 +266,6 @@ class _Pods:
         return left <= 0
 
 
-def pause(attempt: int) -> float:
+def backoff_seconds(attempt: int) -> float:
     """Return the backoff after an attempt, in seconds."""
     return min(INITIAL_BACKOFF_SECONDS * 2.0 ** min(attempt - 1, 16), MAX_BACKOFF_SECONDS)

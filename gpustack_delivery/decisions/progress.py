@@ -70,7 +70,7 @@ class DeliveryProgress:
         return body | percent | present({"reason": self.reason})
 
 
-def uncountable(artifact: ModelArtifact) -> str:
+def no_progress_reason(artifact: ModelArtifact) -> str:
     """Return why an artifact has no progress to report, or ""."""
     source = artifact.spec.source
     if isinstance(source, ClaimSource):
@@ -93,7 +93,7 @@ def measure(
         live: bytes received, by the nodes that gave a live reading.
     """
     resolved = artifact.status.resolved
-    reason = uncountable(artifact)
+    reason = no_progress_reason(artifact)
     if reason or resolved is None:
         return DeliveryProgress(reason=reason)
     by_state = Counter(entry.state for entry in entries.values())

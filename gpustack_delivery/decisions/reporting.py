@@ -53,7 +53,7 @@ class ReportFacts:
         generation: of the spec that was read, valid or not.
         capacity: of the cache filesystem, and the cache's own bytes.
         models: every entry, in any order and with exact times.
-        trouble: why the cache cannot be used now; "" if it can.
+        cache_error: why the cache cannot be used now; "" if it can.
         invalid: why the spec or its CA ConfigMap is invalid, or "".
         cap_note: a note about the effective watermarks, or "".
         skipped: why the last collection removed nothing; "" if it ran.
@@ -63,7 +63,7 @@ class ReportFacts:
     generation: int
     capacity: Capacity
     models: tuple[ModelEntry, ...]
-    trouble: str = ""
+    cache_error: str = ""
     invalid: str = ""
     cap_note: str = ""
     skipped: str = ""
@@ -117,7 +117,7 @@ def content(facts: ReportFacts, stored: Conditions, *, now: float) -> NodeStoreS
     return NodeStoreStatus(facts.generation, facts.capacity, tuple(models[:MAX_MODELS]), ours)
 
 
-def worth_writing(
+def should_write(
     stored: NodeStoreStatus, new: NodeStoreStatus, *, seconds_since_write: float
 ) -> bool:
     """Return whether to write the new status now.
@@ -149,12 +149,12 @@ def _rank(entry: ModelEntry) -> tuple[bool, float, str]:
 
 def _ready(facts: ReportFacts, omitted: int) -> Condition:
     skipped = f"collection skipped: {facts.skipped}" if facts.skipped else ""
-    if facts.trouble or facts.invalid:
+    if facts.cache_error or facts.invalid:
         # The contract has one reason for a node on which no download starts and nothing is
         # collected; the message tells a cache that fails from a configuration that does.
-        out = f"nothing new is mounted or downloaded: {facts.trouble}" if facts.trouble else ""
+        out = f"nothing new is mounted or downloaded: {facts.cache_error}"
         wrong = f"no download starts until the configuration is corrected: {facts.invalid}"
-        parts = [out, wrong if facts.invalid else "", skipped]
+        parts = [out if facts.cache_error else "", wrong if facts.invalid else "", skipped]
         return Condition(READY, FALSE, "InvalidConfiguration", _joined(parts))
     more = f"{omitted} more models are on the node than this list holds" if omitted else ""
     return Condition(READY, TRUE, "Serving", _joined([facts.cap_note, more, skipped]))

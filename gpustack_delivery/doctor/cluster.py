@@ -9,8 +9,9 @@ from functools import partial
 from typing import Final
 
 from gpustack_delivery.adapters.kube import KubeClient
-from gpustack_delivery.adapters.kube_answers import decode, fault_of
+from gpustack_delivery.adapters.kube_responses import decode, fault_of
 from gpustack_delivery.decisions import settings
+from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.doctor.definitions import check_definitions
 from gpustack_delivery.doctor.finding import Finding, Problem, check
 from gpustack_delivery.doctor.workloads import (
@@ -159,10 +160,10 @@ def _nodes(kube: Kube) -> str:
         if why := store_problem(one):
             by_problem.setdefault(why, []).append(one.metadata.name)
     if by_problem:
-        details = [
-            f"{', '.join(names[:3])}{_more(names)}: {why}" for why, names in by_problem.items()
-        ]
-        raise Problem(_first_three(details), "run doctor in the plugin's Pod on such a node")
+        details = [f"{abbreviate(names)}: {why}" for why, names in by_problem.items()]
+        raise Problem(
+            abbreviate(details, separator="; "), "run doctor in the plugin's Pod on such a node"
+        )
     return f"{len(stores)} ready"
 
 
@@ -189,7 +190,7 @@ def _hubs(kube: Kube) -> str:
     if errors:
         unreachable = [f"{name}: {message}" for name, message in errors.items()]
         raise Problem(
-            f"the worker does not reach them for {_first_three(unreachable)}",
+            f"the worker does not reach them for {abbreviate(unreachable, separator='; ')}",
             "correct the Settings of endpoint, proxy and CA bundle, or let the worker out",
         )
     return "no ModelArtifact waits for one"
@@ -210,19 +211,11 @@ def _settings(kube: Kube) -> str:
         wrong += [f"{name} {fault}" for name, fault in faults.items()]
     if wrong:
         raise Problem(
-            _first_three(wrong),
+            abbreviate(wrong, separator="; "),
             f"correct the Secret {SECRET_NAME}: docs/operations.md lists the Settings",
         )
     containers = worker["spec"]["template"]["spec"]["containers"]
     variables = [each["name"] for one in containers for each in one.get("env") or ()]
     if unknown := settings.unknown_seeds(variables):
-        raise Problem(_first_three(unknown), "correct the chart's value worker.env")
+        raise Problem(abbreviate(unknown, separator="; "), "correct the chart's value worker.env")
     return "all can be used"
-
-
-def _first_three(found: list[str]) -> str:
-    return "; ".join(found[:3]) + _more(found)
-
-
-def _more(found: list[str]) -> str:
-    return f" and {len(found) - 3} more" if len(found) > 3 else ""

@@ -103,7 +103,7 @@ def _cache(folder: Path) -> str:
     if facts.f_flag & os.ST_RDONLY:
         raise Problem(
             f"the filesystem of {folder} is read-only",
-            "see the kernel's log, and `A cache that fails` in docs/failures.md",
+            "see the kernel's log, and `Cache failures` in docs/failures.md",
         )
     if facts.f_files and facts.f_favail * 100 < facts.f_files:
         raise Problem(
@@ -153,7 +153,7 @@ def _configuration(kube: Kube, name: str, found: list[NodeModelStore]) -> str:
         ) from None
     found.append(store)
     if why := store_problem(store):
-        raise Problem(why, "see `A NodeModelStore` in docs/failures.md")
+        raise Problem(why, "see `NodeModelStore conditions` in docs/failures.md")
     return f"the NodeModelStore {name} is in force"
 
 

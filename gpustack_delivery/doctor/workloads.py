@@ -133,7 +133,7 @@ def _missing(kube: Kube, workload: Json, count: int) -> Problem:
     account = workload["spec"]["template"]["spec"].get("serviceAccountName", "default")
     remedy = next(
         (command for words, command in _ADMISSION_REMEDIES.items() if words in message),
-        "see `What some clusters ask for` in docs/installing.md",
+        "see `Platform requirements` in docs/installing.md",
     )
     return Problem(
         f"{count} Pods are missing: {message}", remedy.format(namespace=namespace, account=account)

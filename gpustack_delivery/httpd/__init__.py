@@ -9,7 +9,7 @@ from gpustack_delivery.httpd.messages import (
     Response,
     ServerLimits,
 )
-from gpustack_delivery.httpd.server import Server, everywhere
+from gpustack_delivery.httpd.server import Server, wildcard_address
 
 __all__ = [
     "Body",
@@ -20,5 +20,5 @@ __all__ = [
     "Response",
     "Server",
     "ServerLimits",
-    "everywhere",
+    "wildcard_address",
 ]

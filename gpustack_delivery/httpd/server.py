@@ -28,7 +28,7 @@ _ABORT_SECONDS = 2.0
 _log = logging.getLogger(__name__)
 
 
-def everywhere() -> str:
+def wildcard_address() -> str:
     """Return the wildcard address, dual-stack if the machine supports it."""
     return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - intended
 

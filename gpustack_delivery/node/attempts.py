@@ -18,7 +18,7 @@ from typing import Final, NoReturn
 
 from gpustack_delivery.adapters.threads import start
 from gpustack_delivery.decisions.authorization import MountGrant
-from gpustack_delivery.decisions.backoff import Backoff, backoff_after, holds_back
+from gpustack_delivery.decisions.backoff import Backoff, backoff_after, is_backing_off
 from gpustack_delivery.decisions.reporting import backoff_message, failure_message, progress_message
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
 from gpustack_delivery.node.attempt import Attempt, AttemptProgress
@@ -174,7 +174,7 @@ class Attempts:
         record = self._cache.digest_records.get(digest)
         now, retry_at = self._clock.now(), record.retry_at or 0.0
         last = Backoff(record.failures, retry_at)
-        if record.reason is not None and holds_back(record.reason, last, now):
+        if record.reason is not None and is_backing_off(record.reason, last, now):
             message = backoff_message(digest, record.reason, record.message, retry_at)
             if grant is not None and self._untried.keep(grant, token):
                 self._condition.notify_all()

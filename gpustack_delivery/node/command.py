@@ -6,7 +6,7 @@ import argparse
 import importlib
 import os
 
-from gpustack_delivery.httpd import everywhere
+from gpustack_delivery.httpd import wildcard_address
 from gpustack_delivery.node.locations import add_cache_root, add_kubelet_dir, operator_namespace
 from gpustack_delivery.node.peers.options import AUTHENTICATIONS, TOKEN_FILE
 from gpustack_delivery.ports import Clock
@@ -26,7 +26,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_kubelet_dir(parser)
     add_cache_root(parser)
     add("--csi-socket", default="", metavar="FILE", help="default: under the kubelet directory")
-    add("--host", default=everywhere(), metavar="ADDRESS", help="default: everywhere")
+    add("--host", default=wildcard_address(), metavar="ADDRESS", help="default: all addresses")
     add(
         "--secure-port",
         type=whole_number(0, 65535),

@@ -22,7 +22,7 @@ import grpc
 from gpustack_delivery.csi_wire import csi_pb2
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest
 from gpustack_delivery.errors import DeliveryError, Malformed, NotReady, Pending, Refused
-from gpustack_delivery.node.mounting import Mounting, follow
+from gpustack_delivery.node.mounting import Mounter, resolve_target
 from gpustack_delivery.node.socket_server import SocketServer
 from gpustack_delivery.redaction import Token, describe_defect
 from gpustack_delivery.vocabulary.artifact import (
@@ -50,12 +50,12 @@ class DriverSocket(SocketServer):
     Args:
         path: where kubelet finds it.
         node_name: what NodeGetInfo answers.
-        mounting: handles mount calls.
+        mounter: handles mount calls.
     """
 
-    def __init__(self, path: Path, node_name: str, mounting: Mounting) -> None:
+    def __init__(self, path: Path, node_name: str, mounter: Mounter) -> None:
         services = csi_pb2.DESCRIPTOR.services_by_name
-        node = _Node(node_name, mounting, self.extra_thread)
+        node = _Node(node_name, mounter, self.extra_thread)
         super().__init__(path, {services["Identity"]: _Identity(), services["Node"]: node})
 
 
@@ -80,9 +80,9 @@ class _Identity:
 class _Node:
     """csi.v1.Node."""
 
-    def __init__(self, node_name: str, mounting: Mounting, extra_thread: ExtraThread) -> None:
+    def __init__(self, node_name: str, mounter: Mounter, extra_thread: ExtraThread) -> None:
         self._node_name = node_name
-        self._mounting = mounting
+        self._mounter = mounter
         self._extra_thread = extra_thread
 
     def NodeGetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
@@ -98,14 +98,14 @@ class _Node:
         token = Token.of_text(request.secrets.get(TOKEN_KEY, ""))
         caller = _Caller(context, self._extra_thread)
         _abort_on_error(
-            context, lambda: self._mounting.publish(_read(request), token or None, caller)
+            context, lambda: self._mounter.publish(_read(request), token or None, caller)
         )
         return csi_pb2.NodePublishVolumeResponse()
 
     def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Unmount the volume."""
         volume_id, target = request.volume_id, request.target_path
-        _abort_on_error(context, lambda: self._mounting.unpublish(volume_id, target))
+        _abort_on_error(context, lambda: self._mounter.unpublish(volume_id, target))
         return csi_pb2.NodeUnpublishVolumeResponse()
 
 
@@ -150,7 +150,7 @@ def _read(request: Any) -> MountRequest:
     return MountRequest(
         volume_id=request.volume_id,
         target=request.target_path,
-        resolved_target=follow(request.target_path),
+        resolved_target=resolve_target(request.target_path),
         access=access,
         ephemeral=context.get("csi.storage.k8s.io/ephemeral", "") == "true",
         pod_namespace=context.get("csi.storage.k8s.io/pod.namespace", ""),

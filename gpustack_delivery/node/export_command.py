@@ -13,7 +13,7 @@ from gpustack_delivery.node.exporting import export_tree
 from gpustack_delivery.node.locations import add_cache_root
 from gpustack_delivery.node.media import write_medium
 from gpustack_delivery.node.verifying import select_digests
-from gpustack_delivery.terminal import filled
+from gpustack_delivery.terminal import non_empty
 
 EXAMPLES = """  gpustack-delivery export /media/usb sha256:4f1c…
   kubectl exec -n gpustack-system daemonset/gpustack-delivery-model-manager -c main -- \\
@@ -25,7 +25,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     add = parser.add_argument
     add_cache_root(parser)
-    add("target", type=filled, metavar="TARGET", help="a folder, NAME.tar, or - for stdout")
+    add("target", type=non_empty, metavar="TARGET", help="a folder, NAME.tar, or - for stdout")
     every = "sha256:… of a tree (default: all of them)"
     add("digest", nargs="*", default=[], metavar="DIGEST", help=every)
 

@@ -18,7 +18,7 @@ from gpustack_delivery.node.importing import Importer
 from gpustack_delivery.node.locations import add_cache_root
 from gpustack_delivery.node.media import read_medium
 from gpustack_delivery.node.verifying import published_digests
-from gpustack_delivery.terminal import filled, say
+from gpustack_delivery.terminal import non_empty, say
 
 EXAMPLES = """  gpustack-delivery import /media/usb
   kubectl exec -i -n gpustack-system daemonset/gpustack-delivery-model-manager -c main -- \\
@@ -30,7 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     add = parser.add_argument
     add_cache_root(parser)
-    add("source", type=filled, metavar="SOURCE", help="a folder, an archive, or - for stdin")
+    add("source", type=non_empty, metavar="SOURCE", help="a folder, an archive, or - for stdin")
 
 
 def run(args: argparse.Namespace) -> int:

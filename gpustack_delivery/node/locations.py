@@ -9,7 +9,7 @@ import argparse
 import os
 from typing import Final
 
-from gpustack_delivery.terminal import absolute, filled
+from gpustack_delivery.terminal import absolute_path, non_empty
 
 _KUBELET_DIR: Final = "/var/lib/kubelet"
 _CACHE_ROOT: Final = "/var/lib/gpustack/models"
@@ -25,10 +25,12 @@ def operator_namespace() -> str:
 def add_kubelet_dir(parser: argparse.ArgumentParser) -> None:
     """Declare --kubelet-dir."""
     default = os.environ.get("MODEL_MANAGER_KUBELET_DIR") or _KUBELET_DIR
-    parser.add_argument("--kubelet-dir", type=absolute, default=default, metavar="DIR", help=_HELP)
+    parser.add_argument(
+        "--kubelet-dir", type=absolute_path, default=default, metavar="DIR", help=_HELP
+    )
 
 
 def add_cache_root(parser: argparse.ArgumentParser) -> None:
     """Declare --cache-root."""
     default = os.environ.get("MODEL_MANAGER_CACHE_ROOT") or _CACHE_ROOT
-    parser.add_argument("--cache-root", type=filled, default=default, metavar="DIR", help=_HELP)
+    parser.add_argument("--cache-root", type=non_empty, default=default, metavar="DIR", help=_HELP)

@@ -104,7 +104,7 @@ class _KeyedLocks:
 
 
 @dataclass(eq=False, kw_only=True)
-class Mounting:
+class Mounter:
     """Publishes and unpublishes volumes. Thread-safe; calls for one target are serialized.
 
     Args:
@@ -217,7 +217,7 @@ class Mounting:
         """
         if not volume_id or not target:
             raise Malformed("the request has no volume id or no target path")
-        path = Path(follow(target))
+        path = Path(resolve_target(target))
         if not is_under(str(path), self.kubelet.resolved):
             _log.warning(
                 "unpublish outside the kubelet directory, nothing is mounted: %r", target[:1000]
@@ -312,7 +312,7 @@ class Mounting:
         raise HostFault("the target has more mounts on it than can be taken off")
 
 
-def follow(target: str) -> str:
+def resolve_target(target: str) -> str:
     """Return a target as the mount table writes it: symlinks of its parent followed, no dots."""
     if "\0" in target:  # not a valid path; authorization refuses it
         return target

@@ -29,14 +29,13 @@ from gpustack_delivery.node.endpoints import Endpoints
 from gpustack_delivery.node.health import CacheHealth
 from gpustack_delivery.node.hub_clients import HubClientFactory
 from gpustack_delivery.node.metrics import Metrics
-from gpustack_delivery.node.mounting import Mounting
+from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.peers.options import OFF, PeerOptions
 from gpustack_delivery.node.peers.syncing import PeerSync
 from gpustack_delivery.node.report_trigger import ReportTrigger
 from gpustack_delivery.node.reporter import Reporter
 from gpustack_delivery.node.resuming import Resumer
-from gpustack_delivery.node.trees import Trees
 from gpustack_delivery.ports import Clock, Disk, Kube, ListSelection, Mounts
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
@@ -94,22 +93,10 @@ class PluginOptions:
             raise ConfigurationFault("--cache-root must not be the root of the filesystem")
 
 
-@dataclass(frozen=True, slots=True)
-class PluginPorts:
-    """The clock, API client, mounts and disk that a plugin runs on, real or emulated."""
-
-    clock: Clock
-    kube: Kube
-    mounts: Mounts
-    disk: Disk
-
-
 class Plugin:
     """One node's plugin, from `start` to `stop`.
 
     Args:
-        options: how it is started.
-        ports: the node and the API.
         connect: returns the factory of hub clients.
 
     Raises:
@@ -119,19 +106,24 @@ class Plugin:
     def __init__(
         self,
         options: PluginOptions,
-        ports: PluginPorts,
+        *,
+        clock: Clock,
+        kube: Kube,
+        mounts: Mounts,
+        disk: Disk,
         connect: Callable[[NodeDownloadLimits, Clock, Disk], Connect] = HubClientFactory,
     ) -> None:
         self._options = options
-        self._ports = ports
+        self._clock = clock
+        self._kube = kube
+        self._disk = disk
         kubelet = _kubelet_directory(options.kubelet_dir)
-        clock, disk, mounts = ports.clock, ports.disk, ports.mounts
         self._cache = NodeCache(options.cache_root, kubelet, disk, clock)
         self._health = CacheHealth(self._cache, mounts, clock)
         self._metrics = Metrics()
         trigger = ReportTrigger(clock)
         self._artifacts = Informer(
-            ports.kube, clock, ListSelection(MODEL_ARTIFACTS), ModelArtifact.from_wire
+            kube, clock, ListSelection(MODEL_ARTIFACTS), ModelArtifact.from_wire
         )
         limits = NodeDownloadLimits(clock)
         hubs = connect(limits, clock, disk)
@@ -139,7 +131,7 @@ class Plugin:
         self._collector = Collector(
             self._cache, self._configuration, self._metrics, clock=clock, disk=disk, mounts=mounts
         )
-        self._peers = _peer_sync(options, self._cache.trees, limits, ports)
+        self._peers = self._new_peer_sync(limits)
         self._attempts = Attempts(
             cache=self._cache,
             collector=self._collector,
@@ -151,7 +143,7 @@ class Plugin:
         )
         self._artifacts.when_synced(trigger.fire)
         self._reporter = self._new_reporter(kubelet, trigger)
-        mounting = Mounting(
+        mounter = Mounter(
             cache=self._cache,
             health=self._health,
             artifacts=self._artifacts,
@@ -162,7 +154,7 @@ class Plugin:
             kubelet=kubelet,
             changed=trigger.fire,
         )
-        self._socket = DriverSocket(options.csi_socket, options.node_name, mounting)
+        self._socket = DriverSocket(options.csi_socket, options.node_name, mounter)
         address = (options.host, options.secure_port)
         self._endpoints = Endpoints(address, self._metrics, self._unready, self._attempts.running)
 
@@ -214,17 +206,31 @@ class Plugin:
         self._configuration.close()
         self._cache.root.close()
 
+    def _new_peer_sync(self, limits: NodeDownloadLimits) -> PeerSync | None:
+        if not self._options.peer_sync.port:
+            return None
+        return PeerSync(
+            self._options.peer_sync,
+            node_name=self._options.node_name,
+            namespace=self._options.namespace,
+            trees=self._cache.trees,
+            limits=limits,
+            kube=self._kube,
+            clock=self._clock,
+            disk=self._disk,
+        )
+
     def _new_reporter(self, kubelet: KubeletDirectory, trigger: ReportTrigger) -> Reporter:
-        options, clock = self._options, self._ports.clock
+        options, clock = self._options, self._clock
         resumer = Resumer(
             self._cache, kubelet, self._artifacts, self._attempts, self._configuration, clock
         )
         return Reporter(
             node_name=options.node_name,
             namespace=options.namespace,
-            kube=self._ports.kube,
+            kube=self._kube,
             clock=clock,
-            disk=self._ports.disk,
+            disk=self._disk,
             trigger=trigger,
             cache=self._cache,
             health=self._health,
@@ -243,7 +249,7 @@ class Plugin:
             raise ConfigurationFault(f"cannot listen on {where}: {error.strerror}") from error
 
     def _shares_kubelet_filesystem(self) -> bool:
-        disk = self._ports.disk
+        disk = self._disk
         return disk.device(self._cache.root.path) == disk.device(self._options.kubelet_dir)
 
     def _unready(self) -> str:
@@ -255,21 +261,4 @@ class Plugin:
 def _kubelet_directory(path: Path) -> KubeletDirectory:
     return KubeletDirectory(
         PurePosixPath(os.path.normpath(path)), PurePosixPath(os.path.realpath(path))
-    )
-
-
-def _peer_sync(
-    options: PluginOptions, trees: Trees, limits: NodeDownloadLimits, ports: PluginPorts
-) -> PeerSync | None:
-    if not options.peer_sync.port:
-        return None
-    return PeerSync(
-        options.peer_sync,
-        node_name=options.node_name,
-        namespace=options.namespace,
-        trees=trees,
-        limits=limits,
-        kube=ports.kube,
-        clock=ports.clock,
-        disk=ports.disk,
     )

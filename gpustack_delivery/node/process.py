@@ -9,8 +9,8 @@ from gpustack_delivery.adapters.host import KernelDisk, KernelMounts, SystemCloc
 from gpustack_delivery.adapters.kube import connect
 from gpustack_delivery.adapters.shutdown import shutdown_signals
 from gpustack_delivery.node.peers.options import PeerOptions
-from gpustack_delivery.node.plugin import Plugin, PluginOptions, PluginPorts
-from gpustack_delivery.ports import Clock, Kube
+from gpustack_delivery.node.plugin import Plugin, PluginOptions
+from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import start_log
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 
@@ -23,7 +23,13 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         kube = connect(args.kubeconfig)
         shutdown.on_signal = kube.abort_requests  # abort API requests in flight
         try:
-            plugin = Plugin(options, ports_of(args, kube, clock or SystemClock()))
+            plugin = Plugin(
+                options,
+                clock=clock or SystemClock(),
+                kube=kube,
+                mounts=KernelMounts(),
+                disk=disk_of(args),
+            )
             plugin.start()
             try:
                 shutdown.wait()
@@ -34,9 +40,9 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     return 0
 
 
-def ports_of(args: argparse.Namespace, kube: Kube, clock: Clock) -> PluginPorts:
-    """Return the real mounts and disk, configured by the flags."""
-    return PluginPorts(clock, kube, KernelMounts(), KernelDisk(direct_writes=args.direct_writes))
+def disk_of(args: argparse.Namespace) -> KernelDisk:
+    """Return the real disk, configured by the flags."""
+    return KernelDisk(direct_writes=args.direct_writes)
 
 
 def options_of(args: argparse.Namespace) -> PluginOptions:

@@ -20,7 +20,7 @@ from math import inf
 from typing import Final
 
 from gpustack_delivery.decisions.capacity import used_percent
-from gpustack_delivery.decisions.reporting import ReportFacts, content, worth_writing
+from gpustack_delivery.decisions.reporting import ReportFacts, content, should_write
 from gpustack_delivery.errors import ApiFault, Conflict, FailureReason, HostFault, NotFound
 from gpustack_delivery.informer import Informer, Key
 from gpustack_delivery.node.attempts import Attempts
@@ -45,7 +45,7 @@ from gpustack_delivery.vocabulary.node_store import (
 )
 from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, NODE_MODEL_STORES, Json
 
-ROUND_SECONDS: Final = 300.0
+RESYNC_SECONDS: Final = 300.0
 DOWNLOADING_SECONDS: Final = 10.0
 FIRST_RETRY_SECONDS: Final = 1.0
 LONGEST_RETRY_SECONDS: Final = 60.0
@@ -140,7 +140,7 @@ class Reporter:
 
     def _interval(self) -> float:
         soon = self._attempts.running() or self._health.problem
-        return DOWNLOADING_SECONDS if soon else ROUND_SECONDS
+        return DOWNLOADING_SECONDS if soon else RESYNC_SECONDS
 
     def _reconcile(self) -> None:
         self._health.check()
@@ -160,7 +160,7 @@ class Reporter:
     def _log_missing_store(self) -> None:
         """Log that the NodeModelStore is missing: as info at first, later as a warning."""
         now, before = self._clock.monotonic(), self._missing_logged_at
-        if before is not None and now - before < ROUND_SECONDS:
+        if before is not None and now - before < RESYNC_SECONDS:
             return  # at most once per interval, however many changes there are
         self._missing_logged_at = now
         level = logging.INFO if before is None else logging.WARNING
@@ -190,7 +190,7 @@ class Reporter:
             facts = self._facts(body, collection)
             status = content(facts, stored.conditions, now=self._clock.now())
             since = self._clock.monotonic() - self._written_at
-            if not worth_writing(stored, status, seconds_since_write=since):
+            if not should_write(stored, status, seconds_since_write=since):
                 return
             try:
                 self._written = self._kube.update(
@@ -205,18 +205,18 @@ class Reporter:
         self._trigger.fire()
 
     def _facts(self, body: Json, collection: CollectionResult) -> ReportFacts:
-        markers, trouble = self._cache.trees.markers(), self._health.problem
+        markers, cache_error = self._cache.trees.markers(), self._health.problem
         cap_note = ""
         try:
             cap_note = self._measure()
         except HostFault:
-            if not trouble:
+            if not cache_error:
                 raise
         return ReportFacts(
             generation=body["metadata"].get("generation", 0),
             capacity=self._capacity,
             models=tuple(self._entries(markers)),
-            trouble=trouble,
+            cache_error=cache_error,
             invalid=self._configuration.fault,
             cap_note=cap_note,
             skipped=collection.skipped,

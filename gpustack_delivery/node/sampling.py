@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from gpustack_delivery.adapters.http import CredentialFault, Http, TransportFault
-from gpustack_delivery.adapters.redirects import same_place
+from gpustack_delivery.adapters.redirects import same_origin
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
 from gpustack_delivery.node.downloading.limits import DownloadEnded
@@ -84,7 +84,7 @@ class Sampler:
             raise RetryableFailure(str(fault)) from None
         except DownloadEnded:
             raise AttemptFault(FailureReason.CANCELED) from None
-        redirected = not same_place(target.url, response.url)
+        redirected = not same_origin(target.url, response.url)
         size = target.entry.size_bytes
         body = check_response(
             response.status,

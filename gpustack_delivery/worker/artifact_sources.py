@@ -129,7 +129,7 @@ class ArtifactSources:
         try:
             with self._hubs.open(source.hub) as hub:
                 try:
-                    outcome = _ask_hub(hub, artifact, source, action, token)
+                    outcome = _query_hub(hub, artifact, source, action, token)
                 except HubFault as fault:
                     name = "/".join(artifact.metadata.key)
                     _log.info("artifact %s: %s: %s %s", name, fault.reason, fault, fault.detail)
@@ -195,7 +195,7 @@ def _no_token(message: str) -> SecretLookup:
     )
 
 
-def _ask_hub(
+def _query_hub(
     hub: Hub,
     artifact: ModelArtifact,
     source: HubSource,

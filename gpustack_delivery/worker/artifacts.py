@@ -217,7 +217,7 @@ class Artifacts:
         interval = revalidate_seconds(values)
         if self._sources.secret_of(artifact) or not keeps_refused(values):
             return interval
-        (digest,) = _digests(artifact.metadata.key, artifact) or {""}
+        digest = artifact.status.digest
         entries = self._digest_index.entries(digest).values()
         refused = any(entry.reason == FailureReason.ACCESS_DENIED for entry in entries)
         return min(interval, resolution.CONFIRM_SECONDS) if refused else interval
@@ -252,8 +252,7 @@ class Artifacts:
 
     def _with_counts(self, artifact: ModelArtifact, result: ReconcileResult) -> ReconcileResult:
         """Add the nodes' counts; alone they are written at most every thirty seconds."""
-        resolved = result.status.resolved
-        digest = resolved.manifest_digest if resolved else ""
+        digest = result.status.digest
         counts = count(self._digest_index.entries(digest).values())
         counted = replace(result.status, nodes=counts)
         if result.status != artifact.status or counted == artifact.status:
@@ -322,8 +321,7 @@ class Artifacts:
 
 
 def _digests(_key: Key, artifact: ModelArtifact) -> set[str]:
-    resolved = artifact.status.resolved
-    return {resolved.manifest_digest} if resolved and resolved.manifest_digest else set()
+    return {artifact.status.digest} if artifact.status.digest else set()
 
 
 def _referenced_artifacts(key: Key, consumer: ModelDeployment | Instance) -> set[Key]:

@@ -136,5 +136,4 @@ def _usage_inputs(prefetch: ModelPrefetch) -> tuple[str, bool]:
 
 
 def _digest(artifact: ModelArtifact | None) -> str:
-    resolved = artifact.status.resolved if artifact else None
-    return resolved.manifest_digest if resolved else ""
+    return artifact.status.digest if artifact else ""

@@ -7,7 +7,7 @@ import importlib
 from typing import Final
 
 from gpustack_delivery.adapters.kube import SERVICE_ACCOUNT
-from gpustack_delivery.httpd import everywhere
+from gpustack_delivery.httpd import wildcard_address
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import add_log_argument, whole_number
 from gpustack_delivery.worker.leader import LEASE_SECONDS, MAX_LEASE_SECONDS
@@ -65,7 +65,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _add_serving_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags of the webhook and public API servers."""
     add = parser.add_argument
-    add("--host", default=everywhere(), metavar="ADDRESS", help="listen here (default: everywhere)")
+    add(
+        "--host",
+        default=wildcard_address(),
+        metavar="ADDRESS",
+        help="listen here (default: all addresses)",
+    )
     add(
         "--webhook-port",
         type=whole_number(0, 65535),

@@ -7,9 +7,10 @@ a lookup fails.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.errors import ApiFault, NotFound
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.artifact import ATTRIBUTE_ARTIFACT, FINALIZER
@@ -25,7 +26,6 @@ from gpustack_delivery.vocabulary.resources import DRIVER_NAME, PODS, Resource
 from gpustack_delivery.worker.lookups import LookupGroup, PendingResult
 from gpustack_delivery.worker.objects import list_all
 
-_MAX_NAMES_SHOWN: Final = 5
 _CONSUMERS: Final[Mapping[Resource, type[ModelDeployment | Instance]]] = {
     MODEL_DEPLOYMENTS: ModelDeployment,
     INSTANCES: Instance,
@@ -51,11 +51,11 @@ def deletion_warnings(artifact: Metadata, lookups: LookupGroup) -> list[str]:
     held = bool(holding) and FINALIZER in artifact.finalizers
     warnings = []
     if held:
-        until = f"until it is no longer named by {_abbreviate(holding)}"
+        until = f"until it is no longer named by {abbreviate(holding, limit=5)}"
         warnings.append(f"{name} stays, and new Pods can mount it, {until}")
     if mounting:
         others = "" if held else f", but new Pods cannot mount {name}"
-        warnings.append(f"still mounted by {_abbreviate(mounting)}: these run on{others}")
+        warnings.append(f"still mounted by {abbreviate(mounting, limit=5)}: these run on{others}")
     return warnings
 
 
@@ -80,11 +80,6 @@ def _result_or_empty(result: PendingResult[list[str]]) -> list[str]:
         return result()
     except ApiFault:
         return []
-
-
-def _abbreviate(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _MAX_NAMES_SHOWN} more" if len(names) > _MAX_NAMES_SHOWN else ""
-    return ", ".join(names[:_MAX_NAMES_SHOWN]) + more
 
 
 def _has_mounted(pod: Mapping[str, Any], artifact: str) -> bool:

@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.decisions.addresses import endpoint_fault, is_repository, meant_repository
+from gpustack_delivery.decisions.addresses import endpoint_fault, guess_repository, is_repository
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.unused_patterns import describe_unused
 from gpustack_delivery.errors import ConfigurationFault, HubFault
@@ -23,7 +23,7 @@ from gpustack_delivery.redaction import redacted_url
 from gpustack_delivery.terminal import (
     Progress,
     add_output_argument,
-    filled,
+    non_empty,
     one_line,
     say,
     write_data,
@@ -57,7 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add(
         "source",
-        type=filled,
+        type=non_empty,
         metavar="DIR | REPOSITORY[@REVISION]",
         help="a folder, or a hub's repository; what follows the first @ is the revision",
     )
@@ -146,7 +146,7 @@ def _list_repository(
                 f"{hub_flag} asks a hub, and {args.source!r} is a folder here: leave {hub_flag} "
                 "away to read the folder, or name a repository such as OWNER/NAME"
             )
-        name, of_revision = meant_repository(args.source)
+        name, of_revision = guess_repository(args.source)
         is_path = args.source.startswith(("/", ".", "~")) or args.source.endswith("/")
         if "://" in args.source or (name and not is_path):
             suggestion = f"{name}@{of_revision}" if of_revision else name or "OWNER/NAME"

@@ -22,7 +22,7 @@ from gpustack_delivery.adapters.rate_limits import RateLimits
 from gpustack_delivery.decisions.settings import unknown_seeds
 from gpustack_delivery.errors import ConfigurationFault, Conflict, Unreachable
 from gpustack_delivery.httpd import Request, Response, Server
-from gpustack_delivery.ports import Clock, Kube
+from gpustack_delivery.ports import ApiForwarder, Clock, Kube, PluginDownloads
 from gpustack_delivery.waiting import ClockEvent
 from gpustack_delivery.worker.ca_bundles import inject_ca_into_webhooks
 from gpustack_delivery.worker.certificates import (
@@ -41,7 +41,7 @@ from gpustack_delivery.worker.lookups import Lookups
 from gpustack_delivery.worker.metrics import Metrics
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
-from gpustack_delivery.worker.public_api.service import PublicApi, PublicApiPorts
+from gpustack_delivery.worker.public_api.service import PublicApi
 from gpustack_delivery.worker.webhooks import LOOKUP_TIMEOUT_SECONDS, Webhooks
 
 CERTIFICATE_SECONDS: Final = 60.0
@@ -56,7 +56,7 @@ _log = logging.getLogger(__name__)
 class Worker:
     """One replica, from `start` to `stop`.
 
-    Without `public` it serves no public API, whatever its options say.
+    The public API is served only if `forwarder` and `plugins` are given.
     """
 
     def __init__(
@@ -65,7 +65,9 @@ class Worker:
         clock: Clock,
         kube: Kube,
         open_hub_client: OpenHub | None = None,
-        public: PublicApiPorts | None = None,
+        *,
+        forwarder: ApiForwarder | None = None,
+        plugins: PluginDownloads | None = None,
     ) -> None:
         self._options = options
         self._clock = clock
@@ -78,7 +80,8 @@ class Worker:
         self._elector: Elector | None = None
         self._term: LeaderTerm | None = None
         self._webhooks: Webhooks | None = None
-        self._public = public
+        self._forwarder = forwarder
+        self._plugins = plugins
         self._public_api: PublicApi | None = None
         lookup_client = kube.within(LOOKUP_TIMEOUT_SECONDS)
         self._lookups = Lookups(lookup_client, clock)
@@ -256,10 +259,12 @@ class Worker:
             raise ConfigurationFault(f"{message}: {error.strerror}") from None
 
     def _start_public_api(self) -> None:
-        options, public = self._options, self._public
-        if public is None or not options.public_api_service:
+        options, forwarder, plugins = self._options, self._forwarder, self._plugins
+        if forwarder is None or plugins is None or not options.public_api_service:
             return
-        self._public_api = PublicApi(options, self._kube, public, self._clock, self._source)
+        self._public_api = PublicApi(
+            options, self._kube, self._clock, self._source, forwarder=forwarder, plugins=plugins
+        )
         self._public_api.start()
 
     def _certificate_source(self) -> CertificateSource:

@@ -17,7 +17,7 @@ from gpustack_delivery.decisions.addresses import listening_fault, object_name_f
 from gpustack_delivery.decisions.pods import NO_ADDITIONS, PodAdditions
 from gpustack_delivery.decisions.settings import check_seeds
 from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.httpd import everywhere
+from gpustack_delivery.httpd import wildcard_address
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from gpustack_delivery.worker.leader import LEASE_SECONDS, MAX_LEASE_SECONDS
@@ -54,7 +54,7 @@ class WorkerOptions:
 
     namespace: str
     model_manager_service_account: str
-    host: str = field(default_factory=everywhere)
+    host: str = field(default_factory=wildcard_address)
     webhook_port: int = 9443
     webhook_service: str = "gpustack-delivery-worker"
     webhook_configuration: str = ""

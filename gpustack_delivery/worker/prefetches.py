@@ -145,8 +145,7 @@ class Prefetches:
             return  # download progress matters only when a Pod may have stalled
         for key, prefetch in self._informers.prefetches.items().items():
             artifact = self._informers.artifacts.get(prefetch.spec.artifact_name, key[0])
-            resolved = artifact.status.resolved if artifact else None
-            if resolved is not None and resolved.manifest_digest == digest:
+            if artifact is not None and artifact.status.digest == digest:
                 self._controller.enqueue(key, REPORT_SECONDS)
 
     def _reconcile(self, key: Key) -> float | None:

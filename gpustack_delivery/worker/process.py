@@ -18,7 +18,6 @@ from gpustack_delivery.worker.command import TOKEN_FILE
 from gpustack_delivery.worker.operator import Worker
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.pod_flags import additions
-from gpustack_delivery.worker.public_api.service import PublicApiPorts
 
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
@@ -28,8 +27,8 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     with shutdown_signals() as shutdown:
         kube = connect(args.kubeconfig)
         clock = clock or SystemClock()
-        public = PublicApiPorts(kube, PluginPort())
-        worker = Worker(options, clock, kube, public=public)
+        plugins = PluginPort()
+        worker = Worker(options, clock, kube, forwarder=kube, plugins=plugins)
 
         def abort_startup() -> None:
             worker.begin_shutdown()

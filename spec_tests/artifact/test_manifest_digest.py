@@ -10,8 +10,8 @@ import pytest
 
 from emulator.hubs.wrong_answers import Rewrite
 from spec_tests.conditions import decided, healthy
+from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.model_scope import ModelScopeWorld
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY
 

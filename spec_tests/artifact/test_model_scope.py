@@ -9,11 +9,11 @@ import pytest
 
 from emulator.hubs.broken_bodies import Hangup
 from emulator.hubs.faults import Fault
-from emulator.hubs.modelscope_api import ModelScopeQuirks
+from emulator.hubs.modelscope import ModelScopeQuirks
 from emulator.hubs.wrong_answers import HtmlPage, Rewrite, Status
 from spec_tests.conditions import decided
+from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.model_scope import ModelScopeWorld, as_listed
-from spec_tests.oracle import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World, Worlds
 from spec_tests.worlds import TINY, HubRepository
 

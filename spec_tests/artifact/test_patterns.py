@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from spec_tests.conditions import decided
-from spec_tests.oracle import ExpectedFile, ExpectedTree
+from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World
 
 PATHS: Final = (

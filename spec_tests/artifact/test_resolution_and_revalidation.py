@@ -12,7 +12,7 @@ from emulator.hubs.faults import Fault
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.wrong_answers import HtmlPage, NextLink, Rewrite, Status, mask_digests
 from spec_tests.conditions import decided
-from spec_tests.oracle import ExpectedFile, ExpectedTree
+from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World
 from spec_tests.worlds import OTHER_HOST, TINY, HubRepository
 
@@ -157,7 +157,7 @@ def test_a_next_page_elsewhere_is_not_followed(world: World, user: str) -> None:
     """A link to another host is refused: nothing is asked there, and the token stays here."""
     repository = world.repository("acme/private", private=True)
     before = user.format(host=urlsplit(world.hub.url).netloc)
-    with HuggingFaceHub(clock=world.seat.clock, host=OTHER_HOST) as elsewhere:
+    with HuggingFaceHub(clock=world.backend.clock, host=OTHER_HOST) as elsewhere:
         elsewhere.add_repository("acme/private", TINY.contents())
         place = before + urlsplit(elsewhere.url).netloc
         link = f"http://{place}/api/models/acme/private/tree/main?recursive=true&cursor=x"

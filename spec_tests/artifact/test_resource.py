@@ -10,7 +10,7 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.errors import ApiError
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.scenario import World
 
 HUB: Final[Json] = {"huggingFace": {"repository": "acme/tiny", "revision": "main"}}
@@ -28,7 +28,7 @@ def world(world: World) -> World:
 def create(world: World, spec: Json, name: str = "a") -> Json:
     """Create an artifact."""
     metadata = {"name": name, "namespace": "team-a"}
-    body = {"apiVersion": oracle.API, "kind": "ModelArtifact", "metadata": metadata, "spec": spec}
+    body = {"apiVersion": contract.API, "kind": "ModelArtifact", "metadata": metadata, "spec": spec}
     created: Json = world.api.create(body)
     return created
 
@@ -48,7 +48,7 @@ def refused(world: World, spec: Json) -> str:
 
 def get(world: World, name: str = "a") -> Json:
     """Return an artifact."""
-    found: Json = world.api.get(oracle.API, "ModelArtifact", name, namespace="team-a")
+    found: Json = world.api.get(contract.API, "ModelArtifact", name, namespace="team-a")
     return found
 
 
@@ -60,7 +60,7 @@ def of_hub(**fields: Any) -> Json:
 @pytest.mark.rule("AR-RES-01")
 def test_discovery_lists_scope_short_name_and_category(world: World) -> None:
     """Namespaced, `mart` for short, and one of `kubectl get gpustack`."""
-    listed = world.admin.read(f"/apis/{oracle.API}")["resources"]
+    listed = world.admin.read(f"/apis/{contract.API}")["resources"]
     found = [entry for entry in listed if entry["name"] == "modelartifacts"]
     assert [entry["kind"] for entry in found] == ["ModelArtifact"]
     assert found[0]["namespaced"] is True
@@ -119,13 +119,13 @@ def test_an_unchanged_spec_is_not_judged_again(world: World) -> None:
     refused(world, of_hub(repository="no such--repository"))
     world.advance(1)
     labels = {"metadata": {"labels": {"team": "a"}, "finalizers": ["example.com/mine"]}}
-    world.api.patch(oracle.API, "ModelArtifact", "a", labels, namespace="team-a")
+    world.api.patch(contract.API, "ModelArtifact", "a", labels, namespace="team-a")
     assert get(world)["metadata"]["labels"] == {"team": "a"}
-    world.api.delete(oracle.API, "ModelArtifact", "a", namespace="team-a")
+    world.api.delete(contract.API, "ModelArtifact", "a", namespace="team-a")
     world.advance(15)
     none = {"metadata": {"finalizers": None}}
-    world.api.patch(oracle.API, "ModelArtifact", "a", none, namespace="team-a")
-    assert not world.api.list(oracle.API, "ModelArtifact", namespace="team-a")
+    world.api.patch(contract.API, "ModelArtifact", "a", none, namespace="team-a")
+    assert not world.api.list(contract.API, "ModelArtifact", namespace="team-a")
 
 
 @pytest.mark.rule("AR-RES-03")
@@ -179,7 +179,7 @@ def test_bad_syntax_is_refused_at_admission(world: World) -> None:
     """Each is refused with its field named, and nothing is stored."""
     for name, (spec, field) in BAD.items():
         assert field in refused(world, spec), name
-    assert world.api.list(oracle.API, "ModelArtifact", namespace="team-a") == []
+    assert world.api.list(contract.API, "ModelArtifact", namespace="team-a") == []
 
 
 GOOD: Final[dict[str, Json]] = {
@@ -205,7 +205,7 @@ def test_secret_and_claim_may_come_later(world: World) -> None:
     """Neither is read at admission: an artifact that names what is not there is stored."""
     create(world, of_hub(secretRef={"name": "not-there"}), "of-hub")
     create(world, {"source": CLAIM}, "of-claim")
-    assert len(world.api.list(oracle.API, "ModelArtifact", namespace="team-a")) == 2
+    assert len(world.api.list(contract.API, "ModelArtifact", namespace="team-a")) == 2
 
 
 @pytest.mark.rule("AR-RES-06")

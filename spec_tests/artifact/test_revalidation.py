@@ -12,10 +12,10 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.hubs.wrong_answers import Status
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.conditions import healthy
+from spec_tests.contract import one_file, pseudo_random
 from spec_tests.model_scope import ModelScopeWorld
-from spec_tests.oracle import one_file, pseudo_random
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.worlds import HubRepository
@@ -127,11 +127,11 @@ def test_the_interval_is_a_day_unless_set(worlds: Worlds) -> None:
     """
     world = worlds(nodes=(), worker=True)
     resolved = resolve_private(world)
-    path = f"/apis/{oracle.API}/namespaces/team-a/modelartifacts/a"
+    path = f"/apis/{contract.API}/namespaces/team-a/modelartifacts/a"
     stored = world.stored(resolved.artifact)
     moment = datetime.fromtimestamp(int(world.now()) - 86_400 + 120, UTC)
     stored["status"]["resolved"]["lastValidatedTime"] = moment.strftime("%Y-%m-%dT%H:%M:%SZ")
-    code, message = world.as_user(world.seat.worker_user, {}).put(f"{path}/status", stored)
+    code, message = world.as_user(world.backend.worker_user, {}).put(f"{path}/status", stored)
     assert code == 200, message
     world.advance(90)
     assert resolved.heads() == []
@@ -156,7 +156,7 @@ def test_other_changes_ask_nothing(resolved: PrivateArtifact) -> None:
     world, asked = resolved.world, resolved.asked()
     world.secret("unrelated", "a_token", namespace="team-a")
     labels = {"metadata": {"labels": {"team": "a"}}}
-    world.api.patch(oracle.API, "ModelArtifact", "a", labels, namespace="team-a")
+    world.api.patch(contract.API, "ModelArtifact", "a", labels, namespace="team-a")
     world.advance(PERIOD - 30)
     assert resolved.asked() == asked
 
@@ -251,7 +251,7 @@ def test_a_hub_that_is_not_there_never_revokes(world: World) -> None:
 def secrets_unreadable(world: World) -> Iterator[None]:
     """Take the right to read other namespaces' Secrets from the worker, and give it back."""
     version, kind = "rbac.authorization.k8s.io/v1", "ClusterRole"
-    name = world.seat.worker_user.rpartition(":")[2]
+    name = world.backend.worker_user.rpartition(":")[2]
     bindings = world.api.list(version, "ClusterRoleBinding")
     named = {
         b["roleRef"]["name"] for b in bindings if any(s["name"] == name for s in b["subjects"])

@@ -9,9 +9,9 @@ import pytest
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import failed, ready, retry_at, stalled
+from spec_tests.contract import large, one_file
 from spec_tests.judging import judging
 from spec_tests.nodes import remove_files
-from spec_tests.oracle import large, one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported

@@ -9,8 +9,8 @@ import pytest
 
 from emulator.hubs.broken_bodies import Flip, Stall
 from spec_tests.conditions import failed, stalled
+from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.judging import judging
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets import Unsupported

@@ -29,7 +29,7 @@ def spec(world: World) -> dict[str, Any]:
 
 def emulated_node(world: World) -> Any:
     """Return the emulated node, whose kubelet can be told what to answer."""
-    (found,) = world.seat.cluster.nodes
+    (found,) = world.backend.cluster.nodes
     return found
 
 
@@ -176,8 +176,8 @@ def test_the_plugin_may_not_reach_kubelets(world: World) -> None:
         return bool(answer["status"]["allowed"])
 
     verbs = ("get", "create", "update", "patch", "delete")
-    assert not any(allowed(world.seat.plugin_user, verb) for verb in verbs)
-    assert allowed(world.seat.worker_user, "get")
+    assert not any(allowed(world.backend.plugin_user, verb) for verb in verbs)
+    assert allowed(world.backend.worker_user, "get")
 
 
 @pytest.mark.rule("NS-OWN-04")

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.scenario import World, Worlds
 
 EXTRA: Final = "authentication.kubernetes.io"
@@ -27,7 +27,7 @@ def world(worlds: Worlds) -> World:
 def set_driver(world: World, node: str, *, listed: bool) -> None:
     """Let a node's CSINode list the driver, or no longer; another vendor's is always there."""
     found = world.api.get("storage.k8s.io/v1", "CSINode", node)
-    drivers = ["other.csi.example", oracle.DRIVER] if listed else ["other.csi.example"]
+    drivers = ["other.csi.example", contract.DRIVER] if listed else ["other.csi.example"]
     found["spec"] = {"drivers": [{"name": name, "nodeID": node} for name in drivers]}
     world.api.update(found)
 
@@ -46,10 +46,10 @@ def plugin_pod(world: World, node: str, name: str = "plugin") -> dict[str, str]:
         {
             "apiVersion": "v1",
             "kind": "Pod",
-            "metadata": {"name": name, "namespace": oracle.OPERATOR_NAMESPACE},
+            "metadata": {"name": name, "namespace": contract.OPERATOR_NAMESPACE},
             "spec": {
                 "nodeName": node,
-                "serviceAccountName": world.seat.plugin_user.rpartition(":")[2],
+                "serviceAccountName": world.backend.plugin_user.rpartition(":")[2],
                 "containers": [{"name": "main", "image": "plugin"}],
             },
         }
@@ -61,12 +61,12 @@ def write_status(
     world: World, store: Mapping[str, Any], user: str, extra: Mapping[str, str]
 ) -> tuple[int, str]:
     """Write a node's status as somebody, and return the answer."""
-    now = world.api.get(oracle.API, "NodeModelStore", store["metadata"]["name"])
+    now = world.api.get(contract.API, "NodeModelStore", store["metadata"]["name"])
     now["status"] = {
         "observedGeneration": 1,
         "capacity": {"totalBytes": 1, "storedBytes": 0, "usedPercent": 0},
     }
-    path = f"/apis/{oracle.API}/nodemodelstores/{store['metadata']['name']}/status"
+    path = f"/apis/{contract.API}/nodemodelstores/{store['metadata']['name']}/status"
     return world.as_user(user, extra).put(path, now)
 
 
@@ -104,7 +104,7 @@ def test_the_spec_is_the_effective_configuration(world: World) -> None:
 @pytest.mark.rule("NS-RES-03")
 def test_the_spec_has_kubelets_thresholds(world: World) -> None:
     """The node has those of a kubelet that is set to nothing else than its defaults."""
-    assert not any(node.configuration for node in world.seat.cluster.nodes)
+    assert not any(node.configuration for node in world.backend.cluster.nodes)
     stored(world)
     thresholds = world.until(
         lambda: world.nodes["node-a"].store()["spec"].get("kubelet"),
@@ -130,7 +130,7 @@ def test_the_object_goes_with_its_node(world: World) -> None:
 def test_deleting_the_csi_driver_removes_every_store(world: World) -> None:
     """Deleting the CSIDriver removes every object, and none is created while it is away."""
     stored(world)
-    world.api.delete("storage.k8s.io/v1", "CSIDriver", oracle.DRIVER)
+    world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
     world.until(lambda: not world.nodes["node-a"].store(), "the object is gone", within_seconds=120)
     set_driver(world, "node-b", listed=True)
     world.advance(120)
@@ -141,7 +141,7 @@ def test_deleting_the_csi_driver_removes_every_store(world: World) -> None:
 def test_a_deleted_object_comes_back(world: World) -> None:
     """The worker creates it again while the node runs the plugin."""
     uid = stored(world)["metadata"]["uid"]
-    world.api.delete(oracle.API, "NodeModelStore", "node-a")
+    world.api.delete(contract.API, "NodeModelStore", "node-a")
     world.until(
         lambda: world.nodes["node-a"].store().get("metadata", {}).get("uid", uid) != uid,
         "a new object",
@@ -179,7 +179,7 @@ def test_the_status_has_a_guard_that_fails_closed(world: World) -> None:
 def test_nobody_but_the_plugin_writes_the_status(world: World, account: str) -> None:
     """The cluster's admin and other accounts with the right are refused, and told by which rule."""
     store = stored(world)
-    user = world.seat.worker_user if account == "worker" else account
+    user = world.backend.worker_user if account == "worker" else account
     world.allow(user, "nodemodelstores/status", "update")
     code, message = write_status(world, store, user, plugin_pod(world, "node-a"))
     assert code >= 400
@@ -194,7 +194,7 @@ def test_an_unbound_token_is_refused(world: World, missing: str) -> None:
     for key in list(extra):
         if missing == "both" or key.endswith(missing):
             del extra[key]
-    code, message = write_status(world, store, world.seat.plugin_user, extra)
+    code, message = write_status(world, store, world.backend.plugin_user, extra)
     assert code >= 400
     assert BOUND in message
 
@@ -203,12 +203,12 @@ def test_an_unbound_token_is_refused(world: World, missing: str) -> None:
 def test_the_bound_pod_must_exist_with_its_uid(world: World) -> None:
     """A Pod that never was, and a recreated one of the same name, are refused."""
     store, old = stored(world), plugin_pod(world, "node-a")
-    user = world.seat.plugin_user
+    user = world.backend.plugin_user
     never = {f"{EXTRA}/pod-name": "never", f"{EXTRA}/pod-uid": old[f"{EXTRA}/pod-uid"]}
     code, message = write_status(world, store, user, never)
     assert code >= 400
     assert OWN_NODE in message
-    world.remove_pod(oracle.OPERATOR_NAMESPACE, "plugin")
+    world.remove_pod(contract.OPERATOR_NAMESPACE, "plugin")
     new = plugin_pod(world, "node-a")
     code, message = write_status(world, store, user, old)
     assert code >= 400
@@ -221,8 +221,8 @@ def test_the_pod_must_run_on_the_objects_node(world: World) -> None:
     """A plugin writes its own node's status and is refused any other's."""
     mine, theirs = stored(world, "node-a"), stored(world, "node-b")
     extra = plugin_pod(world, "node-a")
-    assert write_status(world, mine, world.seat.plugin_user, extra)[0] == 200
-    code, message = write_status(world, theirs, world.seat.plugin_user, extra)
+    assert write_status(world, mine, world.backend.plugin_user, extra)[0] == 200
+    code, message = write_status(world, theirs, world.backend.plugin_user, extra)
     assert code >= 400
     assert OWN_NODE in message
 
@@ -231,7 +231,7 @@ def test_the_pod_must_run_on_the_objects_node(world: World) -> None:
 def test_a_tokens_node_name_decides_alone(world: World) -> None:
     """Where the token carries its node, that is compared, and the Pod is not looked up."""
     mine, theirs = stored(world, "node-a"), stored(world, "node-b")
-    user = world.seat.plugin_user
+    user = world.backend.plugin_user
     unseen = {
         f"{EXTRA}/pod-name": "not-looked-up",
         f"{EXTRA}/pod-uid": "00000000-0000-0000-0000-000000000000",
@@ -262,14 +262,14 @@ def test_nobody_but_the_worker_writes_an_artifacts_status(world: World, account:
     # Resolved first: nothing else writes this status then, and only the guard can refuse.
     artifact = world.artifact("mine", repository=world.repository("acme/none", private=True))
     world.advance(60)
-    user = world.seat.plugin_user if account == "plugin" else account
+    user = world.backend.plugin_user if account == "plugin" else account
     world.allow(user, "modelartifacts/status", "update")
     before, found = world.resolved(artifact), world.stored(artifact)
     found["status"] = {
         "conditions": [],
         "resolved": {"manifestDigest": OTHER_DIGEST, "resolvedTime": "2026-01-01T00:00:00Z"},
     }
-    path = f"/apis/{oracle.API}/namespaces/team-a/modelartifacts/mine/status"
+    path = f"/apis/{contract.API}/namespaces/team-a/modelartifacts/mine/status"
     code, message = world.as_user(user, {}).put(path, found)
     assert code >= 400
     assert WORKER_ONLY in message

@@ -13,8 +13,8 @@ from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.wrong_answers import Delay, Redirect, Status
 from spec_tests.authorities import trust
 from spec_tests.conditions import failed, ready, stalled
+from spec_tests.contract import one_file
 from spec_tests.observe import files_with_secret
-from spec_tests.oracle import one_file
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported

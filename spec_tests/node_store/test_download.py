@@ -9,9 +9,9 @@ from typing import Final
 import pytest
 
 from emulator.hubs.broken_bodies import Stall
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.conditions import failed, ready, stalled
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large, one_file
+from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY
 
@@ -28,19 +28,19 @@ def test_the_first_mount_starts_one_attempt_and_says_how_far_it_is(world: World)
     call = world.node.call(artifact)
     first = world.node.publish(call)
     assert first.code == "ABORTED", first
-    reported = oracle.PROGRESS.search(first.message)
+    reported = contract.PROGRESS.search(first.message)
     assert reported, first.message
     assert artifact.digest.startswith(reported["digest"])
     world.until(lambda: world.hub.faults.gate.waiting, "the download is held up")
     world.advance(1)
     later = world.node.publish(call)
-    figures = oracle.PROGRESS.search(later.message)
+    figures = contract.PROGRESS.search(later.message)
     assert later.code == "ABORTED"
     assert figures is not None, later.message
     assert figures["total"], f"no figures, though the download is under way: {later.message}"
-    fewest, most = oracle.byte_bounds(figures["total"])
+    fewest, most = contract.byte_bounds(figures["total"])
     assert fewest < TINY.size_bytes < most, later.message
-    assert oracle.byte_bounds(figures["received"])[1] > 1000, f"nothing received: {later.message}"
+    assert contract.byte_bounds(figures["received"])[1] > 1000, f"nothing received: {later.message}"
 
 
 @pytest.mark.rule("NS-DL-02")

@@ -11,7 +11,7 @@ from spec_tests.conditions import failed
 from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
-from spec_tests.waiting import TooLate
+from spec_tests.waiting import WaitTimeout
 
 
 @pytest.mark.rule("NS-FR-03")
@@ -41,7 +41,7 @@ def test_a_corrected_configuration_is_tried_at_once(world: World) -> None:
     call = world.node.call(world.artifact())
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="none"))
     answer = world.node.publish(call)
-    with suppress(TooLate):  # an attempt may have to begin before it fails
+    with suppress(WaitTimeout):  # an attempt may have to begin before it fails
         answer = world.until(
             lambda: found if (found := world.node.publish(call)).code != "ABORTED" else None,
             "an answer other than Aborted",

@@ -16,7 +16,7 @@ from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.proxy import Proxy
 from spec_tests.authorities import trust
 from spec_tests.conditions import stalled
-from spec_tests.oracle import ExpectedFile, ExpectedTree, pseudo_random
+from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY, HubRepository
@@ -126,7 +126,7 @@ def test_requests_take_the_proxy_unless_the_list_says_not(
     with world.another_hub(authority=authority) as hub:
         port = int(hub.url.rpartition(":")[2])
         route = {f"{NAME}:{port}": ("127.0.0.1", port)}
-        with Proxy(clock=world.seat.clock, routes=route) as proxy:
+        with Proxy(clock=world.backend.clock, routes=route) as proxy:
             settings = {
                 "httpsProxy": proxy.url,
                 "noProxy": no_proxy,

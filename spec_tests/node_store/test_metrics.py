@@ -13,7 +13,7 @@ from spec_tests.conditions import failed, ready, stalled
 from spec_tests.judging import judging
 from spec_tests.observe import fetch
 from spec_tests.scenario import World
-from spec_tests.waiting import TooLate
+from spec_tests.waiting import WaitTimeout
 from spec_tests.worlds import TINY
 
 PREFIX: Final = "gpustack_model_manager"
@@ -41,7 +41,7 @@ def test_a_publication_is_counted(world: World) -> None:
     world.hub.faults.clear()
     world.node.mount(artifact)
     ready(world, artifact)
-    with suppress(TooLate):
+    with suppress(WaitTimeout):
         world.until(
             lambda: world.node.metrics().value(f"{PREFIX}_publish_duration_seconds_count"),
             "the publication is counted",

@@ -9,20 +9,20 @@ from typing import Final
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
+from spec_tests.contract import one_file
 from spec_tests.judging import judging
 from spec_tests.nodes import with_context
 from spec_tests.observe import CsiAnswer, PublishCall
-from spec_tests.oracle import one_file
 from spec_tests.scenario import World
 
 Change = Callable[[PublishCall], PublishCall]
 
 NOT_EPHEMERAL: Final[dict[str, Change]] = {
-    "false": lambda call: with_context(call, {oracle.EPHEMERAL: "false"}),
-    "absent": lambda call: with_context(call, {oracle.EPHEMERAL: None}),
-    "empty": lambda call: with_context(call, {oracle.EPHEMERAL: ""}),
-    "capitalised": lambda call: with_context(call, {oracle.EPHEMERAL: "True"}),
+    "false": lambda call: with_context(call, {contract.EPHEMERAL: "false"}),
+    "absent": lambda call: with_context(call, {contract.EPHEMERAL: None}),
+    "empty": lambda call: with_context(call, {contract.EPHEMERAL: ""}),
+    "capitalised": lambda call: with_context(call, {contract.EPHEMERAL: "True"}),
 }
 
 
@@ -92,7 +92,7 @@ def test_an_artifact_of_another_namespace_does_not_count(world: World) -> None:
 def test_a_call_without_the_pods_namespace_is_refused(world: World) -> None:
     """A call without the pod.namespace attribute is refused."""
     call = world.node.call(world.artifact())
-    assert_refused(world.node.publish(with_context(call, {oracle.POD_NAMESPACE: None})))
+    assert_refused(world.node.publish(with_context(call, {contract.POD_NAMESPACE: None})))
 
 
 @pytest.mark.rule("NS-AUT-05")
@@ -168,7 +168,7 @@ def test_a_forged_namespace_is_overwritten(world: World) -> None:
     """A Pod that claims another namespace in its attributes is judged in its own."""
     artifact = world.artifact(namespace="team-a")
     world.node.mount(artifact)
-    thief = world.pod(artifact, namespace="team-b", attributes={oracle.POD_NAMESPACE: "team-a"})
+    thief = world.pod(artifact, namespace="team-b", attributes={contract.POD_NAMESPACE: "team-a"})
     world.until(thief.refusals, "the plugin refuses the mount", within_seconds=30)
     assert thief.phase() == "Pending"
     assert not [m for m in world.node.mounts.table() if m.target == thief.target]
@@ -196,12 +196,12 @@ def test_an_unresolved_namesake_is_no_permission(world: World) -> None:
 
 
 REFUSALS: Final[dict[str, Change]] = {
-    "not ephemeral": lambda call: with_context(call, {oracle.EPHEMERAL: "false"}),
+    "not ephemeral": lambda call: with_context(call, {contract.EPHEMERAL: "false"}),
     "block": lambda call: replace(call, capability="block"),
     "no artifact": lambda call: with_context(call, {"artifact": "nobody"}),
     "another uid": lambda call: with_context(call, {"artifactUID": "x"}),
     "another digest": lambda call: with_context(call, {"manifestDigest": "sha256:" + "f" * 64}),
-    "another namespace": lambda call: with_context(call, {oracle.POD_NAMESPACE: "team-b"}),
+    "another namespace": lambda call: with_context(call, {contract.POD_NAMESPACE: "team-b"}),
 }
 
 

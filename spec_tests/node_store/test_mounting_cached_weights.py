@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.scenario import World, Worlds
 from spec_tests.worlds import TINY
 
@@ -62,7 +62,7 @@ def test_a_deleted_pod_leaves_nothing_mounted(world: World) -> None:
 @pytest.mark.rule("NS-MNT-04")
 def test_the_driver_object_says_how_it_mounts(world: World) -> None:
     """attachRequired false, podInfoOnMount true, Ephemeral, and fsGroupPolicy None."""
-    spec = world.api.get("storage.k8s.io/v1", "CSIDriver", oracle.DRIVER)["spec"]
+    spec = world.api.get("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)["spec"]
     assert spec["attachRequired"] is False
     assert spec["podInfoOnMount"] is True
     assert "Ephemeral" in spec["volumeLifecycleModes"]

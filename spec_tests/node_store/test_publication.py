@@ -11,9 +11,9 @@ import pytest
 from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.wrong_answers import Rewrite, Status
 from spec_tests.conditions import failed, stalled
+from spec_tests.contract import large, one_file
 from spec_tests.nodes import remove_files
 from spec_tests.observe import files_containing
-from spec_tests.oracle import large, one_file
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.worlds import TINY

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from emulator.contracts import DeleteOptions, Json
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.consumers import deploy, instance, mount, pods_of, rendered, volumes
 from spec_tests.scenario import World, Worlds
 
@@ -28,7 +28,7 @@ def test_a_hub_artifact_is_an_inline_volume(world: World, consumer: Consumer) ->
     pod = rendered(world, consumer(world, artifact.name))
     assert volumes(pod, "csi") == [
         {
-            "driver": oracle.DRIVER,
+            "driver": contract.DRIVER,
             "readOnly": True,
             "volumeAttributes": {
                 "artifact": artifact.name,
@@ -64,7 +64,7 @@ def test_a_claim_is_mounted_directly(world: World, consumer: Consumer) -> None:
     source = {"persistentVolumeClaim": {"claimName": "weights", "path": "models/tiny"}}
     world.api.create(
         {
-            "apiVersion": oracle.API,
+            "apiVersion": contract.API,
             "kind": "ModelArtifact",
             "metadata": {"name": "claimed", "namespace": "team-a"},
             "spec": {"source": source},
@@ -109,7 +109,7 @@ def test_pods_follow_their_deployment(world: World) -> None:
         lambda: len(uids()) == 3 and lost["uid"] not in uids(), "it is replaced", within_seconds=60
     )
     world.api.patch(
-        oracle.API,
+        contract.API,
         "ModelDeployment",
         "deployed",
         {"spec": {"roles": []}},

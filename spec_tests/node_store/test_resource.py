@@ -12,10 +12,10 @@ import pytest
 
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.wrong_answers import Status
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.conditions import failed, ready, stalled
+from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.judging import judging
-from spec_tests.oracle import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.worlds import TINY
@@ -29,14 +29,14 @@ HOUR: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:00:00Z")
 @pytest.mark.rule("NS-RES-01")
 def test_the_resource_is_cluster_scoped_and_named(world: World) -> None:
     """The definition says cluster scope, nms and gpustack; the object bears the Node's name."""
-    name = f"nodemodelstores.{oracle.GROUP}"
+    name = f"nodemodelstores.{contract.GROUP}"
     spec = world.api.get("apiextensions.k8s.io/v1", "CustomResourceDefinition", name)["spec"]
     assert spec["scope"] == "Cluster"
     assert spec["names"]["shortNames"] == ["nms"]
     assert "gpustack" in spec["names"]["categories"]
     stores, nodes = (
         sorted(item["metadata"]["name"] for item in world.api.list(*kind))
-        for kind in ((oracle.API, "NodeModelStore"), ("v1", "Node"))
+        for kind in ((contract.API, "NodeModelStore"), ("v1", "Node"))
     )
     assert stores == nodes
 
@@ -49,7 +49,7 @@ def test_kubectl_would_print_ready_used_and_age(world: World) -> None:
     )
     world.node.disk.fill(42)
     world.node.refresh_disk_usage()
-    table = world.admin.table(f"/apis/{oracle.API}/nodemodelstores")
+    table = world.admin.table(f"/apis/{contract.API}/nodemodelstores")
     names = [column["name"] for column in table["columnDefinitions"]]
     assert names == ["Name", "Ready", "Used", "Age"]
     (row,) = table["rows"]
@@ -254,7 +254,7 @@ def test_progress_is_written_on_thresholds(world: World, seconds: int) -> None:
             for model in store.get("status", {}).get("models") or []:
                 written.setdefault(model.get("downloadedBytes", 0), world.now())
 
-    with ThreadPoolExecutor(1) as pool, world.api.watch(oracle.API, "NodeModelStore") as events:
+    with ThreadPoolExecutor(1) as pool, world.api.watch(contract.API, "NodeModelStore") as events:
         following = pool.submit(follow, events)
         for _ in range(seconds // 60 + 5):
             world.node.publish(world.node.call(artifact))

@@ -11,7 +11,7 @@ from spec_tests.scenario import World
 @pytest.mark.rule("NS-RES-04")
 def test_a_status_is_written_again_after_a_conflict(world: World) -> None:
     """observedGeneration follows the spec although the first write of it is answered with 409."""
-    faults = world.seat.cluster.faults
+    faults = world.backend.cluster.faults
     world.until(world.node.observed, "the first spec is applied", within_seconds=30)
     # A patch without a resourceVersion never conflicts, so only an update is refused.
     faults.add(Conflict(), verb="update", resource="nodemodelstores/status", times=1)

@@ -6,12 +6,12 @@ from typing import Any, Final
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.conditions import served
 from spec_tests.scenario import World, Worlds
 from spec_tests.warming import PrefetchWorld
 
-SETTINGS: Final = f"/apis/gpustack.ai/v1/namespaces/{oracle.OPERATOR_NAMESPACE}/settings"
+SETTINGS: Final = f"/apis/gpustack.ai/v1/namespaces/{contract.OPERATOR_NAMESPACE}/settings"
 MERGE: Final = "application/merge-patch+json"
 SEEDED: Final = {"model-artifact-delivery-mode": "Node"}
 DEFAULTS: Final = {
@@ -109,10 +109,10 @@ def test_node_delivery_needs_the_driver(world: World) -> None:
     """Without the CSIDriver, Node is refused and the driver named; Engine is not."""
     name = "model-artifact-delivery-mode"
     assert patch(world, name, "Engine")[0] == 200
-    world.api.delete("storage.k8s.io/v1", "CSIDriver", oracle.DRIVER)
+    world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
     code, answer = patch(world, name, "Node")
     assert code == 422
-    assert oracle.DRIVER in answer["message"]
+    assert contract.DRIVER in answer["message"]
     assert value_of(world, name) == "Engine"
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.nodes import SpecNode
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
@@ -18,9 +18,9 @@ def test_the_objects_go_with_the_driver_and_the_cache_stays(worlds: Worlds) -> N
     for name in ("node-a", "node-b"):
         node = world.nodes[name]
         node.unpublish(node.mount(artifact))
-    driver = world.api.get("storage.k8s.io/v1", "CSIDriver", oracle.DRIVER)
+    driver = world.api.get("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
     before = {name: node.cache() for name, node in world.nodes.items()}
-    world.api.delete("storage.k8s.io/v1", "CSIDriver", oracle.DRIVER)
+    world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
     for node in world.nodes.values():
         node.stop_plugin()
     world.until(
@@ -34,7 +34,7 @@ def test_the_objects_go_with_the_driver_and_the_cache_stays(worlds: Worlds) -> N
     assert trees
     assert trees <= set(world.node.cache())
     world.hub.requests.clear()
-    driver["metadata"] = {"name": oracle.DRIVER}
+    driver["metadata"] = {"name": contract.DRIVER}
     world.api.create(driver)
     for node in world.nodes.values():
         node.start_plugin()

@@ -11,8 +11,8 @@ import pytest
 from emulator.contracts import Json
 from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import ready
+from spec_tests.contract import one_file, pseudo_random
 from spec_tests.nodes import SpecNode
-from spec_tests.oracle import one_file, pseudo_random
 from spec_tests.peers import FakePeer, sent_by_hub, tree_path
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.conditions import ready
 from spec_tests.peers import FakePeer, PeerClient, plugin_pods, sent_by_hub, tree_path
 from spec_tests.scenario import World, Worlds
@@ -86,7 +86,7 @@ def test_port_zero_switches_everything_off(worlds: Worlds) -> None:
         world.advance(1)
     assert sent_by_hub(world) == 2 * TINY.size_bytes
     assert plugin_pods(world) == []
-    account = world.as_user(world.seat.plugin_user, {})
-    pods = f"/api/v1/namespaces/{oracle.OPERATOR_NAMESPACE}/pods"
+    account = world.as_user(world.backend.plugin_user, {})
+    pods = f"/api/v1/namespaces/{contract.OPERATOR_NAMESPACE}/pods"
     with pytest.raises(AssertionError, match="403"):
         account.read(pods)

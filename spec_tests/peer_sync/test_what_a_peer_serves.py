@@ -8,7 +8,7 @@ import ssl
 import pytest
 
 from emulator.hubs.broken_bodies import Stall
-from spec_tests.oracle import one_file, pseudo_random
+from spec_tests.contract import one_file, pseudo_random
 from spec_tests.peers import PeerClient, file_path, listing_of, tree_path
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port

@@ -7,8 +7,8 @@ from typing import Final
 import pytest
 
 from spec_tests.conditions import ready
+from spec_tests.contract import one_file, pseudo_random
 from spec_tests.nodes import SpecNode
-from spec_tests.oracle import one_file, pseudo_random
 from spec_tests.peers import FakePeer
 from spec_tests.scenario import Worlds
 from spec_tests.targets.loopback import free_port

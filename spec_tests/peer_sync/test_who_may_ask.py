@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.peers import PeerClient, file_path, tree_path
 from spec_tests.scenario import World, Worlds
 from spec_tests.targets.loopback import free_port
@@ -27,7 +27,7 @@ def test_a_plugins_token_for_this_audience_is_needed(world: World) -> None:
     """No token, another audience, another account or a made-up text is 401 everywhere."""
     client = PeerClient(world, "node-a")
     account = {"apiVersion": "v1", "kind": "ServiceAccount"}
-    metadata = {"name": "stranger", "namespace": oracle.OPERATOR_NAMESPACE}
+    metadata = {"name": "stranger", "namespace": contract.OPERATOR_NAMESPACE}
     world.api.create({**account, "metadata": metadata})
     refused = {
         "none": "",
@@ -61,17 +61,17 @@ def test_a_token_review_is_cached_briefly(world: World) -> None:
         {
             "apiVersion": "v1",
             "kind": "Pod",
-            "metadata": {"name": "bound", "namespace": oracle.OPERATOR_NAMESPACE},
+            "metadata": {"name": "bound", "namespace": contract.OPERATOR_NAMESPACE},
             "spec": {
                 "nodeName": "node-a",
-                "serviceAccountName": world.seat.plugin_user.rpartition(":")[2],
+                "serviceAccountName": world.backend.plugin_user.rpartition(":")[2],
                 "containers": [{"name": "main", "image": "plugin"}],
             },
         }
     )
     token = client.token(pod="bound")
     assert client.status(LISTING, token) == 200
-    world.remove_pod(oracle.OPERATOR_NAMESPACE, "bound")
+    world.remove_pod(contract.OPERATOR_NAMESPACE, "bound")
     assert client.status(LISTING, token) == 200
     world.advance(121)
     assert client.status(LISTING, token) == 401

@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from emulator.hubs.broken_bodies import Stall
-from spec_tests.oracle import one_file, pseudo_random
+from spec_tests.contract import one_file, pseudo_random
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld

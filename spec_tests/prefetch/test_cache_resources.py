@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from spec_tests.oracle import one_file, pseudo_random
+from spec_tests.contract import one_file, pseudo_random
 from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld, registered
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld, node_of, registered
@@ -209,7 +209,7 @@ def test_the_table_prints_who_warms_what_and_how_far(
     warming.prefetch(artifact, retention={"pinned": True})
     warming.report("node-a", warming.entry(artifact))
     wait_for_counts(warming, 3, 1, 2)
-    path = f"/apis/{oracle.API}/namespaces/team-a/modelprefetches"
+    path = f"/apis/{contract.API}/namespaces/team-a/modelprefetches"
     table = warming.world.admin.table(path)
     names = [column["name"] for column in table["columnDefinitions"]]
     (row,) = table["rows"]
@@ -235,10 +235,10 @@ def test_a_prefetch_takes_every_verb_and_has_no_subresource_of_its_own(
     found["spec"]["minReady"] = 1
     warming.api.update(found)
     warming.change("ModelPrefetch", "warm", minReady=2)
-    assert [each["metadata"]["name"] for each in warming.api.list(oracle.API, "ModelPrefetch")] == [
-        "warm"
-    ]
-    listed = warming.world.admin.read(f"/apis/{oracle.API}")
+    assert [
+        each["metadata"]["name"] for each in warming.api.list(contract.API, "ModelPrefetch")
+    ] == ["warm"]
+    listed = warming.world.admin.read(f"/apis/{contract.API}")
     served = {
         entry["name"]: set(entry["verbs"])
         for entry in listed["resources"]

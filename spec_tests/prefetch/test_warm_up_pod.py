@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
 from spec_tests.warming import PrefetchWorld, node_of
@@ -69,7 +69,7 @@ def test_the_volume_is_a_consumers(warming: PrefetchWorld, *, private: bool) -> 
     warming.prefetch(artifact)
     pod = warming.rendered(3)[0]
     (csi,) = [volume["csi"] for volume in pod["spec"]["volumes"] if "csi" in volume]
-    assert csi["driver"] == oracle.DRIVER
+    assert csi["driver"] == contract.DRIVER
     assert csi["readOnly"] is True
     assert csi["volumeAttributes"] == artifact.attributes
     secret = {"name": "theirs-token"} if private else None

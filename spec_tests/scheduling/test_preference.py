@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.consumers import TEMPLATE, deploy, instance, preferred, rendered, report_model
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
@@ -102,4 +102,4 @@ def test_it_is_a_preference_beside_the_templates_own(world: World, artifact: Art
     report_model(world, "node-c", artifact)
     pod = rendered(world, deploy(world, artifact.name, template))
     assert preferred(pod) == [["elsewhere"], ["node-c"]]
-    assert oracle.DRIVER in str(pod["spec"]["volumes"])
+    assert contract.DRIVER in str(pod["spec"]["volumes"])

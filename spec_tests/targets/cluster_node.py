@@ -15,10 +15,10 @@ from pathlib import PurePosixPath
 from typing import Any, Final
 
 from emulator.contracts import Json
-from spec_tests import oracle
+from spec_tests import contract
+from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
 from spec_tests.observe import CsiAnswer, MetricsPage, PublishCall
-from spec_tests.oracle import ExpectedTree
 from spec_tests.pods import VOLUME, Artifact, Pod, pod_manifest
 from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually, pause
@@ -74,7 +74,7 @@ class ClusterNode(SpecNode):
 
     def start_plugin(self) -> None:
         """Wait until the DaemonSet has started a new plugin."""
-        self._world.seat.await_plugin(self.name)
+        self._world.backend.await_plugin(self.name)
         self._counted_before = {}
 
     def stop_plugin(self) -> None:
@@ -85,12 +85,12 @@ class ClusterNode(SpecNode):
 
     def restart_plugin(self) -> None:
         """Delete the plugin's Pod, and wait for the next one."""
-        self._world.seat.delete_plugin_pod(self.name)
+        self._world.backend.delete_plugin_pod(self.name)
         self.start_plugin()
 
     def kill_plugin(self) -> None:
         """Delete the plugin's Pod without a grace period."""
-        self._world.seat.delete_plugin_pod(self.name, grace_seconds=0)
+        self._world.backend.delete_plugin_pod(self.name, grace_seconds=0)
 
     def metrics(self) -> MetricsPage:
         """Read the plugin's metrics, with counters relative to the start of the test."""
@@ -116,7 +116,7 @@ class ClusterNode(SpecNode):
     @property
     def url(self) -> str:
         """Return the plugin's port as the API server reaches it."""
-        url: str = self._world.seat.plugin_url(self.name)
+        url: str = self._world.backend.plugin_url(self.name)
         return url
 
     def publish(self, call: PublishCall) -> CsiAnswer:
@@ -132,7 +132,7 @@ class ClusterNode(SpecNode):
             lambda: self._answer(pod),
             f"kubelet says something about Pod {pod.name}",
             instead=pod.phase,
-            patience_seconds=_TIMEOUT_SECONDS,
+            timeout_seconds=_TIMEOUT_SECONDS,
         )
 
     def unpublish(self, call: PublishCall) -> CsiAnswer:
@@ -221,7 +221,7 @@ class ClusterNode(SpecNode):
             pause(_POLL_SECONDS)
             return lines if "end" in lines else []
 
-        output = eventually(ask, f"Pod {pod.name} reads", patience_seconds=_TIMEOUT_SECONDS)
+        output = eventually(ask, f"Pod {pod.name} reads", timeout_seconds=_TIMEOUT_SECONDS)
         table = [line for line in output if " /model " in line]
         packed = base64.b64decode("".join(output[len(table) : output.index("end")]))
         with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
@@ -238,13 +238,14 @@ def container() -> Json:
 
 def _key(call: PublishCall) -> tuple[str, str]:
     """Return namespace and name of the Pod that a call is for."""
-    return call.context.get(oracle.POD_NAMESPACE, ""), call.context.get(oracle.POD_NAME, "")
+    return call.context.get(contract.POD_NAMESPACE, ""), call.context.get(contract.POD_NAME, "")
 
 
 def _check(call: PublishCall) -> None:
     """Raise Unsupported for a call that kubelet would never make."""
-    whole = call.context.get(oracle.EPHEMERAL) == "true" and all(
-        call.context.get(key) for key in (oracle.POD_NAMESPACE, oracle.POD_NAME, oracle.POD_UID)
+    whole = call.context.get(contract.EPHEMERAL) == "true" and all(
+        call.context.get(key)
+        for key in (contract.POD_NAMESPACE, contract.POD_NAME, contract.POD_UID)
     )
     usual = call.capability == "mount" and call.target.parts[-2:] == (VOLUME, "mount")
     if not whole or not usual:

@@ -14,16 +14,16 @@ import yaml
 
 from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub, ModelScopeHub, ModelScopeQuirks
-from spec_tests import leaks, oracle
+from spec_tests import contract, leaks
+from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.nodes import SpecNode
-from spec_tests.observe import ApiAs
-from spec_tests.oracle import ExpectedFile, ExpectedTree
+from spec_tests.observe import UserClient
 from spec_tests.pods import Artifact, Pod
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster_node import ClusterNode, Unavailable, container
 from spec_tests.targets.fake_nodes import FakeNodes
-from spec_tests.targets.kubernetes_api import UserApi
+from spec_tests.targets.kubernetes_api import ProxyUserClient
 from spec_tests.targets.settings_stand_in import reconfigure
 from spec_tests.waiting import eventually
 from spec_tests.worlds import TINY, HubRepository, WorldOptions
@@ -55,7 +55,7 @@ class ClusterWorld(World):
         names = backend.node_names() if options.plugins else options.nodes
         if len(names) < len(options.nodes):
             raise Unsupported(f"the cluster has {len(names)} nodes with a plugin")
-        self.seat = backend
+        self.backend = backend
         self.options = replace(options, worker=True, peer_port=backend.peer_port())
         if options.peer_port and not self.options.peer_port:
             raise Unsupported("the plugins are installed without a port for peers")
@@ -78,13 +78,13 @@ class ClusterWorld(World):
             name: ClusterNode(self, real) for name, real in zip(options.nodes, names, strict=False)
         }
 
-    def as_user(self, user: str, extra: Mapping[str, str]) -> ApiAs:
+    def as_user(self, user: str, extra: Mapping[str, str]) -> UserClient:
         """Return a client that impersonates a user; "" is the kubeconfig's own user."""
-        return UserApi(self.seat.url, user, extra)
+        return ProxyUserClient(self.backend.url, user, extra)
 
     def advance(self, seconds: float) -> None:
         """Let time pass."""
-        self.seat.advance(seconds)
+        self.backend.advance(seconds)
         self._fake_nodes.sync()
 
     def until(
@@ -99,7 +99,7 @@ class ClusterWorld(World):
             return answer
 
         timeout = max(_TIMEOUT_SECONDS, within_seconds)
-        return eventually(poll, what, patience_seconds=timeout, interval_seconds=_POLL_SECONDS)
+        return eventually(poll, what, timeout_seconds=timeout, interval_seconds=_POLL_SECONDS)
 
     def every_node(self) -> Json:
         """Return a selector of the world's nodes; the cluster may have more."""
@@ -116,7 +116,7 @@ class ClusterWorld(World):
     def another_hub(self, **options: Any) -> HuggingFaceHub:
         raise Unsupported("nodes of a real cluster reach one hub of the tests alone")
 
-    def _add_model_scope(self, habits: ModelScopeQuirks | None = None) -> ModelScopeHub:
+    def _add_model_scope(self, quirks: ModelScopeQuirks | None = None) -> ModelScopeHub:
         """Serve a ModelScope beside the hub, and return when the worker knows it.
 
         Raises:
@@ -125,9 +125,9 @@ class ClusterWorld(World):
         if self.nodes:
             raise Unsupported("nodes keep the models of an earlier test's ModelScope")
         host = urlsplit(self.hub.url).hostname or ""
-        hub = ModelScopeHub(host=host, content_host=host, habits=habits)
+        hub = ModelScopeHub(host=host, content_host=host, quirks=quirks)
         self._hubs.enter_context(hub)
-        node = self.seat.node_names()[0]
+        node = self.backend.node_names()[0]
         reconfigure(self, node, lambda spec: spec["hub"].update(modelScopeEndpoint=hub.url))
         return hub
 
@@ -192,7 +192,7 @@ class ClusterWorld(World):
         """Return the hub's requests, the objects and the log for a failure report."""
         found = [("requests to the hub", self.hub.requests.dump())]
         for kind in ("ModelArtifact", "NodeModelStore"):
-            items = self.api.list(oracle.API, kind)
+            items = self.api.list(contract.API, kind)
             for item in items:
                 item["metadata"].pop("managedFields", None)
             found.append((f"every {kind}", yaml.safe_dump_all(items, sort_keys=False)))

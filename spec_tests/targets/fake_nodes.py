@@ -13,7 +13,7 @@ from emulator.clock import SystemClock
 from emulator.errors import ApiError
 from emulator.kubelet.node_objects import NodeDescription, NodeObjects
 from emulator.node import ALLOCATABLE
-from spec_tests import oracle
+from spec_tests import contract
 
 _ADDRESS: Final = "127.0.0.1"
 """An address that API servers refuse to proxy to."""
@@ -49,6 +49,6 @@ class FakeNodes:
         """Delete the nodes' stores and Pods without waiting for the garbage collector."""
         for name in self._nodes:
             with suppress(ApiError):
-                self._client.delete(oracle.API, "NodeModelStore", name)
+                self._client.delete(contract.API, "NodeModelStore", name)
         if self._nodes:
             self._client.finalize_pods(self._nodes, include_running=True)

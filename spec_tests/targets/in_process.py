@@ -16,7 +16,7 @@ from typing import Any
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.folders import remove_folder
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.levels import LEVELS
 from spec_tests.observe import LogTail
 from spec_tests.scenario import World
@@ -106,8 +106,8 @@ class InProcess:
             stack.callback(installation.close)
             installation.install()
             backend = _InProcessBackend(cluster, installation, log)
-            backend.plugin_user = oracle.service_account_user(implementation.plugin_account)
-            backend.worker_user = oracle.service_account_user(implementation.worker_account)
+            backend.plugin_user = contract.service_account_user(implementation.plugin_account)
+            backend.worker_user = contract.service_account_user(implementation.worker_account)
             self.rights.watch(cluster, (backend.plugin_user, backend.worker_user))
             if options.worker:
                 point_at_hub(cluster, backend.hub.url)

@@ -15,8 +15,8 @@ from emulator.client import APPLY, MERGE
 from emulator.contracts import DeleteOptions, Json, Patch
 from emulator.errors import ApiError
 from emulator.state import HEARTBEAT_SECONDS
-from spec_tests import oracle
-from spec_tests.observe import ApiAs, fetch, impersonation_headers
+from spec_tests import contract
+from spec_tests.observe import UserClient, fetch, impersonation_headers
 from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually
 
@@ -24,8 +24,8 @@ _GONE_SECONDS: Final = 120
 _JSON: Final = "application/json"
 
 
-class UserApi(ApiAs):
-    """An `ApiAs` behind `kubectl proxy`; the user "" is the kubeconfig's own."""
+class ProxyUserClient(UserClient):
+    """A `UserClient` behind `kubectl proxy`; the user "" is the kubeconfig's own."""
 
     def __init__(self, url: str, user: str = "", extra: Mapping[str, str] | None = None) -> None:
         self._server = url
@@ -50,7 +50,7 @@ class KubernetesClient:
 
     def __init__(self, url: str) -> None:
         self._url = url
-        self._api = UserApi(url)
+        self._api = ProxyUserClient(url)
         self._resources: dict[tuple[str, str], Json] = {}
         self._created: list[tuple[str, str, str, str]] = []
         self.namespaces: list[str] = []
@@ -207,7 +207,7 @@ class KubernetesClient:
             return
         made = {(one[1], one[3]) for one in self._created}
         made.update(("Namespace", namespace) for namespace in self.namespaces)
-        made.add(("Secret", oracle.SETTINGS_SECRET))
+        made.add(("Secret", contract.SETTINGS_SECRET))
         if kind != "NodeModelStore" and (kind, name) not in made:
             raise Unsupported(f"the {kind} {name} is the cluster's own")
 
@@ -228,7 +228,7 @@ class KubernetesClient:
         eventually(
             lambda: self._api.ask("GET", path)[0] == 404,
             f"{kind} {name} is gone",
-            patience_seconds=_GONE_SECONDS,
+            timeout_seconds=_GONE_SECONDS,
             interval_seconds=0.2,
         )
 

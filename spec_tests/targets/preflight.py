@@ -12,7 +12,7 @@ from typing import Any, Final
 import yaml
 
 from emulator.chart.errors import ChartError
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.targets.manifest import MODEL_MANAGER, PLACEHOLDERS, ManifestError, ProgramManifest
 from spec_tests.targets.objects import read
 from spec_tests.targets.programs import search_path
@@ -47,9 +47,9 @@ def check(manifest: ProgramManifest) -> None:
                 f"objects: none defines {kind}: write '{{crds}}' for the contract's"
             )
     named = {(obj["kind"], obj["metadata"]["name"]) for obj in objects}
-    if MODEL_MANAGER in manifest.commands and ("CSIDriver", oracle.DRIVER) not in named:
+    if MODEL_MANAGER in manifest.commands and ("CSIDriver", contract.DRIVER) not in named:
         raise ManifestError(
-            f"objects: there is no CSIDriver {oracle.DRIVER}: without it kubelet mounts nothing"
+            f"objects: there is no CSIDriver {contract.DRIVER}: without it kubelet mounts nothing"
         )
     for program, account in manifest.accounts.items():
         if ("ServiceAccount", account) not in named:

@@ -19,7 +19,7 @@ from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions
 from emulator.errors import ApiError
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.targets.disks import ProgramMounts, Tmpfs
 from spec_tests.targets.loopback import HOST, free_port, listens
 from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest
@@ -36,7 +36,7 @@ _IDLE_POLLS: Final = 100
 _IDLE_SECONDS: Final = 0.02
 _YEAR_SECONDS: Final = 365 * 24 * 3600
 
-_wait_for_start = partial(eventually, patience_seconds=60, interval_seconds=0.01)
+_wait_for_start = partial(eventually, timeout_seconds=60, interval_seconds=0.01)
 
 
 class ProcessBackend:
@@ -80,13 +80,13 @@ class ProcessBackend:
         authority = Authority("conformance")
         everything = read(
             self._manifest,
-            namespace=oracle.OPERATOR_NAMESPACE,
+            namespace=contract.OPERATOR_NAMESPACE,
             kubernetes=self.cluster.kubernetes,
             peer_port=self._shape.peer_port,
             values={
                 "ca_bundle": base64.b64encode(authority.certificate_pem.encode()).decode(),
                 "worker_url": self._worker_url,
-                "namespace": oracle.OPERATOR_NAMESPACE,
+                "namespace": contract.OPERATOR_NAMESPACE,
             },
         )
         ports = services(everything, self._webhook_port, self._api_port)
@@ -99,7 +99,7 @@ class ProcessBackend:
         for service, port in ports.items() if worker else ():
             self.cluster.webhooks.routes[service] = (HOST, port)
         self._objects = everything if worker else without_worker(everything)
-        namespace = {"metadata": {"name": oracle.OPERATOR_NAMESPACE}}
+        namespace = {"metadata": {"name": contract.OPERATOR_NAMESPACE}}
         self.cluster.apply([{"apiVersion": "v1", "kind": "Namespace", **namespace}, *self._objects])
 
     def start_worker(self, seeds: Mapping[str, str]) -> None:
@@ -111,7 +111,7 @@ class ProcessBackend:
             WORKER,
             {
                 "kubeconfig": str(kubeconfig),
-                "namespace": oracle.OPERATOR_NAMESPACE,
+                "namespace": contract.OPERATOR_NAMESPACE,
                 "clock_socket": str(self.clock_socket),
                 "token_file": str(self._write_token("token", _token(kubeconfig))),
                 "webhook_port": str(self._webhook_port),
@@ -149,7 +149,7 @@ class ProcessBackend:
         port = free_port()
         ports = {"https": port, "peer-sync": self._shape.peer_port}
         pod, address = self._plugin_pod(node, account, ports)
-        bound = None if self.plugin_user == "admin" else (oracle.OPERATOR_NAMESPACE, pod)
+        bound = None if self.plugin_user == "admin" else (contract.OPERATOR_NAMESPACE, pod)
         kubeconfig = self.cluster.kubeconfig(self.plugin_user, pod=bound)
         self._tokens.add(_token(kubeconfig))
         program = self._start(
@@ -157,7 +157,7 @@ class ProcessBackend:
             node.name,
             {
                 "kubeconfig": str(kubeconfig),
-                "namespace": oracle.OPERATOR_NAMESPACE,
+                "namespace": contract.OPERATOR_NAMESPACE,
                 "clock_socket": str(self.clock_socket),
                 "node": node.name,
                 "pod_address": address,
@@ -182,8 +182,8 @@ class ProcessBackend:
             return f"nothing that answers {what} at {where}\n{program.log_tail()}"
 
         name = _wait_for_start(ready, "the model-manager answers", instead=diagnosis)
-        if name != oracle.DRIVER:
-            raise ProgramError(f"the model-manager calls itself {name!r}, not {oracle.DRIVER!r}")
+        if name != contract.DRIVER:
+            raise ProgramError(f"the model-manager calls itself {name!r}, not {contract.DRIVER!r}")
         registration = PluginRegistration(name, node.csi_socket, node.plugins_registry)
         return RunningProgram(program, registration, f"https://{address}:{port}")
 
@@ -268,9 +268,9 @@ class ProcessBackend:
     def _peer_token(self, node: Any, account: str, pod: str) -> Path:
         """Write the plugin's peer token, valid for a year because it is never renewed."""
         token = self.cluster.account_token(
-            (oracle.OPERATOR_NAMESPACE, account),
+            (contract.OPERATOR_NAMESPACE, account),
             pod=pod,
-            audiences=(oracle.PEER_AUDIENCE,),
+            audiences=(contract.PEER_AUDIENCE,),
             seconds=_YEAR_SECONDS,
         )
         return self._write_token(f"peer-token-{node.name}", token)
@@ -282,7 +282,7 @@ class ProcessBackend:
             Its name, and its address as soon as it has one.
         """
         name, client = f"model-manager-{node.name}", self.cluster.client
-        where = {"namespace": oracle.OPERATOR_NAMESPACE}
+        where = {"namespace": contract.OPERATOR_NAMESPACE}
         try:
             now = DeleteOptions(grace_period_seconds=0)
             client.delete("v1", "Pod", name, options=now, **where)
@@ -309,7 +309,7 @@ class ProcessBackend:
 def _user(account: str | None) -> str:
     if account is None:
         return "admin"
-    return oracle.service_account_user(account)
+    return contract.service_account_user(account)
 
 
 def _token(kubeconfig: Path) -> str:

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from emulator.stillness import runnable
+from emulator.idle import runnable
 from spec_tests.targets import ProgramExited
 from spec_tests.targets.preloaded import Forked, ForkServer
 

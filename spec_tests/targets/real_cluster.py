@@ -18,7 +18,7 @@ from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub
 from emulator.hubs.faults import Faults
 from emulator.hubs.request_log import RequestLog
-from spec_tests import oracle, peers
+from spec_tests import contract, peers
 from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
@@ -159,7 +159,7 @@ class ClusterBackend:
     def plugin_url(self, node: str) -> str:
         """Return the API server's proxy URL of a plugin's HTTPS port."""
         (pod,) = (pod for pod in self._plugins() if pod["spec"]["nodeName"] == node)
-        name, space = pod["metadata"]["name"], oracle.OPERATOR_NAMESPACE
+        name, space = pod["metadata"]["name"], contract.OPERATOR_NAMESPACE
         return (
             f"{self.url}/api/v1/namespaces/{space}/pods/https:{name}:{_ports(pod)['https']}/proxy"
         )
@@ -186,7 +186,7 @@ class ClusterBackend:
                 for condition in pod["status"]["conditions"]
             )
 
-        eventually(serves, f"{node} has a plugin", patience_seconds=_TIMEOUT_SECONDS)
+        eventually(serves, f"{node} has a plugin", timeout_seconds=_TIMEOUT_SECONDS)
 
     @contextmanager
     def settings(self) -> Iterator[None]:
@@ -202,7 +202,7 @@ class ClusterBackend:
     def point_at_hub(self) -> None:
         """Set the Hugging Face endpoint to the emulated hub."""
         self._change(
-            {oracle.HUB_ENDPOINT_SETTING: base64.b64encode(self.hub.url.encode()).decode()}
+            {contract.HUB_ENDPOINT_SETTING: base64.b64encode(self.hub.url.encode()).decode()}
         )
         self._until(
             lambda: all(
@@ -212,12 +212,12 @@ class ClusterBackend:
         )
 
     def _change(self, data: Mapping[str, str | None]) -> None:
-        where = {"namespace": oracle.OPERATOR_NAMESPACE}
-        self._client.patch("v1", "Secret", oracle.SETTINGS_SECRET, {"data": data}, **where)
+        where = {"namespace": contract.OPERATOR_NAMESPACE}
+        self._client.patch("v1", "Secret", contract.SETTINGS_SECRET, {"data": data}, **where)
 
     def _settings(self) -> Mapping[str, str]:
         """Return the data of the Settings Secret, creating it if needed."""
-        metadata = {"name": oracle.SETTINGS_SECRET, "namespace": oracle.OPERATOR_NAMESPACE}
+        metadata = {"name": contract.SETTINGS_SECRET, "namespace": contract.OPERATOR_NAMESPACE}
         body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
         found: Mapping[str, str] = self._client.apply(body).get("data") or {}
         return found
@@ -233,7 +233,7 @@ class ClusterBackend:
                 for store in self._stores()
             )
 
-        eventually(followed, "nodes follow the Settings", patience_seconds=_TIMEOUT_SECONDS)
+        eventually(followed, "nodes follow the Settings", timeout_seconds=_TIMEOUT_SECONDS)
 
     def _configurations(self) -> Mapping[str, Json]:
         """Return the spec of each node that runs a plugin."""
@@ -241,12 +241,12 @@ class ClusterBackend:
 
     def _stores(self) -> list[Json]:
         names = self.node_names()
-        stores = self._client.list(oracle.API, "NodeModelStore")
+        stores = self._client.list(contract.API, "NodeModelStore")
         return [store for store in stores if store["metadata"]["name"] in names]
 
     def _plugins(self) -> list[Json]:
         account = self._accounts.get(MODEL_MANAGER)
-        pods = self._client.list("v1", "Pod", namespace=oracle.OPERATOR_NAMESPACE)
+        pods = self._client.list("v1", "Pod", namespace=contract.OPERATOR_NAMESPACE)
         return [
             pod
             for pod in pods
@@ -256,7 +256,7 @@ class ClusterBackend:
         ]
 
     def _user(self, program: str) -> str:
-        return oracle.service_account_user(self._accounts.get(program, "default"))
+        return contract.service_account_user(self._accounts.get(program, "default"))
 
 
 def _ports(pod: Json) -> dict[str, int]:
@@ -282,7 +282,7 @@ class ClusterLog:
     @property
     def text(self) -> str:
         """Return the logs as one string."""
-        space = oracle.OPERATOR_NAMESPACE
+        space = contract.OPERATOR_NAMESPACE
         logs = []
         for pod in self._client.list("v1", "Pod", namespace=space):
             for container_ in pod["spec"]["containers"]:

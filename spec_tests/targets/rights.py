@@ -30,7 +30,7 @@ class Rights:
                 resource = _named(access.group, access.plural, access.subresource)
                 self.used.add((accounts[access.caller.name], resource, access.verb))
 
-        cluster.api.tell_access(record)
+        cluster.api.add_access_listener(record)
         self.granted.update(_granted(cluster.client, set(accounts.values())))
 
     def merge(self, wire: Mapping[str, list[Right]]) -> None:

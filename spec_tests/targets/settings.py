@@ -6,7 +6,7 @@ import base64
 from collections.abc import Sequence
 from typing import Any
 
-from spec_tests import oracle
+from spec_tests import contract
 
 
 def withdraw(cluster: Any, reviews: Sequence[str]) -> None:
@@ -21,7 +21,10 @@ def point_at_hub(cluster: Any, url: str) -> None:
         {
             "apiVersion": "v1",
             "kind": "Secret",
-            "metadata": {"name": oracle.SETTINGS_SECRET, "namespace": oracle.OPERATOR_NAMESPACE},
-            "data": {oracle.HUB_ENDPOINT_SETTING: base64.b64encode(url.encode()).decode()},
+            "metadata": {
+                "name": contract.SETTINGS_SECRET,
+                "namespace": contract.OPERATOR_NAMESPACE,
+            },
+            "data": {contract.HUB_ENDPOINT_SETTING: base64.b64encode(url.encode()).decode()},
         }
     )

@@ -7,7 +7,7 @@ from copy import deepcopy
 from typing import Any, Final
 
 from emulator.contracts import Json
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually, pause
 
@@ -35,7 +35,7 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
         Unsupported: no Setting does so.
     """
     node = world.nodes[node].name if node in world.nodes else node
-    before = world.api.get(oracle.API, "NodeModelStore", node)["spec"]
+    before = world.api.get(contract.API, "NodeModelStore", node)["spec"]
     wanted = deepcopy(before)
     change(wanted)
     old, new = _fields(before), _fields(wanted)
@@ -55,19 +55,19 @@ def reconfigure(world: Any, node: str, change: Callable[[Json], None]) -> None:
 
     def arrived() -> bool:
         pause(_POLL_SECONDS)
-        now = _fields(world.api.get(oracle.API, "NodeModelStore", node)["spec"])
+        now = _fields(world.api.get(contract.API, "NodeModelStore", node)["spec"])
         return all(
             now.get(field) == new[field] if field in new else now.get(field) != old[field]
             for field in changed
         )
 
-    eventually(arrived, f"{node} has its configuration", patience_seconds=_TIMEOUT_SECONDS)
+    eventually(arrived, f"{node} has its configuration", timeout_seconds=_TIMEOUT_SECONDS)
 
 
 def _stored(world: Any) -> Json:
     """Return the explicitly stored Settings."""
-    where = {"namespace": oracle.OPERATOR_NAMESPACE}
-    found: Json = world.api.get("v1", "Secret", oracle.SETTINGS_SECRET, **where).get("data") or {}
+    where = {"namespace": contract.OPERATOR_NAMESPACE}
+    found: Json = world.api.get("v1", "Secret", contract.SETTINGS_SECRET, **where).get("data") or {}
     return found
 
 

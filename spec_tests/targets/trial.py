@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from emulator.contracts import Access
 from emulator.errors import ApiError
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.scenario import World
 from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest, load
 from spec_tests.targets.preflight import TRIAL_FAILED
@@ -49,14 +49,14 @@ class Trial:
     def _watch(self, cluster: Any) -> None:
         self._api = cluster.api
         accounts = {
-            oracle.service_account_user(account) for account in self._manifest.accounts.values()
+            contract.service_account_user(account) for account in self._manifest.accounts.values()
         }
 
         def note(access: Access) -> None:
             if access.caller.name in accounts and access.plural:
                 self._requests.append(access)
 
-        cluster.api.tell_access(note)
+        cluster.api.add_access_listener(note)
 
     def _refused(self) -> list[str]:
         """Return the API server's message for each forbidden request of the programs."""

@@ -10,13 +10,13 @@ from urllib.parse import urlsplit
 import pytest
 
 from emulator.hubs.broken_bodies import Stall
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.conditions import served, stalled
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.warming import PrefetchWorld
 
-ROOT: Final = f"/apis/{oracle.GROUP}/v1"
+ROOT: Final = f"/apis/{contract.GROUP}/v1"
 NODES: Final = ("node-a", "node-b", "node-c", "node-d")
 MODEL: Final = "model.safetensors"
 
@@ -109,7 +109,7 @@ def test_nothing_to_count_is_zeros_and_a_reason(world: World) -> None:
     claim = {"source": {"persistentVolumeClaim": {"claimName": "weights"}}}
     world.api.create(
         {
-            "apiVersion": oracle.API,
+            "apiVersion": contract.API,
             "kind": "ModelArtifact",
             "metadata": {"name": "claimed", "namespace": "team-a"},
             "spec": claim,

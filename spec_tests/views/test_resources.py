@@ -6,13 +6,13 @@ from typing import Any, Final
 
 import pytest
 
-from spec_tests import oracle
+from spec_tests import contract
 from spec_tests.conditions import served
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.warming import PrefetchWorld
 
-PUBLIC: Final = f"{oracle.GROUP}/v1"
+PUBLIC: Final = f"{contract.GROUP}/v1"
 ROOT: Final = f"/apis/{PUBLIC}"
 ARTIFACTS: Final = f"{ROOT}/namespaces/team-a/modelartifacts"
 MERGE: Final = "application/merge-patch+json"
@@ -93,7 +93,7 @@ class PublicObject:
         body = {"apiVersion": PUBLIC, "kind": self.kind, "metadata": {"name": self.name}}
         made = self.admin.create(self.collection, {**body, "spec": self.spec})
         assert made["apiVersion"] == PUBLIC
-        stored = self.world.api.get(oracle.API, self.kind, self.name, namespace=self.namespace)
+        stored = self.world.api.get(contract.API, self.kind, self.name, namespace=self.namespace)
         assert stored["metadata"]["uid"] == made["metadata"]["uid"]
 
     def change(self) -> None:
@@ -119,7 +119,7 @@ class PublicObject:
         self.world.until(
             lambda: self.admin.ask("GET", self.path)[0] == 404, "it is gone", within_seconds=60
         )
-        assert self.world.api.list(oracle.API, self.kind, namespace=self.namespace) == []
+        assert self.world.api.list(contract.API, self.kind, namespace=self.namespace) == []
 
 
 @pytest.mark.rule("VW-RES-01")
@@ -207,7 +207,7 @@ def test_a_right_is_asked_for_every_verb(world: World) -> None:
     }
     assert reader.ask("POST", ARTIFACTS, body)[0] == 403
     assert reader.ask("DELETE", f"{ARTIFACTS}/model")[0] == 403
-    assert world.api.list(oracle.API, "ModelArtifact", namespace="team-a") == []
+    assert world.api.list(contract.API, "ModelArtifact", namespace="team-a") == []
 
 
 @pytest.mark.rule("NS-OWN-09")

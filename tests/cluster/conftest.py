@@ -13,7 +13,7 @@ from typing import NoReturn
 
 import pytest
 
-from spec_tests.waiting import TooLate
+from spec_tests.waiting import WaitTimeout
 from tests.cluster import programs
 from tests.cluster.cluster import Cluster, install
 from tests.cluster.config import NEWEST, OLDEST, ClusterUnavailable, Config
@@ -46,7 +46,7 @@ def _start(name: str, kubernetes: str) -> Cluster:
     cluster.stop()
     try:
         cluster.start(2, images(config))
-    except TooLate as error:
+    except WaitTimeout as error:
         raise ClusterUnavailable(str(error)) from error
     return cluster
 

@@ -24,7 +24,7 @@ def eventually(
     """Poll until `ask` returns a truthy value, and return it.
 
     Raises:
-        TooLate: the timeout expired.
+        WaitTimeout: the timeout expired.
     """
     pauses = chain(_PAUSES, repeat(0.5))
 
@@ -34,4 +34,4 @@ def eventually(
             waiting.pause(next(pauses))
         return answer
 
-    return waiting.eventually(poll, what, instead=instead, patience_seconds=TIMEOUT_SECONDS)
+    return waiting.eventually(poll, what, instead=instead, timeout_seconds=TIMEOUT_SECONDS)

@@ -48,7 +48,7 @@ def test_a_program_that_cannot_start_leaves_the_clock(tmp_path: Path) -> None:
         assert (status, "--log-level" in message) == (2, True)
         clock.advance(1)
         assert clock.monotonic() == 1
-        eventually(lambda: not clock.guests, "the program is no guest of the clock any more")
+        eventually(lambda: not clock.followers, "the program is no guest of the clock any more")
     finally:
         service.stop()
 

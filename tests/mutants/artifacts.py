@@ -103,14 +103,14 @@ def probes_what_is_anchored(patch: Patch) -> None:
 @breaks("AR-ANC-03")
 def lists_the_branch_again(patch: Patch) -> None:
     """List an anchored artifact where its branch is now."""
-    ask = artifact_sources._ask_hub
+    ask = artifact_sources._query_hub
 
     def asked(hub: Any, artifact: Any, source: Any, action: Any, token: Any) -> Any:
         if action is ResolutionAction.RELIST:
             artifact = replace(artifact, status=ArtifactStatus())
         return ask(hub, artifact, source, action, token)
 
-    patch.setattr(artifact_sources, "_ask_hub", asked)
+    patch.setattr(artifact_sources, "_query_hub", asked)
 
 
 @breaks("AR-CLM-01")

@@ -12,7 +12,7 @@ from gpustack_delivery.decisions import authorization
 from gpustack_delivery.decisions.authorization import AccessType
 from gpustack_delivery.errors import Refused
 from gpustack_delivery.node import csi, mounting
-from gpustack_delivery.node.mounting import Mounting
+from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.vocabulary.artifact import ArtifactStatus
 from tests.mutants.seams import Overridden, Patch, breaks, never
 
@@ -62,7 +62,7 @@ def believes_the_pods_attributes(patch: Patch) -> None:
 @breaks("NS-AUT-10")
 def takes_content_for_permission(patch: Patch) -> None:
     """Mount a published digest without authorization."""
-    authorize_and_mount = mounting.Mounting._authorize_and_mount
+    authorize_and_mount = mounting.Mounter._authorize_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         with self.cache.trees.hold(request.manifest_digest) as tree:
@@ -71,19 +71,19 @@ def takes_content_for_permission(patch: Patch) -> None:
                 return
         authorize_and_mount(self, request, token)
 
-    patch.setattr(mounting.Mounting, "_authorize_and_mount", mounted)
+    patch.setattr(mounting.Mounter, "_authorize_and_mount", mounted)
 
 
 @breaks("NS-AUT-11")
 def makes_the_target_first(patch: Patch) -> None:
     """Make the target directory before anybody is judged."""
-    authorize_and_mount = mounting.Mounting._authorize_and_mount
+    authorize_and_mount = mounting.Mounter._authorize_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         Path(request.resolved_target).mkdir(parents=True, exist_ok=True)
         authorize_and_mount(self, request, token)
 
-    patch.setattr(mounting.Mounting, "_authorize_and_mount", mounted)
+    patch.setattr(mounting.Mounter, "_authorize_and_mount", mounted)
 
 
 @breaks("NS-AUT-01")
@@ -146,8 +146,8 @@ def ignores_dot_dot(patch: Patch) -> None:
         return target.startswith(f"{directory}/")
 
     patch.setattr(authorization, "is_under", is_under)
-    patch.setattr(mounting, "follow", str)
-    patch.setattr(csi, "follow", str)
+    patch.setattr(mounting, "resolve_target", str)
+    patch.setattr(csi, "resolve_target", str)
 
 
 @breaks("NS-AUT-03")
@@ -164,7 +164,7 @@ def accepts_sibling_directories(patch: Patch) -> None:
 @breaks("NS-AUT-04")
 def looks_in_every_namespace(patch: Patch) -> None:
     """Find an artifact by its UID, wherever it lives."""
-    authorize_and_mount = Mounting._authorize_and_mount
+    authorize_and_mount = Mounter._authorize_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         for (namespace, _), found in self.artifacts.items().items():
@@ -172,7 +172,7 @@ def looks_in_every_namespace(patch: Patch) -> None:
                 request = replace(request, pod_namespace=namespace)
         authorize_and_mount(self, request, token)
 
-    patch.setattr(Mounting, "_authorize_and_mount", mounted)
+    patch.setattr(Mounter, "_authorize_and_mount", mounted)
 
 
 @breaks("NS-AUT-06")
@@ -210,13 +210,13 @@ def refuses_without_a_reason(patch: Patch) -> None:
 @breaks("NS-AUT-13")
 def judges_running_mounts_again(patch: Patch) -> None:
     """Treat every publish as a new mount."""
-    patch.setattr(Mounting, "_is_mounted", never)
+    patch.setattr(Mounter, "_is_mounted", never)
 
 
 @breaks("NS-AUT-13")
 def unmounts_what_is_revoked(patch: Patch) -> None:
     """Unmount the volumes of revoked artifacts at the next publish."""
-    publish = Mounting.publish
+    publish = Mounter.publish
 
     def published(self: Any, request: Any, *rest: Any) -> None:
         for reference in list(self.cache.references._by_target.values()):
@@ -229,18 +229,18 @@ def unmounts_what_is_revoked(patch: Patch) -> None:
                 self.unpublish(reference.volume_id, reference.target)
         publish(self, request, *rest)
 
-    patch.setattr(Mounting, "publish", published)
+    patch.setattr(Mounter, "publish", published)
 
 
 @breaks("NS-AUT-14")
 def serves_before_informer_sync(patch: Patch) -> None:
     """Take artifacts that were not read yet for missing ones."""
-    made: Any = Mounting.__init__
+    made: Any = Mounter.__init__
 
     def started(self: Any, *, artifacts: Any, **rest: Any) -> None:
         made(self, artifacts=Overridden(artifacts, synced=True), **rest)
 
-    patch.setattr(Mounting, "__init__", started)
+    patch.setattr(Mounter, "__init__", started)
 
 
 def _authorize_changed(patch: Patch, change: Callable[[Any, Any, Any], Any]) -> None:

@@ -54,7 +54,7 @@ def _choose(patch: Patch, **value: Any) -> None:
 @breaks("NS-GC-01")
 def looks_once_an_hour(patch: Patch) -> None:
     """Check the disk only once an hour."""
-    patch.setattr(reporter, "ROUND_SECONDS", 3600.0)
+    patch.setattr(reporter, "RESYNC_SECONDS", 3600.0)
 
 
 @breaks("NS-GC-04")

@@ -10,7 +10,7 @@ from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.node.attempt import Attempt
 from gpustack_delivery.node.endpoints import Endpoints
 from gpustack_delivery.node.metrics import Metrics
-from gpustack_delivery.node.mounting import Mounting
+from gpustack_delivery.node.mounting import Mounter
 from tests.mutants.seams import Patch, breaks
 
 
@@ -89,7 +89,7 @@ def measures_once(patch: Patch) -> None:
 @breaks("NS-MET-08")
 def counts_by_pod(patch: Patch) -> None:
     """Break mount calls down by who made them."""
-    publish = Mounting.publish
+    publish = Mounter.publish
     counters: dict[int, Counter] = {}
 
     def published(self: Any, request: Any, *rest: Any) -> None:
@@ -101,4 +101,4 @@ def counts_by_pod(patch: Patch) -> None:
         counters[id(metrics)].labels(pod=request.pod_name).inc()
         publish(self, request, *rest)
 
-    patch.setattr(Mounting, "publish", published)
+    patch.setattr(Mounter, "publish", published)

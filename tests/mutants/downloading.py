@@ -20,7 +20,7 @@ from gpustack_delivery.node.downloading import NodeDownloadLimits, engine
 from gpustack_delivery.node.downloading.engine import Downloader
 from gpustack_delivery.node.downloading.fetching import Fetcher
 from gpustack_delivery.node.downloading.files import IncomingFile
-from gpustack_delivery.node.mounting import Mounting
+from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.vocabulary.manifest import Manifest
 from tests.mutants.seams import Overridden, Patch, breaks, change_ports, do_nothing
 
@@ -50,7 +50,7 @@ class _FixedHash:
 @breaks("NS-DL-23")
 def token_follows_redirects(patch: Patch) -> None:
     """Take the credential along to wherever a redirect leads."""
-    patch.setattr(redirects, "same_place", lambda before, after: True)
+    patch.setattr(redirects, "same_origin", lambda before, after: True)
 
 
 @breaks("NS-DL-03")
@@ -101,7 +101,7 @@ def counts_in_thousands(patch: Patch) -> None:
 @breaks("NS-DL-02")
 def needs_one_call_more(patch: Patch) -> None:
     """Answer the first call after a publication as the one before."""
-    authorize_and_mount = Mounting._authorize_and_mount
+    authorize_and_mount = Mounter._authorize_and_mount
     seen: set[str] = set()
 
     def mounted(self: Any, request: Any, token: Any) -> None:
@@ -111,7 +111,7 @@ def needs_one_call_more(patch: Patch) -> None:
             raise Pending(reporting.progress_message(digest, 1, 1))
         authorize_and_mount(self, request, token)
 
-    patch.setattr(Mounting, "_authorize_and_mount", mounted)
+    patch.setattr(Mounter, "_authorize_and_mount", mounted)
 
 
 @breaks("NS-DL-04")

@@ -21,7 +21,7 @@ from tests.mutants.seams import Patch, breaks
 @breaks("NS-DL-26")
 def never_backs_off(patch: Patch) -> None:
     """Try again at every mount."""
-    patch.setattr(attempts, "holds_back", lambda *_: False)
+    patch.setattr(attempts, "is_backing_off", lambda *_: False)
 
 
 @breaks("NS-DL-24")
@@ -82,13 +82,13 @@ def keeps_the_first_secret(patch: Patch) -> None:
 @breaks("NS-DL-28")
 def backs_off_after_cancellation(patch: Patch) -> None:
     """Take a cancelled attempt for a failed one."""
-    patch.setattr(backoff, "FREE_OF_BACKOFF", frozenset({FailureReason.INVALID_REQUEST}))
+    patch.setattr(backoff, "NO_BACKOFF_REASONS", frozenset({FailureReason.INVALID_REQUEST}))
 
 
 @breaks("NS-DL-28")
 def backs_off_after_an_invalid_spec(patch: Patch) -> None:
     """Take a configuration that cannot be executed for a failure of the digest."""
-    patch.setattr(backoff, "FREE_OF_BACKOFF", frozenset({FailureReason.CANCELED}))
+    patch.setattr(backoff, "NO_BACKOFF_REASONS", frozenset({FailureReason.CANCELED}))
 
 
 @breaks("NS-DL-29")

@@ -58,14 +58,14 @@ def stops_at_the_first_page(patch: Patch) -> None:
 @breaks("AR-HF-01")
 def follows_the_branch(patch: Patch) -> None:
     """Resolve the revision anew whenever the hub is asked."""
-    ask = artifact_sources._ask_hub
+    ask = artifact_sources._query_hub
 
     def asked(hub: Any, artifact: Any, source: Any, _action: Any, token: Any) -> Any:
         return ask(
             hub, replace(artifact, status=ArtifactStatus()), source, ResolutionAction.RESOLVE, token
         )
 
-    patch.setattr(artifact_sources, "_ask_hub", asked)
+    patch.setattr(artifact_sources, "_query_hub", asked)
 
 
 @breaks("AR-HF-02")
@@ -126,7 +126,7 @@ def takes_an_entry_twice(patch: Patch) -> None:
 @breaks("AR-DIG-03")
 def tells_hubs_apart(patch: Patch) -> None:
     """Have the digest name the hub of ModelScope's files."""
-    ask = artifact_sources._ask_hub
+    ask = artifact_sources._query_hub
 
     def asked(hub: Any, artifact: Any, source: Any, *given: Any) -> Any:
         outcome = ask(hub, artifact, source, *given)
@@ -135,7 +135,7 @@ def tells_hubs_apart(patch: Patch) -> None:
         salted = hashlib.sha256(f"{source.hub} {outcome.manifest_digest}".encode())
         return replace(outcome, manifest_digest=f"sha256:{salted.hexdigest()}")
 
-    patch.setattr(artifact_sources, "_ask_hub", asked)
+    patch.setattr(artifact_sources, "_query_hub", asked)
 
 
 @breaks("AR-RES-05")

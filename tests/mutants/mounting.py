@@ -12,7 +12,7 @@ from emulator.chart import render
 from gpustack_delivery.decisions import authorization
 from gpustack_delivery.errors import HostFault, Refused
 from gpustack_delivery.node import mounting, trees
-from gpustack_delivery.node.mounting import Mounting
+from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.references import References, _read
 from tests.mutants.seams import Overridden, Patch, breaks, change_ports, do_nothing
@@ -34,7 +34,7 @@ def mounts_writable(patch: Patch) -> None:
 @breaks("NS-REF-07")
 def stacks_mounts(patch: Patch) -> None:
     """Bind at every publish, whatever is mounted there."""
-    mount = mounting.Mounting._mount
+    mount = mounting.Mounter._mount
 
     def mounted(self: Any, *args: Any) -> None:
         self._clear = do_nothing
@@ -43,8 +43,8 @@ def stacks_mounts(patch: Patch) -> None:
         finally:
             del self._clear
 
-    patch.setattr(mounting.Mounting, "_mount", mounted)
-    patch.setattr(mounting.Mounting, "_is_mounted", lambda *_: False)
+    patch.setattr(mounting.Mounter, "_mount", mounted)
+    patch.setattr(mounting.Mounter, "_is_mounted", lambda *_: False)
 
 
 @breaks("NS-MNT-03")
@@ -97,7 +97,7 @@ def records_after_the_bind(patch: Patch) -> None:
     def look(self: Any, digest: str) -> Iterator[Path | None]:
         yield self._intact_tree(digest)
 
-    made: Any = Mounting.__init__
+    made: Any = Mounter.__init__
 
     def late(self: Any, *, cache: Any, mounts: Any, **rest: Any) -> None:
         references = cache.references
@@ -111,7 +111,7 @@ def records_after_the_bind(patch: Patch) -> None:
         made(self, cache=recording, mounts=Overridden(mounts, bind_read_only=bind), **rest)
 
     patch.setattr(trees.Trees, "hold", look)
-    patch.setattr(Mounting, "__init__", late)
+    patch.setattr(Mounter, "__init__", late)
 
 
 @breaks("NS-REF-03")
@@ -129,14 +129,14 @@ def mounts_without_a_record(patch: Patch) -> None:
 @breaks("NS-REF-04")
 def unmounts_only_what_it_mounted(patch: Patch) -> None:
     """Fail for a target without a reference."""
-    unpublish = Mounting.unpublish
+    unpublish = Mounter.unpublish
 
     def unpublished(self: Any, volume_id: str, target: str) -> None:
         if target not in self.cache.references._by_target:
             raise HostFault("the volume is not mounted")
         unpublish(self, volume_id, target)
 
-    patch.setattr(Mounting, "unpublish", unpublished)
+    patch.setattr(Mounter, "unpublish", unpublished)
 
 
 @breaks("NS-REF-05")

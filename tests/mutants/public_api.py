@@ -8,7 +8,7 @@ from typing import Any
 from gpustack_delivery.decisions.progress import measure
 from gpustack_delivery.worker.public_api import models, progress, settings_store, targets
 from gpustack_delivery.worker.public_api.access import RequestedAccess
-from gpustack_delivery.worker.public_api.progress import Deliveries
+from gpustack_delivery.worker.public_api.progress import ProgressApi
 from tests.mutants.seams import Patch, breaks
 
 
@@ -27,20 +27,20 @@ def takes_progress_for_the_artifact(patch: Patch) -> None:
 @breaks("VW-PRG-01")
 def remembers_its_answers(patch: Patch) -> None:
     """Compute an artifact's progress once."""
-    compute = Deliveries.progress
+    compute = ProgressApi.progress
 
     def remembered(self: Any, *key: str) -> Any:
         answers = self.__dict__.setdefault("answers", {})
         return answers[key] if key in answers else answers.setdefault(key, compute(self, *key))
 
-    patch.setattr(Deliveries, "progress", remembered)
+    patch.setattr(ProgressApi, "progress", remembered)
 
 
 @breaks("VW-PRG-02")
 def counts_unreachable_plugins_as_live(patch: Patch) -> None:
     """Take a plugin that does not answer for one that has received nothing."""
-    received = Deliveries._received
-    patch.setattr(Deliveries, "_received", lambda *given: received(*given) or 0)
+    received = ProgressApi._received
+    patch.setattr(ProgressApi, "_received", lambda *given: received(*given) or 0)
 
 
 @breaks("VW-PRG-02")
@@ -96,7 +96,7 @@ def forgets_its_tables(patch: Patch) -> None:
 @breaks("NS-MET-09")
 def ignores_live_progress(patch: Patch) -> None:
     """Count stored bytes alone."""
-    patch.setattr(Deliveries, "_live", lambda *_: {})
+    patch.setattr(ProgressApi, "_live", lambda *_: {})
 
 
 @breaks("OP-SET-01")

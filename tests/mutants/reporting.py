@@ -11,7 +11,7 @@ from gpustack_delivery.node import configuration, reporter
 from gpustack_delivery.node.attempt import Attempt
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.markers import Marker
-from gpustack_delivery.node.mounting import Mounting
+from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.references import References
 from gpustack_delivery.vocabulary.node_store import ByteSource
@@ -21,13 +21,13 @@ from tests.mutants.seams import Patch, breaks
 @breaks("NS-RES-04")
 def delays_observed_generation(patch: Patch) -> None:
     """Write no status for the generation's sake."""
-    worth_writing = reporting.worth_writing
+    should_write = reporting.should_write
 
     def worth(stored: Any, new: Any, **facts: Any) -> bool:
         unchanged = replace(new, observed_generation=stored.observed_generation)
-        return worth_writing(stored, unchanged, **facts)
+        return should_write(stored, unchanged, **facts)
 
-    patch.setattr(reporter, "worth_writing", worth)
+    patch.setattr(reporter, "should_write", worth)
 
 
 @breaks("NS-RES-07")
@@ -66,12 +66,12 @@ def says_which_file_failed(patch: Patch) -> None:
 @breaks("NS-RES-15")
 def trusts_the_old_status(patch: Patch) -> None:
     """Leave a status alone that says something already."""
-    worth_writing = reporting.worth_writing
+    should_write = reporting.should_write
 
     def worth(stored: Any, new: Any, **facts: Any) -> bool:
-        return not stored.models and worth_writing(stored, new, **facts)
+        return not stored.models and should_write(stored, new, **facts)
 
-    patch.setattr(reporter, "worth_writing", worth)
+    patch.setattr(reporter, "should_write", worth)
 
 
 @breaks("NS-RES-06")
@@ -209,11 +209,11 @@ def overlooks_a_missing_bundle(patch: Patch) -> None:
 @breaks("NS-RES-23")
 def mounts_nothing_while_invalid(patch: Patch) -> None:
     """Let every mount wait for a configuration that can be executed."""
-    authorize_and_mount = Mounting._authorize_and_mount
+    authorize_and_mount = Mounter._authorize_and_mount
 
     def mounted(self: Any, request: Any, token: Any) -> None:
         if fault := self.attempts._configuration.fault:
             raise NotReady(fault)
         authorize_and_mount(self, request, token)
 
-    patch.setattr(Mounting, "_authorize_and_mount", mounted)
+    patch.setattr(Mounter, "_authorize_and_mount", mounted)

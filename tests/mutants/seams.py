@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
 from conformance import embedded
 from emulator.chart import render
+from gpustack_delivery.node.plugin import Plugin, PluginOptions
 
 Patch = pytest.MonkeyPatch
 
@@ -46,15 +47,12 @@ class Overridden:
 
 def change_ports(patch: Patch, **changes: Callable[[Any], Any]) -> None:
     """Wrap some of the ports that embedded plugins get."""
-    world = embedded._ports
 
-    def changed(*args: Any) -> Any:
-        found = world(*args)
-        return replace(
-            found, **{name: change(getattr(found, name)) for name, change in changes.items()}
-        )
+    def changed(options: PluginOptions, **ports: Any) -> Plugin:
+        ports |= {name: change(ports[name]) for name, change in changes.items()}
+        return Plugin(options, **ports)
 
-    patch.setattr(embedded, "_ports", changed)
+    patch.setattr(embedded, "Plugin", changed)
 
 
 def change_chart(patch: Patch, change: Callable[[Any], None]) -> None:

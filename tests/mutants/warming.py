@@ -7,7 +7,7 @@ from typing import Any
 from gpustack_delivery.decisions import availability, pods, prefetching
 from gpustack_delivery.decisions.availability import TargetState, TargetSummary
 from gpustack_delivery.decisions.pods import WarmUpPod, WarmUpTemplate, warm_up
-from gpustack_delivery.node.mounting import Mounting
+from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition
 from gpustack_delivery.vocabulary.prefetch import DEGRADED, LAPSED
 from gpustack_delivery.vocabulary.selector import IN, Selector
@@ -59,7 +59,7 @@ def derives_from_anybody(patch: Patch) -> None:
 def makes_pods_without_end(patch: Patch) -> None:
     """Take no Pod for one that works, and follow it with the next at once."""
     patch.setattr(WarmUpPod, "is_live", property(lambda _: False))
-    patch.setattr(prefetching, "pause", lambda _: 0.0)
+    patch.setattr(prefetching, "backoff_seconds", lambda _: 0.0)
 
 
 @breaks("MP-POD-02")
@@ -89,7 +89,7 @@ def reads_the_top_folder_only(patch: Patch) -> None:
 @breaks("MP-POD-05")
 def keeps_a_tree_for_its_mounts(patch: Patch) -> None:
     """Throw a tree away with its last mount, the warm-up Pod's too."""
-    unpublish = Mounting.unpublish
+    unpublish = Mounter.unpublish
 
     def emptied(self: Any, *given: Any) -> None:
         unpublish(self, *given)
@@ -97,7 +97,7 @@ def keeps_a_tree_for_its_mounts(patch: Patch) -> None:
         for marker in store.trees.markers():
             store.trees.remove(marker.digest, in_use=store.references.is_referenced)
 
-    patch.setattr(Mounting, "unpublish", emptied)
+    patch.setattr(Mounter, "unpublish", emptied)
 
 
 @breaks("MP-POD-06")

@@ -107,7 +107,7 @@ def _hub(cluster: Cluster, sizes: Mapping[str, int]) -> Iterator[None]:
     command = config.inside(CONTROL_PLANE, *program, file, *repositories)
     config.start("bench-hub", CONTROL_PLANE, command)
     try:
-        eventually(lambda: file.exists() and file.read_text(), "a hub", patience_seconds=600)
+        eventually(lambda: file.exists() and file.read_text(), "a hub", timeout_seconds=600)
         url = file.read_text()
         for name, value in zip(_SETTINGS, (url, f"{_MIB_A_SECOND}Mi"), strict=True):
             cluster.set_setting(name, value)
@@ -168,10 +168,10 @@ def _deleted(cluster: Cluster, artifact: dict[str, Any]) -> float:
     eventually(
         lambda: any("materializing" in text for text in warnings(cluster, "deleted", namespace)),
         "the Pod was told to wait",
-        patience_seconds=60,
+        timeout_seconds=60,
     )
     told = monotonic()  # kubelet calls again after half a second, and that call waits
-    eventually(lambda: monotonic() > told + 5, "the next call", patience_seconds=60)
+    eventually(lambda: monotonic() > told + 5, "the next call", timeout_seconds=60)
     began = monotonic()
     cluster.kubectl("delete", "pod", "deleted", "-n", namespace, "--timeout=5m")
     return monotonic() - began

@@ -20,10 +20,10 @@ from gpustack_delivery.adapters.http import Http
 from gpustack_delivery.adapters.huggingface import HuggingFace
 from gpustack_delivery.decisions.waiting import CALL_SECONDS
 from gpustack_delivery.vocabulary import manifest as vocabulary
-from spec_tests import oracle
+from spec_tests import contract
+from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
 from spec_tests.observe import CsiChannel, PublishCall, fetch
-from spec_tests.oracle import ExpectedTree
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, ProgramManifest, load
@@ -52,7 +52,7 @@ class PluginProcess:
     """One node's plugin process; its cache survives restarts."""
 
     def __init__(self, world: World, node: SpecNode, emulated: Any) -> None:
-        self._seat = world.seat
+        self._backend = world.backend
         self._emulated = emulated
         self._running: Any = None
         self._channel: CsiChannel | None = None
@@ -67,7 +67,7 @@ class PluginProcess:
 
     def start(self) -> None:
         """Start the plugin and wait until it is ready."""
-        self._running = self._seat.start_plugin(self._emulated)
+        self._running = self._backend.start_plugin(self._emulated)
         ready = f"{self._running.metrics_url}/readyz"
         eventually(lambda: fetch(ready)[0] == 200, "the plugin is ready")
         # Use kubelet's deadline: calls with a short one do not wait for the download.
@@ -179,7 +179,7 @@ class Testbed:
 
     def __init__(self, world: World) -> None:
         self.world = world
-        emulated = {node.name: node for node in world.seat.cluster.nodes}
+        emulated = {node.name: node for node in world.backend.cluster.nodes}
         self.plugins = [
             PluginProcess(world, node, emulated[name]) for name, node in world.nodes.items()
         ]
@@ -192,9 +192,9 @@ class Testbed:
 
     def secure_hub(self) -> HuggingFaceHub:
         """Point the first node at a hub on https, whose CA it gets by ConfigMap."""
-        cluster = self.world.seat.cluster
+        cluster = self.world.backend.cluster
         hub: HuggingFaceHub = cluster.add_hub(tls=True)
-        metadata = {"name": "hub-ca", "namespace": oracle.OPERATOR_NAMESPACE}
+        metadata = {"name": "hub-ca", "namespace": contract.OPERATOR_NAMESPACE}
         trust = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
         self.world.api.create({**trust, "data": {"ca.crt": hub.ca_pem}})
         spec = {"huggingFaceEndpoint": hub.url, "caBundleConfigMap": "hub-ca"}
@@ -231,7 +231,7 @@ class Testbed:
     def _artifact(self, name: str, digest: str) -> Artifact:
         namespace = self.world.namespace("bench")
         source = {"huggingFace": {"repository": f"bench/{name}", "revision": "main"}}
-        body = {"apiVersion": oracle.API, "kind": "ModelArtifact", "spec": {"source": source}}
+        body = {"apiVersion": contract.API, "kind": "ModelArtifact", "spec": {"source": source}}
         metadata = {"name": name, "namespace": namespace}
         uid = self.world.api.create({**body, "metadata": metadata})["metadata"]["uid"]
         return Artifact(name, namespace, uid, digest, ExpectedTree(()))

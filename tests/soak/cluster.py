@@ -16,7 +16,7 @@ from gpustack_delivery.adapters.http import Http
 from gpustack_delivery.adapters.huggingface import HuggingFace
 from gpustack_delivery.vocabulary.manifest import Manifest
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import pattern
+from tests.unit.node.downloading.harness import pattern
 
 NODE: Final = "node-a"
 NAMESPACE: Final = "team-a"

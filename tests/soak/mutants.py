@@ -115,19 +115,19 @@ def _reference_after_bind(patch: Patch) -> None:
 
 def _reference_dropped_before_unmount(patch: Patch) -> None:
     """Forget the reference, and unmount afterwards."""
-    unpublish = mounting.Mounting.unpublish
+    unpublish = mounting.Mounter.unpublish
 
     def unpublished(self: Any, volume_id: str, target: str) -> None:
         self.cache.references.drop(target)
         unpublish(self, volume_id, target)
 
-    patch.setattr(mounting.Mounting, "unpublish", unpublished)
+    patch.setattr(mounting.Mounter, "unpublish", unpublished)
 
 
 def _mounts_without_checking(patch: Patch) -> None:
     """Bind at every call, whatever is at the target already."""
-    patch.setattr(mounting.Mounting, "_is_mounted", lambda *_: False)
-    patch.setattr(mounting.Mounting, "_clear", _noop)
+    patch.setattr(mounting.Mounter, "_is_mounted", lambda *_: False)
+    patch.setattr(mounting.Mounter, "_clear", _noop)
 
 
 def _removes_what_was_just_bound(patch: Patch) -> None:

@@ -22,7 +22,7 @@ from emulator.errors import ApiError
 from emulator.state import State
 from emulator.timestamps import time
 from emulator.watching import ServerWatch
-from gpustack_delivery.adapters.kube_answers import fault_of, read_change
+from gpustack_delivery.adapters.kube_responses import fault_of, parse_watch_event
 from gpustack_delivery.errors import ApiFault, Gone, NotFound
 from gpustack_delivery.ports import ListPage, ListSelection, WatchEvent
 from gpustack_delivery.vocabulary.resources import Json, Resource
@@ -59,7 +59,7 @@ class EmulatedWatch:
         """Yield the server's events, then the planned ones."""
         for event in self._stream:
             if not self.silent:
-                yield read_change(event.line())
+                yield parse_watch_event(event.line())
         for planned in self.planned:
             if isinstance(planned, ApiFault):
                 raise planned
@@ -84,7 +84,7 @@ class EmulatedKube:
         self.watches: list[EmulatedWatch] = []
         self.calls: list[str] = []
         self.writes: list[Json] = []  # the body of every update
-        self.trouble: list[ApiFault | None] = []  # raised by the next calls, in order
+        self.next_errors: list[ApiFault | None] = []  # raised by the next calls, in order
         self.failing: dict[str, ApiFault] = {}  # raised by each call that has the prefix
         self.missing: set[str] = set()  # plurals of uninstalled CRDs
         self.raw: dict[str, Any] = {}
@@ -141,10 +141,10 @@ class EmulatedKube:
         return sum(made.startswith(call) for made in list(self.calls))
 
     @property
-    def heard(self) -> bool:
+    def watchers_idle(self) -> bool:
         """Whether every watcher has handled all events and waits for the next."""
         watching = sum(not watch.closed for watch in self.watches)
-        return not self.clock.stirring() and len(self.clock.asleep()) >= watching
+        return not self.clock.has_pending_wakeups() and len(self.clock.asleep()) >= watching
 
     def compact(self) -> None:
         """Expire every resourceVersion but the newest."""
@@ -163,7 +163,7 @@ class EmulatedKube:
         """Record a call and raise any injected error; return `apiVersion` and `kind`."""
         call = f"{verb} {resource.plural}{more}"
         self.calls.append(call)
-        if self.trouble and (fault := self.trouble.pop(0)) is not None:
+        if self.next_errors and (fault := self.next_errors.pop(0)) is not None:
             raise fault
         for prefix, error in self.failing.copy().items():
             if call.startswith(prefix):

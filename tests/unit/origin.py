@@ -19,7 +19,7 @@ from gpustack_delivery.httpd.certificates import Authority, server_context
 
 
 @dataclass(frozen=True)
-class Seen:
+class ReceivedRequest:
     """A received request; header names are in lower case."""
 
     method: str
@@ -34,7 +34,7 @@ class Seen:
         return int(found[1]), int(found[2])
 
 
-class Wire:
+class ResponseWriter:
     """The connection, for a handler to write to."""
 
     def __init__(self, sock: socket.socket) -> None:
@@ -51,7 +51,7 @@ class Wire:
         lines += [f"{name.replace('_', '-')}: {value}" for name, value in headers.items() if value]
         self.send("\r\n".join([*lines, "", ""]).encode("latin-1") + body)
 
-    def respond_range(self, seen: Seen, content: bytes) -> None:
+    def respond_range(self, seen: ReceivedRequest, content: bytes) -> None:
         """Write a correct 206 response."""
         first, last = seen.byte_range
         part = content[first : last + 1]
@@ -92,7 +92,7 @@ def _pump(source: socket.socket, sink: socket.socket) -> None:
             sock.shutdown(socket.SHUT_RDWR)
 
 
-Handler: TypeAlias = Callable[[Seen, Wire], object]
+Handler: TypeAlias = Callable[[ReceivedRequest, ResponseWriter], object]
 HANG_UP = "hang up"
 """A handler returns this to have its connection closed."""
 
@@ -108,7 +108,7 @@ class Origin:
         self._open: set[socket.socket] = set()
         self._threads: list[threading.Thread] = []
         self._acceptor = threading.Thread(target=self._accept)
-        self.seen: list[Seen] = []
+        self.seen: list[ReceivedRequest] = []
         self.connections = 0
         scheme = "https" if tls else "http"
         self.port = self._listener.getsockname()[1]
@@ -168,14 +168,14 @@ class Origin:
                 while header := reader.readline().decode("latin-1").strip():
                     name, _, value = header.partition(":")
                     headers[name.lower()] = value.strip()
-                seen = Seen(method, target, headers)
+                seen = ReceivedRequest(method, target, headers)
                 with self._lock:
                     self.seen.append(seen)
-                if self._handler(seen, Wire(sock)) == HANG_UP:
+                if self._handler(seen, ResponseWriter(sock)) == HANG_UP:
                     return
 
 
-def tls_terms(*hosts: str) -> tuple[ssl.SSLContext, str]:
+def tls_context_and_ca(*hosts: str) -> tuple[ssl.SSLContext, str]:
     """Return a server's TLS context for some hosts, and the PEM of the CA that signed it."""
     authority = Authority("tests")
     pair = authority.issue("origin", hosts or ("127.0.0.1",))

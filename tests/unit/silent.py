@@ -11,7 +11,7 @@ from typing import Final, Self
 _SYN_SENT: Final = "02"
 
 
-class Silent:
+class SilentServer:
     """A context manager that listens on loopback.
 
     Args:
@@ -41,7 +41,7 @@ class Silent:
         """Close everything."""
         self._stack.close()
 
-    def waited_for(self) -> bool:
+    def has_waiting_client(self) -> bool:
         """Return whether a client is waiting for a response or a connection."""
         return self._received.is_set() if self._accepts else self._has_syn_sent()
 

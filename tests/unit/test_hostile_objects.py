@@ -21,7 +21,7 @@ from gpustack_delivery.adapters.kube import KubeClient, connect
 from gpustack_delivery.errors import Invalid
 from gpustack_delivery.vocabulary.resources import Json, Resource
 from gpustack_delivery.vocabulary.settings import SETTINGS
-from spec_tests.waiting import PATIENCE_SECONDS, eventually
+from spec_tests.waiting import WAIT_SECONDS, eventually
 from tests.unit.wrong_specs import GOOD, ODD, SCHEMAS, FieldPath, names, walk, wrong_specs
 
 SETTING: Final = Resource("gpustack.ai", "v1", "settings", "Setting")
@@ -49,7 +49,7 @@ def test_the_good_objects_have_every_field(kind: str) -> None:
 
 def wait_long(condition: Callable[[], object], what: str) -> None:
     """Wait six times as long as usual: hundreds of objects are reported on, on a busy machine."""
-    eventually(condition, what, patience_seconds=6 * PATIENCE_SECONDS)
+    eventually(condition, what, timeout_seconds=6 * WAIT_SECONDS)
 
 
 class RunningCluster:

@@ -104,7 +104,7 @@ def test_410_gone_causes_a_relist(harness: InformerHarness, *, as_event: bool) -
     if as_event:
         harness.kube.compact()
     else:
-        harness.kube.trouble = [gone()]
+        harness.kube.next_errors = [gone()]
     harness.clock.advance(60)
     eventually(lambda: harness.values() == {"new": "2"}, "the second list")
     assert (("ns", "old"), "1", None) in harness.seen
@@ -115,7 +115,7 @@ def test_failures_back_off_and_keep_the_cache(harness: InformerHarness) -> None:
     """The cache keeps serving during an outage."""
     harness.kube.put(CONFIG_MAPS, config_map("a", "1"))
     harness.start()
-    harness.kube.trouble = [Unreachable("away", code=503)]
+    harness.kube.next_errors = [Unreachable("away", code=503)]
     harness.kube.break_watches(Unreachable("cut"))
     harness.kube.put(CONFIG_MAPS, config_map("a", "2"))
     assert harness.values() == {"a": "1"}
@@ -134,7 +134,7 @@ def test_an_outage_is_logged_when_it_begins_and_ends(
     """Each type of error is logged once, and so is the recovery."""
     caplog.set_level(logging.INFO)
     down, forbidden = Unreachable("away"), Forbidden("may not", code=403)
-    harness.kube.trouble = [down, down, down, forbidden, forbidden]
+    harness.kube.next_errors = [down, down, down, forbidden, forbidden]
     harness.informer.start()
 
     def logged(*levels: str) -> Callable[[], bool]:
@@ -145,7 +145,7 @@ def test_an_outage_is_logged_when_it_begins_and_ends(
         return holds
 
     eventually(logged("WARNING", "WARNING", "INFO"), "the outage and its end")
-    assert not harness.kube.trouble
+    assert not harness.kube.next_errors
     harness.kube.break_watches(down)
     eventually(logged("WARNING", "WARNING", "INFO", "WARNING", "INFO"), "the next outage")
 

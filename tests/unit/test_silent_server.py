@@ -22,8 +22,8 @@ from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from spec_tests.waiting import eventually
 from tests.unit.fakes import write_kubeconfig
-from tests.unit.node.stage import Stage
-from tests.unit.silent import Silent
+from tests.unit.node.harness import NodeHarness
+from tests.unit.silent import SilentServer
 
 PATIENCE_SECONDS = 25.0
 
@@ -57,7 +57,7 @@ def test_abort_requests_interrupts_every_phase(
 ) -> None:
     """A request in flight fails at once, and so do later ones."""
     faults: list[Unreachable] = []
-    with Silent(accepts=accepts) as server:
+    with SilentServer(accepts=accepts) as server:
         kube = connect(str(write_kubeconfig(tmp_path, f"{scheme}://{server.address}")))
 
         def ask() -> None:
@@ -68,7 +68,7 @@ def test_abort_requests_interrupts_every_phase(
 
         thread = threading.Thread(target=ask)
         thread.start()
-        eventually(server.waited_for, "a request that waits")
+        eventually(server.has_waiting_client, "a request that waits")
         kube.abort_requests()
         eventually(lambda: not thread.is_alive(), "the end of the request")
         ask()
@@ -76,29 +76,29 @@ def test_abort_requests_interrupts_every_phase(
 
 
 @pytest.fixture
-def stage() -> Iterator[Stage]:
+def node() -> Iterator[NodeHarness]:
     """Yield a node without a plugin."""
-    made = Stage()
+    made = NodeHarness()
     yield made
     made.close()
 
 
-def test_a_plugin_stops_while_the_api_is_silent(stage: Stage, tmp_path: Path) -> None:
+def test_a_plugin_stops_while_the_api_is_silent(node: NodeHarness, tmp_path: Path) -> None:
     """Blocked informers and status writes do not delay the exit."""
-    with Silent() as server:
+    with SilentServer() as server:
         flags = {
             "node-name": "node-a",
-            "kubelet-dir": stage.kubelet,
-            "cache-root": stage.cache,
-            "csi-socket": stage.socket,
+            "kubelet-dir": node.kubelet,
+            "cache-root": node.cache,
+            "csi-socket": node.socket,
             "host": "127.0.0.1",
             "secure-port": 0,
             "kubeconfig": write_kubeconfig(tmp_path, f"http://{server.address}"),
         }
         args = (f"--{name}={value}" for name, value in flags.items())
         with program("model-manager", *args) as process:
-            eventually(stage.socket.exists, "the socket")
-            eventually(server.waited_for, "a request that waits")
+            eventually(node.socket.exists, "the socket")
+            eventually(server.has_waiting_client, "a request that waits")
             assert_exits_on_sigterm(process)
 
 
@@ -116,10 +116,10 @@ def worker_args(config: Path) -> list[str]:
 
 def test_a_worker_stops_while_it_waits_for_the_api_to_start(tmp_path: Path) -> None:
     """SIGTERM interrupts the SelfSubjectReview."""
-    with Silent() as server:
+    with SilentServer() as server:
         args = worker_args(write_kubeconfig(tmp_path, f"http://{server.address}"))
         with program(*args) as process:
-            eventually(server.waited_for, "a request that waits")
+            eventually(server.has_waiting_client, "a request that waits")
             assert_exits_on_sigterm(process)
 
 

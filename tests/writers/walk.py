@@ -65,7 +65,7 @@ class Walk:
             for name in ("r1", "r2"):
                 self._start(name)
             for name in NODES:
-                cluster.paper_nodes.add(name, labels={"pool": "gpu"}, drivers=[DRIVER])
+                cluster.fake_nodes.add(name, labels={"pool": "gpu"}, drivers=[DRIVER])
             create = cluster.client.create
             create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": TEAM}})
             store = {"apiVersion": API, "kind": "ModelStore", "metadata": {"name": "pool"}}

@@ -26,7 +26,7 @@ from gpustack_delivery.adapters.http import (
     ResponseStream,
     TransportFault,
 )
-from gpustack_delivery.adapters.redirects import same_place
+from gpustack_delivery.adapters.redirects import same_origin
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading.limits import DownloadEnded, NodeDownloadLimits
 from gpustack_delivery.node.downloading.mirrors import Mirror
@@ -249,7 +249,7 @@ class Fetcher:
             if stream is None:
                 stream = self._send(url, self._context.credential(), byte_range)
             held.callback(stream.close)
-            redirected = not same_place(url, stream.url)
+            redirected = not same_origin(url, stream.url)
             request = RangeRequest(wanted, source.size, redirected, clock.now())
             body = check_response(stream.status, stream.headers, request)
             self._latency_seconds = clock.monotonic() - asked_at

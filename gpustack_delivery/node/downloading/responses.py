@@ -24,8 +24,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from gpustack_delivery.adapters.rate_limits import asked_pause
-from gpustack_delivery.adapters.transport import explained
+from gpustack_delivery.adapters.rate_limits import requested_pause
+from gpustack_delivery.adapters.transport import with_status_hint
 from gpustack_delivery.errors import AttemptFault, FailureReason
 
 LONGEST_RETRY_AFTER_SECONDS: Final = 600.0
@@ -104,8 +104,8 @@ def check_response(status: int, headers: Mapping[str, str], request: RangeReques
     if status in _DENIED:
         raise AttemptFault(FailureReason.ACCESS_DENIED, f"HTTP {status}")
     if status not in CONTENT:
-        retry_after = min(asked_pause(headers, request.now), LONGEST_RETRY_AFTER_SECONDS)
-        message, ranges = explained(status, f"HTTP {status}"), status in _NO_RANGES
+        retry_after = min(requested_pause(headers, request.now), LONGEST_RETRY_AFTER_SECONDS)
+        message, ranges = with_status_hint(status, f"HTTP {status}"), status in _NO_RANGES
         raise RetryableFailure(message, retry_after, refuses_ranges=ranges)
     if headers.get("Content-Encoding", "identity").strip().lower() not in {"", "identity"}:
         raise RetryableFailure("a compressed body that was not asked for")

@@ -11,7 +11,7 @@ from typing import Final
 
 from gpustack_delivery.decisions.addresses import object_name_fault
 from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.httpd import everywhere
+from gpustack_delivery.httpd import wildcard_address
 
 AUTHENTICATIONS: Final = ("token", "none")
 TOKEN_FILE: Final = Path("/var/run/secrets/gpustack-model-peer/token")
@@ -40,7 +40,7 @@ class PeerOptions:
     max_serving_streams: int = 8
     streams_per_source: int = 4
     token_file: Path = TOKEN_FILE
-    host: str = field(default_factory=everywhere)
+    host: str = field(default_factory=wildcard_address)
 
     def __post_init__(self) -> None:
         if self.authentication not in AUTHENTICATIONS:

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from gpustack_delivery.decisions.progress import measure, uncountable
+from gpustack_delivery.decisions.progress import measure, no_progress_reason
 from gpustack_delivery.errors import ApiFault, HostFault
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.ports import (
@@ -79,7 +79,7 @@ class PluginEndpoint:
         )
 
 
-class Deliveries:
+class ProgressApi:
     """Computes the `progress` subresource, from `start` to `stop`.
 
     Args:
@@ -130,13 +130,12 @@ class Deliveries:
             ApiFault: the API server does not answer.
         """
         artifact = self._artifact(namespace, name)
-        if uncountable(artifact):
+        if no_progress_reason(artifact):
             return measure(artifact, {}, {}).to_wire(namespace, name, self._clock.now())
         if not self.synced:
             message = "the worker is still reading the nodes' reports; try again in a moment"
             raise StatusError(503, "ServiceUnavailable", message, headers=[("Retry-After", "1")])
-        resolved = artifact.status.resolved
-        digest = resolved.manifest_digest if resolved else ""
+        digest = artifact.status.digest
         entries = self._entries(digest)
         live = self._live(digest, entries)
         return measure(artifact, entries, live).to_wire(namespace, name, self._clock.now())

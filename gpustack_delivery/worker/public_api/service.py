@@ -10,7 +10,7 @@ Rules: VW-RES-01, VW-AUT-01, NS-OWN-09.
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from gpustack_delivery.errors import (
@@ -35,7 +35,7 @@ from gpustack_delivery.worker.public_api.front_proxy import (
 )
 from gpustack_delivery.worker.public_api.models import ModelsApi
 from gpustack_delivery.worker.public_api.openapi import ROOT, OpenApi
-from gpustack_delivery.worker.public_api.progress import Deliveries
+from gpustack_delivery.worker.public_api.progress import ProgressApi
 from gpustack_delivery.worker.public_api.registration import inject_ca
 from gpustack_delivery.worker.public_api.settings_api import SettingsApi
 from gpustack_delivery.worker.public_api.settings_store import SettingsStore
@@ -54,14 +54,6 @@ _LIMITS: Final = ServerLimits(body_bytes=3 * 1024 * 1024, connections=2048)
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class PublicApiPorts:
-    """The clients that only the public API needs."""
-
-    forwarder: ApiForwarder
-    plugins: PluginDownloads
-
-
 class PublicApi:
     """Serves the public API from `start` to `stop`."""
 
@@ -69,21 +61,21 @@ class PublicApi:
         self,
         options: WorkerOptions,
         kube: Kube,
-        ports: PublicApiPorts,
         clock: Clock,
         certificate: CertificateSource,
+        *,
+        forwarder: ApiForwarder,
+        plugins: PluginDownloads,
     ) -> None:
         self._options = options
         self._kube = kube
         self._clock = clock
         self._source = certificate
         self._certificate: ServingCertificate | None = None
-        self._access = AccessReviewer(ports.forwarder)
-        self._models = ModelsApi(ports.forwarder, clock)
-        self._openapi = OpenApi(ports.forwarder, clock)
-        self._deliveries = Deliveries(
-            kube, ports.forwarder, clock, ports.plugins, options.namespace
-        )
+        self._access = AccessReviewer(forwarder)
+        self._models = ModelsApi(forwarder, clock)
+        self._openapi = OpenApi(forwarder, clock)
+        self._progress = ProgressApi(kube, forwarder, clock, plugins, options.namespace)
         store = SettingsStore(kube, options.namespace, options.environment)
         self._settings = SettingsApi(kube, clock, store)
         self._proxy: FrontProxy | None = None
@@ -92,7 +84,7 @@ class PublicApi:
 
     def start(self) -> None:
         """Start serving; if that fails, `refresh` retries."""
-        self._deliveries.start()
+        self._progress.start()
         # Before listening: after an error the aggregator retries OpenAPI only minutes later.
         self._openapi.start()
         self.refresh()
@@ -103,7 +95,7 @@ class PublicApi:
             self._server.stop()
             self._server = None
         self._openapi.stop()
-        self._deliveries.stop()
+        self._progress.stop()
 
     @property
     def port(self) -> int:
@@ -172,7 +164,7 @@ class PublicApi:
         target = targets.parse(request)
         self._access.authorize(caller, target.action)
         if target.subresource == PROGRESS:
-            return document(self._deliveries.progress(target.namespace, target.name))
+            return document(self._progress.progress(target.namespace, target.name))
         if target.served.resource == targets.SETTINGS:
             return self._settings.handle(target, request)
         create = replace(target.action, verb="create")

@@ -105,7 +105,7 @@ def run_scenario(nodes: int, console: Console) -> ScaleResult:
         measure("what the changes put off", settle, lambda: True)
 
         def hour() -> None:
-            workload.cluster.paper_nodes.heartbeat()
+            workload.cluster.fake_nodes.heartbeat()
             for _ in range(HOUR_STEPS):
                 worker.advance(STEP_SECONDS)
                 worker.wait_idle()

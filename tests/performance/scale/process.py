@@ -40,7 +40,7 @@ class RequestCounter:
         self._counts: Counter[str] = Counter()
         self.last_at = time.monotonic()
 
-    def strike(self, route: Route, answer: Callable[[], Response], gate: Gate) -> Response:
+    def apply(self, route: Route, answer: Callable[[], Response], gate: Gate) -> Response:
         """Count a request, unless it is for a Lease, and pass it on."""
         resource = f"{route.plural}/{route.subresource}" if route.subresource else route.plural
         if route.plural != "leases":

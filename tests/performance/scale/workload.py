@@ -16,8 +16,8 @@ from typing import Any, Final, Self
 from conformance.embedded import CHART
 from emulator.chart import render
 from emulator.cluster import Cluster
-from emulator.follow import Follower
 from emulator.hubs import HuggingFaceHub
+from emulator.informer import Informer
 from gpustack_delivery.vocabulary.settings import SECRET_NAME
 from tests.performance.scale.process import NAMESPACE, RELEASE
 
@@ -57,24 +57,24 @@ class ScaledCluster:
             self.hub.add_repository(f"org/model-{number}", {"model.safetensors": weights})
         self.cluster.apply(_installed())
         client = self.cluster.client
-        self._followers = (
-            Follower(client, (API, "NodeModelStore"), self._store_seen, name="bench:stores"),
-            Follower(client, (API, "ModelArtifact"), self._artifact_seen, name="bench:artifacts"),
+        self._informers = (
+            Informer(client, (API, "NodeModelStore"), self._store_seen, name="bench:stores"),
+            Informer(client, (API, "ModelArtifact"), self._artifact_seen, name="bench:artifacts"),
         )
-        for follower in self._followers:
-            follower.start()
+        for informer in self._informers:
+            informer.start()
         self._kubelets.start()
         for number in range(self.nodes):
             labels = {"pool": f"p{number % POOLS}"}
-            self.cluster.paper_nodes.add(f"n{number}", labels=labels, drivers=[DRIVER])
+            self.cluster.fake_nodes.add(f"n{number}", labels=labels, drivers=[DRIVER])
         return self
 
     def __exit__(self, *_: object) -> None:
         """Stop the cluster."""
         self._stopped.set()
         self._kubelets.join()
-        for follower in self._followers:
-            follower.stop()
+        for informer in self._informers:
+            informer.stop()
         self.cluster.stop()
 
     def configure(self) -> None:
@@ -162,7 +162,7 @@ class ScaledCluster:
     def _renew_leases(self) -> None:
         """Renew the kubelets' Leases, without which the nodes would be lost."""
         while not self._stopped.wait(_RENEW_SECONDS):
-            self.cluster.paper_nodes.renew()
+            self.cluster.fake_nodes.renew()
 
     def _store_seen(self, kind: str, store: Json) -> None:
         name = store["metadata"]["name"]

@@ -16,7 +16,7 @@ from tests.unit.adapters.helpers import (
     read_all,
 )
 from tests.unit.fakes import refusing_address
-from tests.unit.origin import HANG_UP, Origin, Seen, Wire
+from tests.unit.origin import HANG_UP, Origin, ReceivedRequest, ResponseWriter
 
 TOKEN = Token("hf_canary")
 CONTENT = bytes(range(256)) * 1000
@@ -46,7 +46,7 @@ def test_call_body_is_bounded_also_when_compressed(http: Http) -> None:
     """A body past the limit is refused while it is read, counted as it inflates."""
     bomb = gzip.compress(bytes(5 << 20))
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.target == "/bomb":
             wire.respond(200, bomb, Content_Encoding="gzip")
         else:
@@ -62,7 +62,7 @@ def test_call_body_is_bounded_also_when_compressed(http: Http) -> None:
 def test_call_follows_redirects_unless_told_not_to(http: Http) -> None:
     """A redirect is followed by default and returned as it is on request."""
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.target == "/here":
             wire.respond(302, Location="/there")
         else:
@@ -79,10 +79,10 @@ def test_credential_stays_with_its_host(http: Http, via: str) -> None:
     """A redirect to another port is followed without the credential, and back without it too."""
     hub: Origin
 
-    def elsewhere(seen: Seen, wire: Wire) -> None:
+    def elsewhere(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond(307, Location=f"{hub.url}/end")
 
-    def at_hub(seen: Seen, wire: Wire) -> None:
+    def at_hub(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.target == "/end":
             wire.respond(200, b"end")
         else:
@@ -145,7 +145,7 @@ def test_stream_closed_early_discards_its_connection(http: Http) -> None:
 def test_stream_of_a_chunked_body(http: Http) -> None:
     """A chunked body has no declared length, and its end shows."""
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond(200, Content_Length="", Transfer_Encoding="chunked")
         for at in range(0, len(CONTENT), 100_000):
             piece = CONTENT[at : at + 100_000]
@@ -162,7 +162,7 @@ def test_stream_of_a_chunked_body(http: Http) -> None:
 def test_stream_of_a_body_that_ends_with_its_connection(http: Http) -> None:
     """Without length and chunks the end is only the connection's end, and the stream says so."""
 
-    def handler(seen: Seen, wire: Wire) -> str:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         wire.respond(200, CONTENT, Content_Length="")
         return HANG_UP
 
@@ -183,7 +183,7 @@ def test_stream_of_a_body_that_ends_with_its_connection(http: Http) -> None:
 def test_body_that_ends_early_is_a_fault(http: Http, broken: bytes) -> None:
     """The bytes before the break are delivered, and then the read raises."""
 
-    def handler(seen: Seen, wire: Wire) -> str:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         wire.send(b"HTTP/1.1 200 OK\r\n" + broken)
         return HANG_UP
 
@@ -201,7 +201,7 @@ def test_body_that_ends_early_is_a_fault(http: Http, broken: bytes) -> None:
 def test_connection_errors_name_no_host_or_url(http: Http, via: str, answer: bytes) -> None:
     """This holds for a disconnect, a malformed response and a closed port."""
 
-    def handler(seen: Seen, wire: Wire) -> str:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         wire.send(answer)
         return HANG_UP
 

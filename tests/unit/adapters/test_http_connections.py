@@ -17,7 +17,14 @@ from tests.unit.adapters.helpers import (
     read_all,
 )
 from tests.unit.fakes import refusing_address
-from tests.unit.origin import HANG_UP, Handler, Origin, Seen, Wire, tls_terms
+from tests.unit.origin import (
+    HANG_UP,
+    Handler,
+    Origin,
+    ReceivedRequest,
+    ResponseWriter,
+    tls_context_and_ca,
+)
 
 TOKEN = Token("hf_canary")
 
@@ -25,7 +32,7 @@ TOKEN = Token("hf_canary")
 @call_and_stream
 def test_untrusted_certificate_is_named(http: Http, via: str) -> None:
     """An unknown CA is rejected, unless it is configured or verification is off."""
-    context, ca_pem = tls_terms()
+    context, ca_pem = tls_context_and_ca()
     trusting = Http(ca_pem=ca_pem, environment={})
     unverified = Http(verify=False, environment={})
     with Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=context) as origin:
@@ -39,7 +46,7 @@ def test_untrusted_certificate_is_named(http: Http, via: str) -> None:
 
 def test_bundle_is_trusted_beside_the_systems() -> None:
     """Adding a CA removes none."""
-    _, ca_pem = tls_terms()
+    _, ca_pem = tls_context_and_ca()
     before = ssl.create_default_context().cert_store_stats()["x509_ca"]
     client = Http(ca_pem=ca_pem, environment={})
     assert client._context.cert_store_stats()["x509_ca"] == before + 1
@@ -49,7 +56,7 @@ def test_bundle_is_trusted_beside_the_systems() -> None:
 def tunnel_to(target: Origin) -> Handler:
     """Return a proxy's handler that connects every CONNECT request to one server."""
 
-    def handler(seen: Seen, wire: Wire) -> str:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         assert seen.method == "CONNECT"
         wire.send(b"HTTP/1.1 200 Connected\r\n\r\n")
         wire.splice(target.port)
@@ -61,7 +68,7 @@ def tunnel_to(target: Origin) -> Handler:
 @call_and_stream
 def test_https_goes_through_the_proxy_by_name(via: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The proxy gets a CONNECT by name and no token; noProxy hosts bypass it."""
-    context, ca_pem = tls_terms("hub.example")
+    context, ca_pem = tls_context_and_ca("hub.example")
     with (
         Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=context) as hub,
         Origin(tunnel_to(hub)) as proxy,
@@ -91,7 +98,7 @@ def test_proxy_errors_are_attributed_to_the_proxy(
 ) -> None:
     """The message has the proxy's status code but none of its text."""
 
-    def refuse(_: Seen, wire: Wire) -> object:
+    def refuse(_: ReceivedRequest, wire: ResponseWriter) -> object:
         wire.send(answer or b"")
         return HANG_UP
 
@@ -121,9 +128,9 @@ def test_environment_proxy_may_carry_credentials() -> None:
 @pytest.mark.parametrize("when", ["before", "no answer", "mid body"])
 def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
     """An aborted request ends at once: before it starts, while it waits, and within its body."""
-    context, ca_pem = tls_terms()
+    context, ca_pem = tls_context_and_ca()
 
-    def handler(seen: Seen, wire: Wire) -> str:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         if when == "mid body":
             wire.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n12345")
         reached.set()

@@ -10,7 +10,7 @@ import pytest
 from gpustack_delivery.adapters.http import Http, TransportFault
 from gpustack_delivery.adapters.plugin_port import PluginPort
 from gpustack_delivery.errors import HostFault
-from tests.unit.origin import Origin, Seen, Wire, tls_terms
+from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter, tls_context_and_ca
 
 _OK = b"HTTP/1.1 200 OK\r\n"
 _CHUNKED = _OK + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -35,7 +35,7 @@ def http() -> Iterator[Http]:
     http.close()
 
 
-def endless(first: bytes, again: bytes, wire: Wire) -> None:
+def endless(first: bytes, again: bytes, wire: ResponseWriter) -> None:
     """Send `first`, then repeat `again` until the client disconnects."""
     wire.send(first)
     while not wire.hung_up(0.01):
@@ -64,7 +64,7 @@ def test_proxy_that_never_opens_the_tunnel_is_a_timeout() -> None:
 @pytest.mark.parametrize("what", ["interim answers", "a header", "a body", "trailers"])
 def test_an_endless_plugin_response_times_out(what: str) -> None:
     """A plugin cannot block the worker's progress request."""
-    terms, _ = tls_terms()
+    terms, _ = tls_context_and_ca()
     with (
         Origin(lambda seen, wire: endless(*ENDLESS[what], wire), terms) as plugin,
         pytest.raises(HostFault),
@@ -75,7 +75,7 @@ def test_an_endless_plugin_response_times_out(what: str) -> None:
 def test_body_of_a_redirect_is_never_read(http: Http) -> None:
     """A redirect is followed without waiting for its body."""
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.target == "/there":
             wire.respond(200, b"here")
             return

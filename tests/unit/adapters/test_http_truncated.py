@@ -13,8 +13,8 @@ from tests.unit.adapters.helpers import (
     call_and_stream,
     get,
 )
-from tests.unit.node.downloading.site import SEGMENT, Site, pattern
-from tests.unit.origin import HANG_UP, Origin, Seen, Wire
+from tests.unit.node.downloading.harness import SEGMENT, EngineHarness, pattern
+from tests.unit.origin import HANG_UP, Origin, ReceivedRequest, ResponseWriter
 
 HEADS: Final = {
     "a part": b"HTTP/1.1 206 Part\r\nContent-Range: bytes 0-9/1234\r\nContent-Length: 10\r\n\r\n",
@@ -33,7 +33,7 @@ def test_truncated_headers_are_a_transport_fault(http: Http, what: str, via: str
     head = HEADS[what]
     cuts = [head[:length] for length in range(len(head))]
 
-    def answer(_: Seen, wire: Wire) -> object:
+    def answer(_: ReceivedRequest, wire: ResponseWriter) -> object:
         wire.send(remaining.pop(0))
         return HANG_UP
 
@@ -50,7 +50,7 @@ def test_informational_responses_are_skipped(http: Http, via: str) -> None:
     """A hub or proxy may send any number of 1xx responses, such as Early Hints."""
     interim = b"".join(b"HTTP/1.1 %d Wait\r\nLink: </x>\r\n\r\n" % code for code in (103, 100, 199))
 
-    def answer(_: Seen, wire: Wire) -> None:
+    def answer(_: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.send(interim + b"HTTP/1.1 206 Part\r\nContent-Length: 2\r\n\r\nok")
 
     with Origin(answer) as origin:
@@ -68,7 +68,7 @@ def test_a_download_resumes_after_truncated_headers(tmp_path: Path) -> None:
     """A truncated Content-Range is not mistaken for a changed file."""
     cuts: Iterator[int] = iter(())
 
-    def answer(seen: Seen, wire: Wire) -> object:
+    def answer(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         first, last = seen.byte_range
         head = f"HTTP/1.1 206 Partial\r\nContent-Range: bytes {first}-{last}/{len(CONTENT)}\r\n"
         if first and (end := next(cuts, None)) is not None:
@@ -80,8 +80,8 @@ def test_a_download_resumes_after_truncated_headers(tmp_path: Path) -> None:
     for cut in range(-8, 0):
         cuts = iter((cut, cut))
         with Origin(answer) as origin:
-            site = Site(tmp_path / str(cut), origin.url)
-            site.fetch(site.target("model", CONTENT))
-            assert site.content("model") == CONTENT
-            assert site.received == len(CONTENT)
-            site.close()
+            engine = EngineHarness(tmp_path / str(cut), origin.url)
+            engine.fetch(engine.target("model", CONTENT))
+            assert engine.content("model") == CONTENT
+            assert engine.received == len(CONTENT)
+            engine.close()

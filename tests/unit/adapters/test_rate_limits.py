@@ -10,11 +10,11 @@ from requests.structures import CaseInsensitiveDict
 
 from gpustack_delivery.adapters.http import Http, RateLimited
 from gpustack_delivery.adapters.huggingface import HuggingFace
-from gpustack_delivery.adapters.rate_limits import RateLimits, asked_pause
+from gpustack_delivery.adapters.rate_limits import RateLimits, requested_pause
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.redaction import Token
-from tests.unit.origin import Origin, Seen, Wire
-from tests.unit.worker.world import SteppedClock
+from tests.unit.fakes import SteppedClock
+from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter
 
 NOW = 1_000_000.0
 LATE = formatdate(2e9, usegmt=True)  # the server's clock differs from ours
@@ -59,13 +59,13 @@ COMMIT = "0" * 40
 )
 def test_rate_limit_headers(headers: dict[str, str], seconds: float) -> None:
     """Every form is parsed, and malformed values are ignored."""
-    assert asked_pause(CaseInsensitiveDict(headers), NOW) == pytest.approx(seconds, abs=1e-3)
+    assert requested_pause(CaseInsensitiveDict(headers), NOW) == pytest.approx(seconds, abs=1e-3)
 
 
 def test_no_request_is_sent_before_the_reset() -> None:
     """All clients share the limit; downloads and other tokens have their own."""
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         spent = "/api/" in seen.target and "authorization" not in seen.headers
         wire.respond(429 if spent else 200, b"", RateLimit=f'"api";r={int(not spent)};t=243')
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.decisions.addresses import is_image, is_repository, meant_repository
+from gpustack_delivery.decisions.addresses import guess_repository, is_image, is_repository
 from gpustack_delivery.decisions.admission import validate_artifact
 
 HEX = "a" * 64
@@ -60,7 +60,7 @@ HEX = "a" * 64
 def test_pasted_repositories(pasted: str, repository: str, revision: str) -> None:
     """A pasted URL or command is denied, with the corrected name if it can be guessed."""
     assert not is_repository(pasted)
-    assert meant_repository(pasted) == (repository, revision)
+    assert guess_repository(pasted) == (repository, revision)
     source = {"huggingFace": {"repository": pasted, "revision": "main"}}
     (denial,) = validate_artifact({"source": source}, image_volumes=True)
     assert denial.field == "spec.source.huggingFace.repository"

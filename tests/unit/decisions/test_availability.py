@@ -12,7 +12,7 @@ from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.conditions import find
 from gpustack_delivery.vocabulary.node_store import ModelState
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchStatus
-from tests.unit.decisions.warm import NOW, artifact, claimed, entry, prefetch
+from tests.unit.decisions.builders import NOW, artifact, claimed, entry, prefetch
 
 READY, WAITING, FAILED, LAPSED = (
     TargetState.READY,

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.decisions.backoff import Backoff, backoff_after, delay_seconds, holds_back
+from gpustack_delivery.decisions.backoff import (
+    Backoff,
+    backoff_after,
+    delay_seconds,
+    is_backing_off,
+)
 from gpustack_delivery.errors import FailureReason
 
 
@@ -32,8 +37,8 @@ def test_a_failure_counts_and_holds_back(reason: FailureReason) -> None:
     """The second failure in a row waits two minutes, and holds until exactly then."""
     decided = backoff_after(reason, 1, now=1000.0)
     assert (decided.failures, decided.retry_at) == (2, 1120.0)
-    assert holds_back(reason, decided, 1119.9)
-    assert not holds_back(reason, decided, 1120.0)
+    assert is_backing_off(reason, decided, 1119.9)
+    assert not is_backing_off(reason, decided, 1120.0)
 
 
 @pytest.mark.parametrize("reason", [FailureReason.INVALID_REQUEST, FailureReason.CANCELED])
@@ -41,7 +46,7 @@ def test_invalid_configuration_and_cancellation_cause_no_backoff(reason: Failure
     """A configuration error and a cancellation count nothing and start again at once."""
     decided = backoff_after(reason, 3, now=1000.0)
     assert (decided.failures, decided.retry_at) == (3, 1000.0)
-    assert not holds_back(reason, Backoff(4, 2000.0), 1000.0)
+    assert not is_backing_off(reason, Backoff(4, 2000.0), 1000.0)
 
 
 @pytest.mark.parametrize("earlier", range(10))
@@ -49,10 +54,10 @@ def test_invalid_configuration_and_cancellation_cause_no_backoff(reason: Failure
 def test_a_clock_that_was_set_back_makes_no_backoff_longer(earlier: int, back: float) -> None:
     """Neither a year nor half an hour where a minute was due; a correction changes nothing."""
     last = backoff_after(FailureReason.SOURCE_UNAVAILABLE, earlier, now=2e9)
-    assert holds_back(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - 59)
-    assert not holds_back(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - back)
+    assert is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - 59)
+    assert not is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - back)
 
 
 def test_a_digest_without_a_failure_is_free() -> None:
     """No reason on record, nothing to wait for."""
-    assert not holds_back(None, Backoff(9, 5000.0), 4990.0)
+    assert not is_backing_off(None, Backoff(9, 5000.0), 4990.0)

@@ -10,7 +10,7 @@ from gpustack_delivery.decisions.budget import Footprint, PrefetchDemand, accoun
 from gpustack_delivery.vocabulary.conditions import find
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 from gpustack_delivery.vocabulary.stores import ModelStoreBinding
-from tests.unit.decisions.warm import DIGEST, NOW, OTHER, SIZE, artifact, entry
+from tests.unit.decisions.builders import DIGEST, NOW, OTHER, SIZE, artifact, entry
 
 BINDING = ModelStoreBinding.from_wire(
     {

@@ -16,7 +16,7 @@ from gpustack_delivery.decisions.pods import (
     warm_up,
 )
 from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH, ModelPrefetch
-from tests.unit.decisions.warm import DIGEST, OTHER, artifact, claimed, prefetch, rendering
+from tests.unit.decisions.builders import DIGEST, OTHER, artifact, claimed, prefetch, rendering
 
 DEDICATED = Taint("dedicated", "gpu", "NoSchedule")
 

@@ -20,7 +20,7 @@ from gpustack_delivery.decisions.prefetch_admission import (
 from gpustack_delivery.vocabulary.prefetch import PrefetchSpec, Retention
 from gpustack_delivery.vocabulary.selector import Selector
 from gpustack_delivery.vocabulary.stores import BindingSpec, StoreSpec
-from tests.unit.decisions.warm import DIGEST, OTHER
+from tests.unit.decisions.builders import DIGEST, OTHER
 
 BINDING: dict[str, Any] = {"storeRefs": [{"name": "a"}, {"name": "b"}], "quota": {"bytes": "1Gi"}}
 SPEC = PrefetchSpec("model", "grant")

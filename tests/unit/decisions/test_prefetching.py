@@ -17,12 +17,12 @@ from gpustack_delivery.decisions.prefetching import (
     PodProgress,
     PrefetchFacts,
     PrefetchPlan,
-    pause,
+    backoff_seconds,
     pins,
     plan,
 )
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
-from tests.unit.decisions.warm import DIGEST, HOUR, NOW, OTHER, artifact, entry, pod, prefetch
+from tests.unit.decisions.builders import DIGEST, HOUR, NOW, OTHER, artifact, entry, pod, prefetch
 
 NODES = ("node-a", "node-b")
 PINNED = {"pinned": True}
@@ -123,9 +123,9 @@ def test_a_finished_pod_is_replaced_after_its_backoff(phase: str) -> None:
 
 def test_backoff_doubles_up_to_half_an_hour() -> None:
     """A huge attempt number does not overflow."""
-    assert [pause(number) for number in (1, 2, 3)] == [10.0, 20.0, 40.0]
-    assert pause(1) == INITIAL_BACKOFF_SECONDS
-    assert pause(50) == pause(10**9) == MAX_BACKOFF_SECONDS
+    assert [backoff_seconds(number) for number in (1, 2, 3)] == [10.0, 20.0, 40.0]
+    assert backoff_seconds(1) == INITIAL_BACKOFF_SECONDS
+    assert backoff_seconds(50) == backoff_seconds(10**9) == MAX_BACKOFF_SECONDS
 
 
 def test_backoff_starts_now_without_a_finish_time() -> None:

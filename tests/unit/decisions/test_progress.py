@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.decisions.progress import measure, uncountable
+from gpustack_delivery.decisions.progress import measure, no_progress_reason
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 
@@ -43,7 +43,7 @@ def entry(state: ModelState, size: int = 0, received: int = 0, reason: str = "")
 def test_nothing_to_count_says_why(found: ModelArtifact) -> None:
     """Zeros stay in the answer, a percentage does not, and the reason does."""
     wire = measure(found, {}, {}).to_wire("n", "m", 0.0)
-    assert wire["reason"] == uncountable(found) != ""
+    assert wire["reason"] == no_progress_reason(found) != ""
     assert (wire["ready"], wire["downloadingBytes"], wire["manifestDigest"]) == (0, 0, "")
     assert "downloadingPercent" not in wire
 

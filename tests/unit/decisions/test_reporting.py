@@ -14,7 +14,7 @@ from gpustack_delivery.decisions.reporting import (
     content,
     failure_message,
     progress_message,
-    worth_writing,
+    should_write,
 )
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.vocabulary.conditions import Condition, find
@@ -72,7 +72,9 @@ def test_transition_times_stay_while_the_status_stays() -> None:
 
 def test_a_failing_cache_is_not_ready() -> None:
     """The message has the cache's error first, then the configuration's."""
-    failing = facts(trouble="the disk is gone", skipped="the filesystem failed", cap_note="capped")
+    failing = facts(
+        cache_error="the disk is gone", skipped="the filesystem failed", cap_note="capped"
+    )
     said = "nothing new is mounted or downloaded: the disk is gone"
     skip = "collection skipped: the filesystem failed"
     assert find(content(failing, (), now=NOW).conditions, "Ready") == Condition(
@@ -165,7 +167,7 @@ def test_progress_waits_for_its_thresholds_and_nothing_else_does(
     before: NodeStoreStatus, after: NodeStoreStatus, seconds: float, *, write: bool
 ) -> None:
     """30 seconds and 5 percent for progress; at once for every other difference."""
-    assert worth_writing(before, after, seconds_since_write=seconds) is write
+    assert should_write(before, after, seconds_since_write=seconds) is write
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from gpustack_delivery.httpd import Request, Response, Server, ServerLimits, everywhere
+from gpustack_delivery.httpd import Request, Response, Server, ServerLimits, wildcard_address
 from tests.unit.httpd.conftest import (
     GET,
     TIMEOUT_SECONDS,
@@ -328,7 +328,7 @@ def test_hostile_bytes_never_kill_the_server(serve: Serve, pieces: list[bytes]) 
 def test_the_wildcard_address_is_dual_stack(address: str) -> None:
     """A Pod's address may be of either family."""
     with (
-        Server(echo, name="test", host=everywhere()) as server,
+        Server(echo, name="test", host=wildcard_address()) as server,
         socket.create_connection((address, server.port), TIMEOUT_SECONDS) as sock,
     ):
         sock.sendall(GET)

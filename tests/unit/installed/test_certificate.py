@@ -7,7 +7,7 @@ import ssl
 from emulator import Cluster
 from gpustack_delivery.httpd.certificates import hosts_of
 from gpustack_delivery.worker.certificates import generate_identity
-from spec_tests.observe import ApiAs
+from spec_tests.observe import UserClient
 from spec_tests.waiting import eventually
 from tests.unit.installed.installation import NAMESPACE, PUBLIC, Installation, installed
 from tests.unit.worker.replica import tls_secret_data
@@ -38,7 +38,7 @@ def both_ports_work(installation: Installation) -> bool:
     source = {"huggingFace": {"repository": "a b", "revision": "main"}}
     body = {"apiVersion": PUBLIC, "kind": "ModelArtifact", "metadata": {"name": "x"}}
     path = f"/apis/{PUBLIC}/namespaces/team-a/modelartifacts"
-    admin = ApiAs(installation.cluster.kubeconfig(), "", {})
+    admin = UserClient(installation.cluster.kubeconfig(), "", {})
     return admin.ask("POST", path, {**body, "spec": {"source": source}})[0] == 422
 
 

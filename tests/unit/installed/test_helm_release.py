@@ -115,7 +115,7 @@ def _run_uninstall_job(cluster: Cluster, kube: KubeClient) -> None:
     job = eventually(
         lambda: get_or_none(kube, _JOBS, f"{RELEASE}-uninstall", NAMESPACE),
         "the Job",
-        patience_seconds=120,
+        timeout_seconds=120,
     )
     pod = job["spec"]["template"]["spec"]
     account = f"system:serviceaccount:{NAMESPACE}:{pod['serviceAccountName']}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from emulator import Cluster
 from emulator.contracts import Json
-from spec_tests.observe import ApiAs
+from spec_tests.observe import UserClient
 from spec_tests.waiting import eventually
 from tests.unit.installed.installation import API, FILES, PUBLIC, Installation, installed
 
@@ -25,7 +25,7 @@ def assert_delivery_works(installation: Installation) -> None:
 
 def status(installation: Installation, path: str) -> int:
     """Return the HTTP status of an administrator's GET."""
-    return ApiAs(installation.cluster.kubeconfig(), "", {}).ask("GET", path)[0]
+    return UserClient(installation.cluster.kubeconfig(), "", {}).ask("GET", path)[0]
 
 
 def test_a_missing_front_proxy_affects_only_the_public_api() -> None:

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 
 @pytest.fixture
-def node() -> Iterator[Stage]:
+def node() -> Iterator[NodeHarness]:
     """Yield a configured node whose plugin is not started yet."""
-    harness = Stage()
+    harness = NodeHarness()
     harness.configure()
     yield harness
     harness.close()

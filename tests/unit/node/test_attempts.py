@@ -11,13 +11,15 @@ from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault, Reso
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 SHA = "sha256:" + "0" * 64
 TEAM_B = {"namespace": "team-b", "name": "copy"}
 
 
-def test_concurrent_mounts_join_one_attempt_and_bring_their_own_credentials(node: Stage) -> None:
+def test_concurrent_mounts_join_one_attempt_and_bring_their_own_credentials(
+    node: NodeHarness,
+) -> None:
     """One listing and one download, with the newest token of the artifact that asked first."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
@@ -33,7 +35,7 @@ def test_concurrent_mounts_join_one_attempt_and_bring_their_own_credentials(node
     assert set(node.hub.tokens) == {Token("rotated")}
 
 
-def test_a_refused_artifact_falls_back_to_the_next(node: Stage) -> None:
+def test_a_refused_artifact_falls_back_to_the_next(node: NodeHarness) -> None:
     """Each repository is listed with its own artifact's token."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
@@ -56,7 +58,7 @@ def test_a_refused_artifact_falls_back_to_the_next(node: Stage) -> None:
 
 
 def test_the_next_artifact_needs_no_second_reservation(
-    node: Stage, monkeypatch: pytest.MonkeyPatch
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A gated repository can be listed and refuses its files only after space is reserved."""
     files = {"weights": b"w" * 6000}
@@ -79,7 +81,7 @@ def test_the_next_artifact_needs_no_second_reservation(
     node.mount(digest, "u2", **TEAM_B, token="accepted")
 
 
-def test_a_missing_commit_is_an_integrity_mismatch(node: Stage) -> None:
+def test_a_missing_commit_is_an_integrity_mismatch(node: NodeHarness) -> None:
     """The status gives the reason and does not name the repository."""
     digest = node.add_artifact()
     gone = HubFault(ResolutionReason.REVISION_NOT_FOUND, "HTTP 404", detail="https://hub/org/name")
@@ -103,7 +105,7 @@ def test_a_missing_commit_is_an_integrity_mismatch(node: Stage) -> None:
     ],
 )
 def test_file_names_of_an_invalid_listing_are_only_logged(
-    node: Stage,
+    node: NodeHarness,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
     entries: list[tuple[str, int, str]],
@@ -122,7 +124,7 @@ def test_file_names_of_an_invalid_listing_are_only_logged(
     assert "private" in caplog.text
 
 
-def test_an_invalid_spec_is_recorded_once_per_digest(node: Stage) -> None:
+def test_an_invalid_spec_is_recorded_once_per_digest(node: NodeHarness) -> None:
     """kubelet's retries get the same error and are not counted as further attempts."""
     digest = node.add_artifact()
     node.configure(download={"concurrency": 0})
@@ -135,7 +137,7 @@ def test_an_invalid_spec_is_recorded_once_per_digest(node: Stage) -> None:
     assert node.metric(attempts) == 1
 
 
-def test_an_untried_credential_is_used_when_the_backoff_ends(node: Stage) -> None:
+def test_an_untried_credential_is_used_when_the_backoff_ends(node: NodeHarness) -> None:
     """Backoff is per digest; the Pod that caused it must not starve the others."""
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")

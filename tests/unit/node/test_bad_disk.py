@@ -13,8 +13,8 @@ import pytest
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.digest_records import USED_STEP_SECONDS
 from spec_tests.waiting import eventually
+from tests.unit.node.harness import FILES, NodeHarness, read_files
 from tests.unit.node.mount_namespace import run_in_mount_namespace
-from tests.unit.node.stage import FILES, Stage, read_files
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ from tests.unit.node.stage import FILES, Stage, read_files
     ],
 )
 def test_a_rename_that_fails_publishes_nothing_and_keeps_the_partial(
-    node: Stage, monkeypatch: pytest.MonkeyPatch, place: str, number: int, reason: str
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch, place: str, number: int, reason: str
 ) -> None:
     """The rename of the tree, its marker or its listing fails; the next attempt publishes."""
     digest = node.add_artifact()
@@ -54,7 +54,7 @@ def test_a_rename_that_fails_publishes_nothing_and_keeps_the_partial(
     assert not partial.exists()
 
 
-def test_a_publication_that_cannot_be_synced_is_a_partial_again(node: Stage) -> None:
+def test_a_publication_that_cannot_be_synced_is_a_partial_again(node: NodeHarness) -> None:
     """A power cut could lose it, so it is not mounted; its files are kept for the next attempt."""
     digest = node.add_artifact()
     name = digest.removeprefix("sha256:")
@@ -77,7 +77,7 @@ def test_a_publication_that_cannot_be_synced_is_a_partial_again(node: Stage) -> 
 
 
 def test_an_unwritable_outcome_is_kept_in_memory(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The backoff applies from memory, and the failed write is logged."""
     digest = node.add_artifact()
@@ -92,7 +92,7 @@ def test_an_unwritable_outcome_is_kept_in_memory(
     assert "outcome not recorded" in caplog.text
 
 
-def test_an_unwritable_record_ends_the_attempt_with_its_reason(node: Stage) -> None:
+def test_an_unwritable_record_ends_the_attempt_with_its_reason(node: NodeHarness) -> None:
     """No hub is called; the mount call and the status give the reason, and the plugin recovers."""
     digest = node.add_artifact()
     node.start()
@@ -106,7 +106,7 @@ def test_an_unwritable_record_ends_the_attempt_with_its_reason(node: Stage) -> N
     node.mount(digest)
 
 
-def test_an_unremovable_reference_blocks_no_unmount(node: Stage) -> None:
+def test_an_unremovable_reference_blocks_no_unmount(node: NodeHarness) -> None:
     """The unmount succeeds, and the status drops the reference."""
     digest = node.start_with_mount()
     eventually(lambda: node.model(digest).get("referenced"), "the reference")
@@ -121,7 +121,7 @@ def test_an_unremovable_reference_blocks_no_unmount(node: Stage) -> None:
     [("marker", errno.EMFILE), ("manifest.json", errno.ENFILE), ("tree", errno.ENOMEM)],
 )
 def test_a_tree_is_not_damaged_when_descriptors_run_out(
-    node: Stage, monkeypatch: pytest.MonkeyPatch, what: str, number: int
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch, what: str, number: int
 ) -> None:
     """Running out of file descriptors must not remove a tree."""
     digest = node.start_with_mount()
@@ -145,7 +145,7 @@ def test_a_tree_is_not_damaged_when_descriptors_run_out(
 
 @pytest.mark.parametrize("place", ["partial", "refs", "digests"])
 def test_an_unreadable_folder_is_reported_with_its_error(
-    node: Stage, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, place: str
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, place: str
 ) -> None:
     """While the plugin runs nothing is collected, and a start waits until it can be read."""
     digest = node.start_with_mount()
@@ -170,7 +170,7 @@ def test_an_unreadable_folder_is_reported_with_its_error(
 
 
 def test_an_unwritable_last_use_blocks_no_mount(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The mount succeeds without the record."""
     digest = node.start_with_mount()
@@ -182,7 +182,7 @@ def test_an_unwritable_last_use_blocks_no_mount(
 
 
 def test_a_filesystem_that_cannot_be_measured_collects_nothing(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Mounts still work, and reports resume when statfs does."""
     digest = node.start_with_mount()
@@ -200,7 +200,7 @@ def test_a_filesystem_that_cannot_be_measured_collects_nothing(
 _ON_A_READ_ONLY_CACHE = """
 import subprocess
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 def mount(*words):
     subprocess.run(["mount", *words, node.cache], check=True)
@@ -208,7 +208,7 @@ def mount(*words):
 def wait_for_error(digest, words, *pod, **kwargs):
     eventually(lambda: words in node.publish(digest, *pod, **kwargs)[1], words)
 
-node = Stage()
+node = NodeHarness()
 node.configure()
 node.cache.mkdir()
 mount("-t", "tmpfs", "none")

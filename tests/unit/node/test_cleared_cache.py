@@ -13,10 +13,10 @@ from gpustack_delivery.node.cache import CacheRoot
 from gpustack_delivery.node.directories import delete_tree
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 
-def test_a_cache_that_was_emptied_is_laid_out_again(node: Stage) -> None:
+def test_a_cache_that_was_emptied_is_laid_out_again(node: NodeHarness) -> None:
     """The next mount delivers the tree again, and the next start accepts the root."""
     digest = node.start_with_mount()
     assert node.unpublish() == ("OK", "")
@@ -27,7 +27,7 @@ def test_a_cache_that_was_emptied_is_laid_out_again(node: Stage) -> None:
     assert node.publish(digest, "u3") == ("OK", "")
 
 
-def test_a_removed_root_is_recreated_and_locked(node: Stage) -> None:
+def test_a_removed_root_is_recreated_and_locked(node: NodeHarness) -> None:
     """Another plugin must not use the new one at the same time."""
     digest = node.add_artifact()
     node.start()
@@ -50,7 +50,7 @@ def test_a_root_removed_under_a_bind_mount_needs_a_restart(tmp_path: Path) -> No
     os.close(held)
 
 
-def test_collection_recreates_a_removed_trash_directory(node: Stage) -> None:
+def test_collection_recreates_a_removed_trash_directory(node: NodeHarness) -> None:
     """Otherwise a tree would count as removed and keep its space."""
     digest = node.start_with_mount()
     assert node.unpublish() == ("OK", "")

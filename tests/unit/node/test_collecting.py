@@ -10,7 +10,7 @@ import pytest
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import NODE, Stage
+from tests.unit.node.harness import NODE, NodeHarness
 
 KIB = 1024
 GRACE = 601.0
@@ -28,7 +28,7 @@ def size_of(root: Path) -> int:
 
 
 @pytest.fixture(autouse=True)
-def small_disk(node: Stage) -> None:
+def small_disk(node: NodeHarness) -> None:
     """Give the cache its own filesystem of 100 KiB, whose usage follows the cache's files."""
     node.disk.total_bytes = 100 * KIB
     node.disk.devices = {node.cache: "8:2"}
@@ -37,13 +37,13 @@ def small_disk(node: Stage) -> None:
     node.configure(watermarks=WATERMARKS)
 
 
-def add_model(node: Stage, name: str, size: int = 10 * KIB) -> str:
+def add_model(node: NodeHarness, name: str, size: int = 10 * KIB) -> str:
     """Create an artifact with one file of `size` bytes; return its digest."""
     content = name.encode().ljust(size, b".")
     return node.add_artifact(name, repository=f"org/{name}", files={"weights": content})
 
 
-def mount_and_unmount(node: Stage, digest: str, name: str) -> None:
+def mount_and_unmount(node: NodeHarness, digest: str, name: str) -> None:
     """Leave a model in the cache without a reference."""
     node.mount(digest, name, name=name)
     node.wait_for_attempts()
@@ -51,7 +51,7 @@ def mount_and_unmount(node: Stage, digest: str, name: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["unpublish", "reboot"])
-def test_the_grace_period_survives_a_restart(node: Stage, how: str) -> None:
+def test_the_grace_period_survives_a_restart(node: NodeHarness, how: str) -> None:
     """The grace period continues after a restart, also for trees that a reboot unmounted."""
     node.start()
     digest = add_model(node, "a")
@@ -75,7 +75,7 @@ def test_the_grace_period_survives_a_restart(node: Stage, how: str) -> None:
     assert not node.tree(digest).exists()
 
 
-def test_a_held_tree_is_not_removed(node: Stage) -> None:
+def test_a_held_tree_is_not_removed(node: NodeHarness) -> None:
     """It is protected between the lookup and the bind mount."""
     digest = add_model(node, "a")
     node.start()
@@ -91,7 +91,7 @@ def test_a_held_tree_is_not_removed(node: Stage) -> None:
 
 
 def test_a_replaced_tree_gets_a_new_grace_period(
-    node: Stage, monkeypatch: pytest.MonkeyPatch
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The plugin is killed after the publication; the use on record is the damaged tree's."""
     digest = add_model(node, "a")
@@ -108,7 +108,7 @@ def test_a_replaced_tree_gets_a_new_grace_period(
     assert node.tree(digest).exists()
 
 
-def test_pins_survive_a_recreated_node_store(node: Stage) -> None:
+def test_pins_survive_a_recreated_node_store(node: NodeHarness) -> None:
     """A recreated NodeModelStore has no pins until the worker writes them."""
     digest = add_model(node, "a")
     node.configure(watermarks=WATERMARKS, pinned=[digest])
@@ -129,7 +129,9 @@ def test_pins_survive_a_recreated_node_store(node: Stage) -> None:
 
 
 @pytest.mark.parametrize("unmounted", [False, True])
-def test_a_tree_that_is_mounted_after_it_was_chosen_stays(node: Stage, *, unmounted: bool) -> None:
+def test_a_tree_that_is_mounted_after_it_was_chosen_stays(
+    node: NodeHarness, *, unmounted: bool
+) -> None:
     """References and uses are checked again at removal: earlier removals may take minutes."""
     digest = add_model(node, "a")
     node.start()
@@ -152,7 +154,9 @@ def test_a_tree_that_is_mounted_after_it_was_chosen_stays(node: Stage, *, unmoun
 
 
 @pytest.mark.parametrize("cause", ["references", "configuration", "none"])
-def test_a_skipped_collection_removes_nothing_and_reports_why(node: Stage, cause: str) -> None:
+def test_a_skipped_collection_removes_nothing_and_reports_why(
+    node: NodeHarness, cause: str
+) -> None:
     """Even a stale partial stays, and an earlier spec's watermarks are not used."""
     node.configure(watermarks={"highPercent": 20, "lowPercent": 1})
     node.hub.gate.clear()
@@ -188,7 +192,7 @@ def test_a_skipped_collection_removes_nothing_and_reports_why(node: Stage, cause
     node.mounts.fail = ""
 
 
-def test_a_model_larger_than_the_disk_removes_nothing(node: Stage) -> None:
+def test_a_model_larger_than_the_disk_removes_nothing(node: NodeHarness) -> None:
     """Emptying the cache would not make it fit."""
     old, huge = add_model(node, "old", 30 * KIB), add_model(node, "huge", 90 * KIB)
     node.start()

@@ -17,9 +17,7 @@ from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.node import command, process
 from gpustack_delivery.node.registrar import Registrar
 from spec_tests.waiting import eventually
-from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.fakes import ManualClock
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 
 def parsed(*flags: str) -> argparse.Namespace:
@@ -52,12 +50,11 @@ def test_peer_sync_requires_a_service_account() -> None:
 @pytest.mark.parametrize(("flags", "direct"), [((), False), (("--direct-writes",), True)])
 def test_direct_writes_are_opt_in(flags: tuple[str, ...], *, direct: bool) -> None:
     """The flag reaches the disk that all downloads write to; without it they are buffered."""
-    ports = process.ports_of(parsed(*flags), EmulatedKube(), ManualClock())
-    assert ports.disk.direct_writes is direct
+    assert process.disk_of(parsed(*flags)).direct_writes is direct
 
 
 @pytest.fixture
-def registry(node: Stage) -> Path:
+def registry(node: NodeHarness) -> Path:
     """Return kubelet's plugins_registry beside a running plugin."""
     node.start()
     directory = node.kubelet / "plugins_registry"
@@ -65,7 +62,9 @@ def registry(node: Stage) -> Path:
     return directory
 
 
-def test_the_registrar_recreates_its_socket_after_a_refusal(node: Stage, registry: Path) -> None:
+def test_the_registrar_recreates_its_socket_after_a_refusal(
+    node: NodeHarness, registry: Path
+) -> None:
     """A kubelet that started before the plugin finds a socket that it has not tried yet."""
     registrar, stopping = Registrar(node.socket, registry), threading.Event()
     thread = threading.Thread(target=registrar.run, args=(stopping,))

@@ -10,14 +10,16 @@ from contextlib import ExitStack
 import pytest
 
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 MANY = 150  # more than the connection limit
 _REQUEST = b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
 @pytest.mark.parametrize("sent", [_REQUEST, _REQUEST[:9]], ids=["idle", "slow"])
-def test_probes_are_answered_while_every_connection_is_taken(node: Stage, sent: bytes) -> None:
+def test_probes_are_answered_while_every_connection_is_taken(
+    node: NodeHarness, sent: bytes
+) -> None:
     """Idle and slow clients cost a bounded number of threads, and keep no probe out."""
     node.start()
     address = ("127.0.0.1", node.plugin.secure_port)

@@ -16,7 +16,7 @@ from gpustack_delivery.node.digest_records import DigestRecord, DigestRecords
 from gpustack_delivery.node.records import read_record, write_record
 from gpustack_delivery.node.trees import Trees
 from tests.unit.fakes import FakeDisk
-from tests.unit.node.stage import FILES, Stage, read_files
+from tests.unit.node.harness import FILES, NodeHarness, read_files
 
 NESTED = "[" * 100_000
 GARBAGE = [
@@ -57,7 +57,7 @@ DAMAGE: dict[str, Callable[[Path, Path], object]] = {
 
 @pytest.mark.parametrize("damage", DAMAGE)
 @pytest.mark.parametrize("record", ["digests/*", "refs/*", "marker", "manifest.json"])
-def test_a_damaged_record_blocks_no_mount(node: Stage, record: str, damage: str) -> None:
+def test_a_damaged_record_blocks_no_mount(node: NodeHarness, record: str, damage: str) -> None:
     """After a restart the old mount stays, and a new one has the right content."""
     digest = node.start_with_mount()
     node.wait_for_attempts()
@@ -71,7 +71,7 @@ def test_a_damaged_record_blocks_no_mount(node: Stage, record: str, damage: str)
 
 
 @pytest.mark.parametrize("where", ["refs", "digests"])
-def test_a_directory_with_a_records_name_is_ignored(node: Stage, where: str) -> None:
+def test_a_directory_with_a_records_name_is_ignored(node: NodeHarness, where: str) -> None:
     """The plugin starts and mounts."""
     digest = node.start_with_mount()
     node.stop()
@@ -80,7 +80,7 @@ def test_a_directory_with_a_records_name_is_ignored(node: Stage, where: str) -> 
     node.mount(digest, "u2")
 
 
-def test_temporary_records_are_removed_at_the_start(node: Stage) -> None:
+def test_temporary_records_are_removed_at_the_start(node: NodeHarness) -> None:
     """They might never be overwritten: their target or digest may not be used again."""
     node.start()
     node.stop()
@@ -111,7 +111,7 @@ def test_a_special_file_at_a_records_path_is_replaced(tmp_path: Path, what: str)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["outside", "r.json"]
 
 
-def test_a_retry_time_in_the_far_future_is_ignored(node: Stage) -> None:
+def test_a_retry_time_in_the_far_future_is_ignored(node: NodeHarness) -> None:
     """A clock that was set back, or a damaged record, blocks no digest."""
     digest = node.add_artifact()
     node.start()
@@ -124,7 +124,9 @@ def test_a_retry_time_in_the_far_future_is_ignored(node: Stage) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"gpustack-model-store v1", b"\xff" * 100, None])
-def test_a_damaged_layout_file_is_refused_untouched(node: Stage, content: bytes | None) -> None:
+def test_a_damaged_layout_file_is_refused_untouched(
+    node: NodeHarness, content: bytes | None
+) -> None:
     """A root without a valid layout file is not treated as empty."""
     node.start_with_mount()
     node.stop()
@@ -162,14 +164,14 @@ def test_only_one_of_two_concurrent_first_starts_gets_the_root(tmp_path: Path) -
         second.close()
 
 
-def test_the_cache_layout_is_synced(node: Stage) -> None:
+def test_the_cache_layout_is_synced(node: NodeHarness) -> None:
     """A tree is as durable as the directory that holds `published`."""
     node.start()
     assert {node.cache, node.cache / "ledger"} <= set(node.disk.synced)
 
 
 def test_a_slow_check_does_not_remove_the_replacement_tree(
-    node: Stage, monkeypatch: pytest.MonkeyPatch
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Two mounts find the same damage, and the tree is replaced before the slower one acts."""
     digest = node.start_with_mount()

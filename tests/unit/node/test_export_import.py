@@ -16,16 +16,16 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.trees import Trees
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import FILES, Stage, read_files
+from tests.unit.node.harness import FILES, NodeHarness, read_files
 
 # `.unfinished` is also the name of the temporary file of an export.
 OTHER = {".unfinished": b"0", "a/b": b"1" * 3000, "ünï ćode": b"2" * 70_000}
 
 
 @pytest.fixture
-def offline() -> Iterator[Stage]:
+def offline() -> Iterator[NodeHarness]:
     """Yield a node of another cluster, whose plugin runs and whose hub is unreachable."""
-    harness = Stage()
+    harness = NodeHarness()
     harness.configure()
     harness.start()
     yield harness
@@ -33,7 +33,7 @@ def offline() -> Iterator[Stage]:
 
 
 @pytest.fixture
-def digests(node: Stage) -> list[str]:
+def digests(node: NodeHarness) -> list[str]:
     """Publish two trees on the exporting node."""
     first = node.start_with_mount()
     second = node.add_artifact("two", repository="org/two", files=OTHER)
@@ -41,14 +41,14 @@ def digests(node: Stage) -> list[str]:
     return [first, second]
 
 
-def run(command: str, node: Stage, *arguments: object) -> int:
+def run(command: str, node: NodeHarness, *arguments: object) -> int:
     """Run a command on a node's cache."""
     return main([command, "--cache-root", str(node.cache), *map(str, arguments)])
 
 
 @pytest.mark.parametrize("medium", ["folder", "models.tar"])
 def test_trees_are_mounted_without_any_hub(
-    node: Stage, digests: list[str], offline: Stage, tmp_path: Path, medium: str
+    node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path, medium: str
 ) -> None:
     """A running plugin mounts them at once for artifacts with an expected digest."""
     assert run("export", node, tmp_path / medium) == 0
@@ -65,9 +65,9 @@ def test_trees_are_mounted_without_any_hub(
 
 
 def test_an_imported_tree_is_published_once(
-    node: Stage,
+    node: NodeHarness,
     digests: list[str],
-    offline: Stage,
+    offline: NodeHarness,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -89,7 +89,7 @@ def test_an_imported_tree_is_published_once(
 
 
 def test_an_import_repairs_a_tree_whose_marker_was_removed(
-    node: Stage, digests: list[str], offline: Stage, tmp_path: Path
+    node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path
 ) -> None:
     """This replaces a damaged tree without a hub, even if the reporter sees the import first."""
     digest = offline.add_artifact("one", files=FILES, revision="")
@@ -103,7 +103,7 @@ def test_an_import_repairs_a_tree_whose_marker_was_removed(
 
 
 def test_an_import_stays_when_the_download_ends(
-    node: Stage, digests: list[str], offline: Stage, tmp_path: Path
+    node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path
 ) -> None:
     """The mounted import is kept, and the concurrent download is deleted."""
     digest = offline.add_artifact("one", files=FILES)
@@ -119,7 +119,7 @@ def test_an_import_stays_when_the_download_ends(
 
 
 def test_an_imported_tree_appears_in_the_status(
-    node: Stage, digests: list[str], offline: Stage, tmp_path: Path
+    node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path
 ) -> None:
     """It is reported without a mount call, so that peers can find it."""
     assert run("export", node, tmp_path / "m", digests[0]) == 0
@@ -128,7 +128,7 @@ def test_an_imported_tree_appears_in_the_status(
 
 
 def test_an_archive_may_be_a_pipe(
-    node: Stage, digests: list[str], offline: Stage, monkeypatch: pytest.MonkeyPatch
+    node: NodeHarness, digests: list[str], offline: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`-` means stdout and stdin, for `kubectl exec` from one Pod to another."""
     pipe = io.TextIOWrapper(io.BytesIO())
@@ -142,9 +142,9 @@ def test_an_archive_may_be_a_pipe(
 
 
 def test_a_truncated_archive_imports_its_complete_trees(
-    node: Stage,
+    node: NodeHarness,
     digests: list[str],
-    offline: Stage,
+    offline: NodeHarness,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -167,7 +167,7 @@ def test_a_truncated_archive_imports_its_complete_trees(
 
 @pytest.mark.parametrize("damage", ["changed", "longer", "missing", "listing", "link"])
 def test_a_damaged_medium_is_refused(
-    node: Stage, digests: list[str], offline: Stage, tmp_path: Path, damage: str
+    node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path, damage: str
 ) -> None:
     """The damaged tree is refused, and the other one is imported."""
     assert run("export", node, tmp_path / "m") == 0
@@ -191,7 +191,7 @@ def test_a_damaged_medium_is_refused(
 
 
 def test_a_damaged_tree_is_not_exported(
-    node: Stage, digests: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    node: NodeHarness, digests: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The error names the file, and no archive appears under the target's name."""
     file = node.tree(digests[1]) / "a/b"
@@ -202,7 +202,7 @@ def test_a_damaged_tree_is_not_exported(
     assert not (tmp_path / "m.tar").exists()
 
 
-def test_unlisted_archive_members_are_ignored(offline: Stage, tmp_path: Path) -> None:
+def test_unlisted_archive_members_are_ignored(offline: NodeHarness, tmp_path: Path) -> None:
     """Only files in a valid listing are written."""
     with tarfile.open(tmp_path / "x.tar", "w") as archive:
         for name in (
@@ -229,7 +229,7 @@ def test_unlisted_archive_members_are_ignored(offline: Stage, tmp_path: Path) ->
 )
 @pytest.mark.usefixtures("digests")
 def test_an_unusable_export_target_is_refused(
-    node: Stage,
+    node: NodeHarness,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],

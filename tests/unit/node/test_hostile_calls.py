@@ -15,7 +15,7 @@ from emulator.k8s_wire import plugins_pb2
 from emulator.plugin_calls import REGISTRATION, method
 from gpustack_delivery.csi_wire import csi_pb2
 from gpustack_delivery.node.registrar import Registrar
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 CANARY: Final = "canary-4711"
 HUGE: Final = "x" * 1_000_000
@@ -86,7 +86,7 @@ def test_every_field_has_its_row() -> None:
 
 
 @pytest.fixture
-def digest(node: Stage) -> str:
+def digest(node: NodeHarness) -> str:
     """Start a plugin that has one tree and one mount of it."""
     digest = node.add_artifact()
     node.start()
@@ -98,12 +98,14 @@ def digest(node: Stage) -> str:
     return digest
 
 
-def expand(node: Stage, value: object) -> object:
+def expand(node: NodeHarness, value: object) -> object:
     """Replace the placeholders for the node's directories in a string."""
     return value.format(kubelet=node.kubelet, root=node.root) if isinstance(value, str) else value
 
 
-def check_response(node: Stage, response: tuple[str, str], codes: set[str], value: object) -> None:
+def check_response(
+    node: NodeHarness, response: tuple[str, str], codes: set[str], value: object
+) -> None:
     """Check an answer: its code, one line that says why, no secret, and nothing mounted."""
     shown = str(value)[:80]
     code, message = response
@@ -117,7 +119,7 @@ def check_response(node: Stage, response: tuple[str, str], codes: set[str], valu
 
 
 @pytest.mark.parametrize("field", [name for name in PUBLISH if PUBLISH[name][0]])
-def test_publish_with_a_wrong_field(node: Stage, digest: str, field: str) -> None:
+def test_publish_with_a_wrong_field(node: NodeHarness, digest: str, field: str) -> None:
     """Each value gets the expected code, and the next valid call succeeds."""
     before = sorted(node.root.rglob("*"))
     values, codes = PUBLISH[field]
@@ -133,7 +135,7 @@ def test_publish_with_a_wrong_field(node: Stage, digest: str, field: str) -> Non
 
 
 @pytest.mark.parametrize("name", ["loop", "file"])
-def test_publish_where_the_filesystem_refuses(node: Stage, digest: str, name: str) -> None:
+def test_publish_where_the_filesystem_refuses(node: NodeHarness, digest: str, name: str) -> None:
     """A loop of links or a file among the directories is reported with its strerror."""
     response = node.publish(digest, "new", target_path=str(node.pods / name / "mount"))
     check_response(node, response, {"INTERNAL"}, name)
@@ -143,7 +145,7 @@ def test_publish_where_the_filesystem_refuses(node: Stage, digest: str, name: st
 
 
 @pytest.mark.parametrize("key", KEYS)
-def test_publish_with_a_wrong_attribute(node: Stage, digest: str, key: str) -> None:
+def test_publish_with_a_wrong_attribute(node: NodeHarness, digest: str, key: str) -> None:
     """Missing, empty, huge or hostile: refused by the rule that it breaks."""
     good = {
         "artifact": "qwen",
@@ -161,7 +163,7 @@ def test_publish_with_a_wrong_attribute(node: Stage, digest: str, key: str) -> N
     assert node.publish(digest, "new", volume_context=extra) == ("OK", "")
 
 
-def test_ignored_fields_are_served_and_survive_a_restart(node: Stage, digest: str) -> None:
+def test_ignored_fields_are_served_and_survive_a_restart(node: NodeHarness, digest: str) -> None:
     """Unusual volume ids and capabilities are accepted, and the references keep them intact."""
     for number, (field, value) in enumerate(HARMLESS):
         response = node.publish(digest, f"p{number}", **{field: value})  # type: ignore[arg-type]
@@ -173,7 +175,7 @@ def test_ignored_fields_are_served_and_survive_a_restart(node: Stage, digest: st
     assert [mount.target for mount in node.mounts.mounts] == [node.target("kept")]
 
 
-def test_unpublish_with_a_wrong_field(node: Stage, digest: str) -> None:
+def test_unpublish_with_a_wrong_field(node: NodeHarness, digest: str) -> None:
     """An empty field is an error; any target that was never mounted is a success."""
     for field in UNPUBLISH:
         check_response(node, node.unpublish("kept", **{field: ""}), {"INVALID_ARGUMENT"}, field)
@@ -185,7 +187,7 @@ def test_unpublish_with_a_wrong_field(node: Stage, digest: str) -> None:
     assert (node.pods / "file").exists()
 
 
-def test_an_empty_request_is_answered(node: Stage) -> None:
+def test_an_empty_request_is_answered(node: NodeHarness) -> None:
     """Every RPC of the Node service returns a status, including the unimplemented ones."""
     node.start()
     codes = {
@@ -198,7 +200,7 @@ def test_an_empty_request_is_answered(node: Stage) -> None:
         assert node.call(name, plugins_pb2.Empty())[0] == codes.get(name, "UNIMPLEMENTED"), name
 
 
-def test_the_registrar_accepts_any_error_text(node: Stage, digest: str) -> None:
+def test_the_registrar_accepts_any_error_text(node: NodeHarness, digest: str) -> None:
     """kubelet's error is kept until it accepts the driver."""
     registry = node.kubelet / "plugins_registry"
     registry.mkdir()

@@ -12,12 +12,12 @@ from gpustack_delivery.csi_wire import csi_pb2
 from gpustack_delivery.errors import HostFault
 from gpustack_delivery.node.socket_server import driver_name
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import NODE, Stage
+from tests.unit.node.harness import NODE, NodeHarness
 
 CANARY = "hf_0123456789"
 
 
-def test_the_info_rpcs_describe_the_driver(node: Stage) -> None:
+def test_the_info_rpcs_describe_the_driver(node: NodeHarness) -> None:
     """They return the driver's and the node's name and no capabilities."""
     node.start()
     assert driver_name(node.socket, timeout_seconds=10) == "model.csi.gpustack.ai"
@@ -37,7 +37,7 @@ def test_the_info_rpcs_describe_the_driver(node: Stage) -> None:
 
 
 def test_an_exception_in_a_call_is_internal_and_its_text_is_withheld(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The text of an unknown error may hold anything, so neither kubelet nor the log gets it."""
     digest = node.start_with_mount()
@@ -49,7 +49,7 @@ def test_an_exception_in_a_call_is_internal_and_its_text_is_withheld(
 
 
 def test_an_exception_in_an_attempt_is_recorded_as_a_failure(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It backs off like any failure, and the running set is empty again."""
     digest = node.add_artifact()
@@ -63,7 +63,7 @@ def test_an_exception_in_an_attempt_is_recorded_as_a_failure(
 
 
 def test_an_exception_does_not_stop_the_reporter(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The reporter logs it and tries again."""
     digest = node.add_artifact()
@@ -75,7 +75,7 @@ def test_an_exception_does_not_stop_the_reporter(
     node.advance_until(lambda: node.model(digest).get("state") == "Ready")
 
 
-def test_a_reported_reference_is_withdrawn_when_the_mount_fails(node: Stage) -> None:
+def test_a_reported_reference_is_withdrawn_when_the_mount_fails(node: NodeHarness) -> None:
     """A status written between the record and the bind mount is corrected afterwards."""
     digest = node.start_with_mount()
     assert node.unpublish() == ("OK", "")
@@ -91,7 +91,7 @@ def test_a_reported_reference_is_withdrawn_when_the_mount_fails(node: Stage) -> 
     eventually(lambda: not node.model(digest).get("referenced"), "the updated status")
 
 
-def test_unmounting_stacked_mounts_is_bounded(node: Stage) -> None:
+def test_unmounting_stacked_mounts_is_bounded(node: NodeHarness) -> None:
     """A table that never empties is an error, not an endless loop."""
     node.start_with_mount()
     with patch.object(node.mounts, "unmount"):
@@ -101,7 +101,7 @@ def test_unmounting_stacked_mounts_is_bounded(node: Stage) -> None:
 
 
 def test_no_credential_reaches_a_log_a_status_or_a_file(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Through success, failure, cancellation and restart, at the DEBUG level."""
     caplog.set_level(logging.DEBUG)

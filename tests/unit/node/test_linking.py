@@ -14,7 +14,7 @@ from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node import verifying
 from gpustack_delivery.redaction import Token
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import Stage, read_files
+from tests.unit.node.harness import NodeHarness, read_files
 
 WEIGHTS = bytes(range(256)) * 40
 FIRST = {"config.json": b"{}", "w/model.bin": WEIGHTS, "w/other.bin": WEIGHTS[::-1]}
@@ -22,21 +22,21 @@ SECOND = FIRST | {"config.json": b'{"v": 2}'}
 
 
 @pytest.fixture
-def first(node: Stage) -> str:
+def first(node: NodeHarness) -> str:
     """Publish the first revision; return its digest."""
     digest = node.start_with_mount(FIRST)
     node.hub.fetched.clear()
     return digest
 
 
-def second_revision(node: Stage, files: dict[str, bytes] = SECOND) -> str:
+def second_revision(node: NodeHarness, files: dict[str, bytes] = SECOND) -> str:
     """Publish another revision for another team; return its digest."""
     digest = node.add_artifact("next", "team-b", repository="org/next", files=files)
     node.mount(digest, "u2", namespace="team-b", name="next", token="theirs")
     return digest
 
 
-def test_only_what_changed_is_downloaded_and_stored(node: Stage, first: str) -> None:
+def test_only_what_changed_is_downloaded_and_stored(node: NodeHarness, first: str) -> None:
     """The hub is asked by the new artifact's own credential, and each byte is stored once."""
     second = second_revision(node)
     assert node.hub.fetched == ["config.json"]
@@ -55,7 +55,7 @@ def test_only_what_changed_is_downloaded_and_stored(node: Stage, first: str) -> 
     assert node.model(second)["sizeBytes"] == sum(map(len, SECOND.values()))
 
 
-def test_removing_a_tree_frees_only_its_unshared_files(node: Stage, first: str) -> None:
+def test_removing_a_tree_frees_only_its_unshared_files(node: NodeHarness, first: str) -> None:
     """The other tree stays intact, and the metric counts the freed bytes."""
     second = second_revision(node)
     node.unpublish("u1")
@@ -70,7 +70,7 @@ def test_removing_a_tree_frees_only_its_unshared_files(node: Stage, first: str) 
 
 @pytest.mark.parametrize("reason", [FailureReason.ACCESS_DENIED, FailureReason.SOURCE_UNAVAILABLE])
 def test_a_file_that_the_hub_does_not_send_is_not_linked(
-    node: Stage, first: str, reason: FailureReason
+    node: NodeHarness, first: str, reason: FailureReason
 ) -> None:
     """Access to the listing is not access to the files."""
     node.hub.sample_fault = AttemptFault(reason, "HTTP 403")
@@ -79,7 +79,7 @@ def test_a_file_that_the_hub_does_not_send_is_not_linked(
     assert not shared_inodes(node.tree(first), node.tree(second))
 
 
-def test_a_file_whose_sample_differs_is_not_linked(node: Stage, first: str) -> None:
+def test_a_file_whose_sample_differs_is_not_linked(node: NodeHarness, first: str) -> None:
     """A hub cannot get a local file by listing its digest."""
     node.hub.sample = lambda *_: b"\0" * 4096  # type: ignore[method-assign]
     digest = second_revision(node)
@@ -87,7 +87,7 @@ def test_a_file_whose_sample_differs_is_not_linked(node: Stage, first: str) -> N
     assert not shared_inodes(node.tree(first), node.tree(digest))
 
 
-def test_damage_does_not_spread(node: Stage, first: str) -> None:
+def test_damage_does_not_spread(node: NodeHarness, first: str) -> None:
     """A corrupt file is not linked; both trees download it again."""
     node.unpublish("u1")
     damaged = node.tree(first) / "w/model.bin"
@@ -103,7 +103,7 @@ def test_damage_does_not_spread(node: Stage, first: str) -> None:
     assert read_files(node.tree(first)) == FIRST
 
 
-def test_a_duplicate_file_is_linked_twice(node: Stage, first: str) -> None:
+def test_a_duplicate_file_is_linked_twice(node: NodeHarness, first: str) -> None:
     """Files with the same content need only one sample."""
     files = SECOND | {"copy/model.bin": WEIGHTS}
     second = second_revision(node, files)
@@ -114,7 +114,7 @@ def test_a_duplicate_file_is_linked_twice(node: Stage, first: str) -> None:
 
 
 def test_a_file_that_cannot_be_linked_is_downloaded(
-    node: Stage, first: str, monkeypatch: pytest.MonkeyPatch
+    node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hard links per file are limited, and some filesystems have none."""
 
@@ -127,7 +127,7 @@ def test_a_file_that_cannot_be_linked_is_downloaded(
     assert sorted(node.hub.fetched) == sorted(SECOND)
 
 
-def interrupt_download(node: Stage) -> str:
+def interrupt_download(node: NodeHarness) -> str:
     """Stop the plugin while the changed file is on its way; return the digest."""
     node.hub.gate.clear()
     digest = node.add_artifact("next", "team-b", repository="org/next", files=SECOND)
@@ -138,7 +138,9 @@ def interrupt_download(node: Stage) -> str:
     return digest
 
 
-def test_links_survive_a_restart_and_the_removal_of_their_source(node: Stage, first: str) -> None:
+def test_links_survive_a_restart_and_the_removal_of_their_source(
+    node: NodeHarness, first: str
+) -> None:
     """Linked files are neither sampled again nor downloaded."""
     node.unpublish("u1")
     digest = interrupt_download(node)
@@ -150,7 +152,7 @@ def test_links_survive_a_restart_and_the_removal_of_their_source(node: Stage, fi
     assert read_files(node.tree(digest)) == SECOND
 
 
-def test_a_partial_tree_holds_no_links(node: Stage, first: str) -> None:
+def test_a_partial_tree_holds_no_links(node: NodeHarness, first: str) -> None:
     """Files that a download writes have one link, so no version can change a published tree."""
     interrupt_download(node)
     partial = node.cache / "partial"
@@ -161,7 +163,7 @@ def test_a_partial_tree_holds_no_links(node: Stage, first: str) -> None:
 
 
 def test_verify_reads_shared_files_once(
-    node: Stage,
+    node: NodeHarness,
     first: str,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,

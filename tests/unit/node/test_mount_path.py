@@ -8,22 +8,22 @@ import pytest
 
 from gpustack_delivery.errors import Unreachable
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import FILES, Stage
+from tests.unit.node.harness import FILES, NodeHarness
 
 
-def test_the_plugin_is_live_but_not_ready_until_the_artifacts_are_read(node: Stage) -> None:
+def test_the_plugin_is_live_but_not_ready_until_the_artifacts_are_read(node: NodeHarness) -> None:
     """While the API is unreachable, mounts are UNAVAILABLE and /readyz is 503."""
     digest = node.add_artifact()
-    node.kube.trouble.extend(Unreachable("away", code=503) for _ in range(40))
+    node.kube.next_errors.extend(Unreachable("away", code=503) for _ in range(40))
     node.start(wait=False)
     assert node.publish(digest)[0] == "UNAVAILABLE"
     assert node.https("/readyz")[0] == 503
     assert node.https("/livez")[0] == 200
-    node.kube.trouble.clear()
+    node.kube.next_errors.clear()
     node.advance_until(node.is_ready, "readiness")
 
 
-def test_unpublish_removes_only_an_empty_target_directory(node: Stage) -> None:
+def test_unpublish_removes_only_an_empty_target_directory(node: NodeHarness) -> None:
     """A file, a directory with content, and a path outside kubelet's directory stay."""
     node.start_with_mount()
     file, full, outside = node.target("file"), node.target("full"), node.root / "outside"
@@ -36,7 +36,7 @@ def test_unpublish_removes_only_an_empty_target_directory(node: Stage) -> None:
     assert all(path.exists() for path in (file, full / "data", outside))
 
 
-def test_references_survive_a_restart_and_follow_the_mounts(node: Stage) -> None:
+def test_references_survive_a_restart_and_follow_the_mounts(node: NodeHarness) -> None:
     """Records are kept, dropped or created to match the mount table."""
     digest = node.add_artifact()
     node.start()
@@ -60,7 +60,9 @@ def test_references_survive_a_restart_and_follow_the_mounts(node: Stage) -> None
 
 
 @pytest.mark.parametrize("change", [{"read_only": False}, {"device": "9:9"}, {"root": "/other"}])
-def test_another_mount_at_the_target_is_replaced(node: Stage, change: dict[str, object]) -> None:
+def test_another_mount_at_the_target_is_replaced(
+    node: NodeHarness, change: dict[str, object]
+) -> None:
     """A mount is replaced if it is writable, of another device or of another directory."""
     digest = node.start_with_mount()
     node.mounts.mounts = [replace(node.mounts.mounts[0], **change)]  # type: ignore[arg-type]
@@ -70,7 +72,7 @@ def test_another_mount_at_the_target_is_replaced(node: Stage, change: dict[str, 
 
 
 @pytest.mark.parametrize("call", ["bind", "table"])
-def test_a_mount_that_fails_leaves_no_reference(node: Stage, call: str) -> None:
+def test_a_mount_that_fails_leaves_no_reference(node: NodeHarness, call: str) -> None:
     """The call is INTERNAL and leaves no target directory; the next call succeeds."""
     digest = node.start_with_mount()
     node.mounts.fail = call
@@ -82,7 +84,9 @@ def test_a_mount_that_fails_leaves_no_reference(node: Stage, call: str) -> None:
 
 
 @pytest.mark.parametrize("gone", ["marker", "manifest.json", "tree/config.json", "."])
-def test_a_damaged_tree_is_delivered_again_before_it_is_mounted(node: Stage, gone: str) -> None:
+def test_a_damaged_tree_is_delivered_again_before_it_is_mounted(
+    node: NodeHarness, gone: str
+) -> None:
     """Any missing part causes a download; the Pod with the old tree keeps its mount."""
     digest = node.start_with_mount()
     node.tree(digest).chmod(0o755)
@@ -97,7 +101,7 @@ def test_a_damaged_tree_is_delivered_again_before_it_is_mounted(node: Stage, gon
     assert len(node.mounts.at(node.target("u1"))) == 1
 
 
-def test_a_percent_sign_in_a_message_is_replaced(node: Stage) -> None:
+def test_a_percent_sign_in_a_message_is_replaced(node: NodeHarness) -> None:
     """kubelet uses the message as a format string, which would give `100%!d(MISSING)one`."""
     digest = node.add_artifact()
     node.start()

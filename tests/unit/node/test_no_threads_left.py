@@ -18,8 +18,8 @@ from gpustack_delivery.adapters.hub_timeouts import HubTimeouts
 from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason, HostFault
 from gpustack_delivery.node.socket_server import WORKERS, SocketServer
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import SEGMENT, Site, files_of, pattern
-from tests.unit.node.stage import Stage
+from tests.unit.node.downloading.harness import SEGMENT, EngineHarness, files_of, pattern
+from tests.unit.node.harness import NodeHarness
 from tests.unit.origin import Origin
 
 LARGE, SMALL = pattern(SEGMENT * 9), pattern(100, 1)
@@ -70,10 +70,10 @@ def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
 ) -> None:
     """It never hangs, and a later download completes the files."""
     with Origin(files_of(files)) as origin:
-        site = Site(tmp_path, origin.url)
-        targets = [site.target(name, content) for name, content in files.items()]
+        engine = EngineHarness(tmp_path, origin.url)
+        targets = [engine.target(name, content) for name, content in files.items()]
         limit.allow(left, "/")  # the threads of a download are named after it
-        running = site.start(*targets)
+        running = engine.start(*targets)
         eventually(lambda: running.done, "an end")
         fault = running.outcome()
         if isinstance(fault, AttemptFault):
@@ -83,12 +83,12 @@ def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
             assert fault is None
             assert left
         limit.lift()
-        site.fetch(*targets)
-        assert {name: site.content(name) for name in files} == files
-        site.close()
+        engine.fetch(*targets)
+        assert {name: engine.content(name) for name in files} == files
+        engine.close()
 
 
-def test_a_mount_reports_that_no_download_can_start(node: Stage, limit: ThreadLimit) -> None:
+def test_a_mount_reports_that_no_download_can_start(node: NodeHarness, limit: ThreadLimit) -> None:
     """No attempt without a thread remains: the next call starts one, and `stop` returns."""
     digest = node.add_artifact()
     node.start()
@@ -112,7 +112,7 @@ def test_a_listing_does_not_start_without_its_timeout_thread(limit: ThreadLimit)
         eventually(lambda: open_request.aborted, "the end of all calls")
 
 
-def test_calls_need_no_new_threads(node: Stage, limit: ThreadLimit) -> None:
+def test_calls_need_no_new_threads(node: NodeHarness, limit: ThreadLimit) -> None:
     """Failing to start a thread for a call would kill the gRPC server."""
     digest = node.start_with_mount()
     limit.allow(0, node.socket.name)
@@ -135,7 +135,9 @@ def test_a_start_without_enough_threads_fails(
     eventually(lambda: not any("s.sock" in thread.name for thread in threading.enumerate()))
 
 
-def test_a_call_does_not_wait_without_an_extra_thread(node: Stage, limit: ThreadLimit) -> None:
+def test_a_call_does_not_wait_without_an_extra_thread(
+    node: NodeHarness, limit: ThreadLimit
+) -> None:
     """It returns the progress at once, like a volume's first call."""
     digest = node.start_blocked_download()
     limit.allow(0, node.socket.name)

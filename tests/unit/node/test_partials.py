@@ -18,7 +18,7 @@ from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
-from tests.unit.node.stage import FILES, Stage, read_files
+from tests.unit.node.harness import FILES, NodeHarness, read_files
 
 PRECIOUS = b"precious"
 DEPTH = 1100  # the recursion limit is 1000
@@ -62,7 +62,7 @@ PLANTED: dict[str, Callable[[Path, Path], None]] = {
 
 @pytest.mark.parametrize("what", PLANTED)
 def test_files_planted_between_attempts_are_deleted_and_not_followed(
-    node: Stage, what: str
+    node: NodeHarness, what: str
 ) -> None:
     """The next attempt publishes exactly the listing, and nothing outside was touched."""
     digest = node.add_artifact()
@@ -110,7 +110,7 @@ def test_special_files_in_the_state_directory_are_deleted(tmp_path: Path) -> Non
     ids=["a symlink", "a foreign file", "a missing file"],
 )
 def test_a_download_that_differs_from_its_listing_is_not_published(
-    node: Stage, change: Callable[[Path], None], message: str
+    node: NodeHarness, change: Callable[[Path], None], message: str
 ) -> None:
     """It backs off; if published, it would be found damaged and downloaded again for ever."""
     digest = node.add_artifact()

@@ -19,12 +19,12 @@ from gpustack_delivery.vocabulary.node_store import (
     Watermarks,
 )
 from tests.unit.fakes import FakeDisk
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 WEIGHTS = bytes(range(256)) * 40
 
 
-def test_a_collection_removes_what_the_dry_run_listed(node: Stage) -> None:
+def test_a_collection_removes_what_the_dry_run_listed(node: NodeHarness) -> None:
     """Shared files are freed with their last tree, and what is in use, pinned or recent stays."""
     digests = {}
     pinned = node.add_artifact("pinned", repository="org/pinned", files={"f": b"pinned"})
@@ -62,7 +62,7 @@ def test_a_collection_removes_what_the_dry_run_listed(node: Stage) -> None:
 
 
 def test_the_command_prints_a_line_for_each_tree(
-    node: Stage, capsys: pytest.CaptureFixture[str]
+    node: NodeHarness, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """It prints text or JSON, and needs no API if both watermarks are given."""
     digest = node.start_with_mount()
@@ -76,7 +76,7 @@ def test_the_command_prints_a_line_for_each_tree(
 
 
 def test_watermarks_and_pins_are_the_nodes_own(
-    node: Stage, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    node: NodeHarness, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They are read from its NodeModelStore."""
     digest = node.start_with_mount()

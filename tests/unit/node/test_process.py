@@ -15,7 +15,7 @@ from conformance.embedded import CHART
 from emulator import Cluster
 from gpustack_delivery.node.socket_server import driver_name
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 STOP_SIGNALS = {signal.SIGTERM, signal.SIGINT}
 
@@ -29,7 +29,7 @@ def kubeconfig() -> Iterator[Path]:
 
 
 @contextmanager
-def plugin(node: Stage, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
+def plugin(node: NodeHarness, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
     """Run a plugin process with an unlimited core size; yield it once it serves."""
     flags = {
         "node-name": "node-a",
@@ -54,7 +54,7 @@ def plugin(node: Stage, kubeconfig: Path) -> Iterator[subprocess.Popen[bytes]]:
         process.communicate()
 
 
-def test_a_process_serves_and_ends_on_a_signal(node: Stage, kubeconfig: Path) -> None:
+def test_a_process_serves_and_ends_on_a_signal(node: NodeHarness, kubeconfig: Path) -> None:
     """Its socket answers; SIGTERM ends it with 0, SIGKILL is followed by a good start."""
     for number, status in ((signal.SIGKILL, -9), (signal.SIGTERM, 0)):
         with plugin(node, kubeconfig) as process:
@@ -63,7 +63,7 @@ def test_a_process_serves_and_ends_on_a_signal(node: Stage, kubeconfig: Path) ->
             assert process.returncode == status
 
 
-def test_signals_and_core_files_of_a_process(node: Stage, kubeconfig: Path) -> None:
+def test_signals_and_core_files_of_a_process(node: NodeHarness, kubeconfig: Path) -> None:
     """Only one thread receives the stop signals, and no core file can leak credentials."""
     with plugin(node, kubeconfig) as process:
         tasks = list(Path(f"/proc/{process.pid}/task").iterdir())

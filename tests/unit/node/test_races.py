@@ -12,14 +12,14 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 MODELS = 3
 PODS = 4
 STEPS = 12
 
 
-def run_pod(node: Stage, pod: str, digests: list[str], rng: random.Random) -> None:
+def run_pod(node: NodeHarness, pod: str, digests: list[str], rng: random.Random) -> None:
     """Mount, read and unmount random models."""
     for _ in range(STEPS):
         number = rng.randrange(MODELS)
@@ -35,7 +35,7 @@ def run_pod(node: Stage, pod: str, digests: list[str], rng: random.Random) -> No
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_no_interleaving_breaks_an_invariant(node: Stage, seed: int) -> None:
+def test_no_interleaving_breaks_an_invariant(node: NodeHarness, seed: int) -> None:
     """Every collection would like to remove everything, and time jumps past every grace."""
     node.disk.total_bytes = 100_000
     node.disk.used_bytes = 50_000

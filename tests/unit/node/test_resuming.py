@@ -10,19 +10,19 @@ import pytest
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 from tests.unit.node.test_waiting_calls import start_waiting_call
 
 
 @pytest.fixture
-def digest(node: Stage) -> str:
+def digest(node: NodeHarness) -> str:
     """Return a digest that a Pod waits for; the plugin was stopped during its download."""
     found = node.start_blocked_download()
     node.stop()
     return found
 
 
-def test_a_restarted_plugin_resumes_without_a_mount_call(node: Stage, digest: str) -> None:
+def test_a_restarted_plugin_resumes_without_a_mount_call(node: NodeHarness, digest: str) -> None:
     """The first call after the restart waits for the download: the volume was pending before."""
     node.start()
     eventually(lambda: node.hub.fetching == 1, "the download")
@@ -32,7 +32,7 @@ def test_a_restarted_plugin_resumes_without_a_mount_call(node: Stage, digest: st
     assert not list((node.cache / "ledger" / "waiting").iterdir())
 
 
-def test_a_pod_has_waited_since_its_first_call(node: Stage, digest: str) -> None:
+def test_a_pod_has_waited_since_its_first_call(node: NodeHarness, digest: str) -> None:
     """The waiting time spans a restart of the plugin."""
     node.clock.advance(60)
     node.start()
@@ -44,7 +44,7 @@ def test_a_pod_has_waited_since_its_first_call(node: Stage, digest: str) -> None
     assert node.metric("gpustack_model_manager_mount_wait_seconds_sum") >= 60
 
 
-def test_nothing_is_downloaded_for_a_pod_that_is_gone(node: Stage, digest: str) -> None:
+def test_nothing_is_downloaded_for_a_pod_that_is_gone(node: NodeHarness, digest: str) -> None:
     """The record of a waiting volume is dropped if kubelet has removed its directory."""
     shutil.rmtree(node.pods / "u1")
     listed = len(node.hub.listed)
@@ -56,7 +56,7 @@ def test_nothing_is_downloaded_for_a_pod_that_is_gone(node: Stage, digest: str) 
     assert not list((node.cache / "ledger" / "waiting").iterdir())
 
 
-def test_an_artifact_with_a_secret_waits_for_kubelet(node: Stage, digest: str) -> None:
+def test_an_artifact_with_a_secret_waits_for_kubelet(node: NodeHarness, digest: str) -> None:
     """Without the credential an attempt would fail and start a backoff."""
     artifact = node.kube.get(MODEL_ARTIFACTS, "qwen", "team-a")
     artifact["spec"]["source"]["huggingFace"]["secretRef"] = {"name": "token"}
@@ -69,7 +69,7 @@ def test_an_artifact_with_a_secret_waits_for_kubelet(node: Stage, digest: str) -
     assert {token and token.reveal() for _, _, token in node.hub.listed[listed:]} == {"good"}
 
 
-def test_a_corrected_hub_configuration_is_tried_at_once(node: Stage) -> None:
+def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> None:
     """The backoff ends, and the download starts without a mount call."""
     digest = node.add_artifact()
     node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
@@ -80,7 +80,7 @@ def test_a_corrected_hub_configuration_is_tried_at_once(node: Stage) -> None:
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
 
-def test_a_clock_that_is_behind_removes_no_partial(node: Stage, digest: str) -> None:
+def test_a_clock_that_is_behind_removes_no_partial(node: NodeHarness, digest: str) -> None:
     """A request time in the future does not make a partial download stale."""
     (path,) = (node.cache / "ledger" / "digests").iterdir()
     record = json.loads(path.read_bytes()) | {"lastAskedTime": "2040-01-01T00:00:00.000000Z"}

@@ -14,7 +14,7 @@ from gpustack_delivery.node import sampling
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from tests.unit.origin import Origin, Seen, Wire
+from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter
 
 CONTENT = bytes(range(256)) * 20
 ENTRY = ManifestEntry("a b", len(CONTENT), "sha256:" + hashlib.sha256(CONTENT).hexdigest())
@@ -61,7 +61,7 @@ def test_other_responses_fail_with_their_reason(
     """A refusal, a login page and repeated server errors are no proof of access."""
     monkeypatch.setattr(sampling, "_RETRY_DELAYS", (0.0,))
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond(status, body)
 
     with Origin(handler) as hub, pytest.raises(AttemptFault) as fault:
@@ -73,7 +73,7 @@ def test_a_cancelled_attempt_is_not_retried() -> None:
     """Cancellation ends the retry delay, and no further request is sent."""
     cancellation = Cancellation()
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         cancellation.cancel()
         wire.respond(503)
 

@@ -14,7 +14,7 @@ from gpustack_delivery.node.cache import LAYOUT
 from gpustack_delivery.node.peers.options import PeerOptions
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import FILES, NODE, Stage
+from tests.unit.node.harness import FILES, NODE, NodeHarness
 
 
 def all_paths(root: Path) -> list[str]:
@@ -22,14 +22,14 @@ def all_paths(root: Path) -> list[str]:
     return sorted(str(path.relative_to(root)) for path in root.rglob("*"))
 
 
-def assert_start_fails(node: Stage, match: str, **options: Any) -> None:
+def assert_start_fails(node: NodeHarness, match: str, **options: Any) -> None:
     """Check that the start fails with a one-line message."""
     with pytest.raises(ConfigurationFault, match=match) as caught:
         node.start(**options)
     assert "\n" not in str(caught.value)
 
 
-def test_a_new_root_gets_the_layout(node: Stage) -> None:
+def test_a_new_root_gets_the_layout(node: NodeHarness) -> None:
     """`lost+found` and the temporary file of an interrupted first start are ignored."""
     (node.cache / "lost+found").mkdir(parents=True)
     (node.cache / "layout.tmp").write_text("gpu")
@@ -39,7 +39,9 @@ def test_a_new_root_gets_the_layout(node: Stage) -> None:
 
 
 @pytest.mark.parametrize("content", ["foreign layout", "foreign file", "file"])
-def test_a_root_that_holds_something_else_is_refused_untouched(node: Stage, content: str) -> None:
+def test_a_root_that_holds_something_else_is_refused_untouched(
+    node: NodeHarness, content: str
+) -> None:
     """Another layout, an unknown file, or no directory at all."""
     if content == "file":
         node.cache.write_text("mine")
@@ -55,7 +57,7 @@ def test_a_root_that_holds_something_else_is_refused_untouched(node: Stage, cont
 @pytest.mark.parametrize(
     "name", ["published", "partial", "trash", "ledger", "ledger/refs", "ledger/digests"]
 )
-def test_a_root_with_a_symlink_is_refused_untouched(node: Stage, name: str) -> None:
+def test_a_root_with_a_symlink_is_refused_untouched(node: NodeHarness, name: str) -> None:
     """Cleanup would follow the symlink and delete other files."""
     node.start()
     node.stop()
@@ -68,7 +70,7 @@ def test_a_root_with_a_symlink_is_refused_untouched(node: Stage, name: str) -> N
     assert all_paths(node.root) == before
 
 
-def test_a_root_on_two_filesystems_is_refused(node: Stage) -> None:
+def test_a_root_on_two_filesystems_is_refused(node: NodeHarness) -> None:
     """Publication is a rename, which cannot cross filesystems."""
     node.start()
     node.stop()
@@ -76,7 +78,7 @@ def test_a_root_on_two_filesystems_is_refused(node: Stage) -> None:
     assert_start_fails(node, "filesystem of the cache root")
 
 
-def test_a_socket_path_that_is_too_long_is_refused(node: Stage) -> None:
+def test_a_socket_path_that_is_too_long_is_refused(node: NodeHarness) -> None:
     """The start fails before any file is created."""
     node.socket = node.kubelet / ("x" * 100) / "csi.sock"
     before = all_paths(node.root)
@@ -85,7 +87,7 @@ def test_a_socket_path_that_is_too_long_is_refused(node: Stage) -> None:
     assert all_paths(node.root) == before
 
 
-def test_a_regular_file_at_the_socket_path_is_not_removed(node: Stage) -> None:
+def test_a_regular_file_at_the_socket_path_is_not_removed(node: NodeHarness) -> None:
     """The start fails instead."""
     node.socket.parent.mkdir(parents=True)
     node.socket.write_text("mine")
@@ -93,7 +95,7 @@ def test_a_regular_file_at_the_socket_path_is_not_removed(node: Stage) -> None:
     assert node.socket.read_text() == "mine"
 
 
-def test_only_a_stale_socket_is_replaced(node: Stage) -> None:
+def test_only_a_stale_socket_is_replaced(node: NodeHarness) -> None:
     """The kernel leaves the file when a process dies."""
     node.socket.parent.mkdir(parents=True)
     listener = socket.socket(socket.AF_UNIX)
@@ -105,7 +107,7 @@ def test_only_a_stale_socket_is_replaced(node: Stage) -> None:
     assert node.socket.parent.stat().st_mode & 0o777 == 0o755
 
 
-def test_a_port_in_use_is_one_clear_error(node: Stage) -> None:
+def test_a_port_in_use_is_one_clear_error(node: NodeHarness) -> None:
     """Everything started before it is stopped again."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert_start_fails(node, "cannot listen", secure_port=taken.getsockname()[1])
@@ -113,7 +115,7 @@ def test_a_port_in_use_is_one_clear_error(node: Stage) -> None:
     node.start()
 
 
-def test_leftovers_of_a_kill_are_deleted(node: Stage) -> None:
+def test_leftovers_of_a_kill_are_deleted(node: NodeHarness) -> None:
     """Trash, half-sealed state, older attempts, unrecorded and foreign partials."""
     digest = node.add_artifact()
     other = node.add_artifact("other", repository="org/o", files={"a": b"other"})
@@ -146,7 +148,7 @@ def test_leftovers_of_a_kill_are_deleted(node: Stage) -> None:
     eventually(lambda: node.model(digest).get("state") == "Ready")
 
 
-def test_a_mount_wins_over_a_record_that_disagrees(node: Stage) -> None:
+def test_a_mount_wins_over_a_record_that_disagrees(node: NodeHarness) -> None:
     """The record is corrected to the mounted digest."""
     digest = node.add_artifact()
     other = node.add_artifact("other", repository="org/o", files={"a": b"other"})
@@ -162,7 +164,7 @@ def test_a_mount_wins_over_a_record_that_disagrees(node: Stage) -> None:
     assert node.model(other)["referenced"]
 
 
-def test_an_unreadable_mount_table_delays_mounts_until_it_can_be_read(node: Stage) -> None:
+def test_an_unreadable_mount_table_delays_mounts_until_it_can_be_read(node: NodeHarness) -> None:
     """No mount succeeds before the references are rebuilt, which the plugin retries."""
     digest = node.add_artifact()
     node.mounts.fail = "table"
@@ -176,7 +178,7 @@ def test_an_unreadable_mount_table_delays_mounts_until_it_can_be_read(node: Stag
     node.mount(digest)
 
 
-def test_publication_syncs_before_it_renames(node: Stage) -> None:
+def test_publication_syncs_before_it_renames(node: NodeHarness) -> None:
     """Files, directories from the deepest up, listing, marker, and the parent after the rename."""
     digest = node.start_with_mount()
     name = digest.removeprefix("sha256:")
@@ -190,7 +192,7 @@ def test_publication_syncs_before_it_renames(node: Stage) -> None:
     assert steps == sorted(steps)
 
 
-def test_a_missing_kubelet_directory_is_not_created(node: Stage) -> None:
+def test_a_missing_kubelet_directory_is_not_created(node: NodeHarness) -> None:
     """A mistyped one would look like kubelet's, and every mount would be refused."""
     node.kubelet = node.root / "kubelte"
     before = all_paths(node.root)
@@ -199,7 +201,7 @@ def test_a_missing_kubelet_directory_is_not_created(node: Stage) -> None:
 
 
 def test_a_missing_store_is_logged_once_per_interval(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """First as info, which is normal on a new node; after five minutes as a warning."""
     node.kube.remove(NODE_MODEL_STORES, NODE)
@@ -216,7 +218,7 @@ def test_a_missing_store_is_logged_once_per_interval(
 
 
 def test_a_missing_peer_token_is_logged_at_the_start(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The plugin starts anyway, and the log says why peers will refuse it."""
     with socket.socket() as unused:

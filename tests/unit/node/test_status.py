@@ -11,24 +11,24 @@ from gpustack_delivery.node.digest_records import USED_STEP_SECONDS
 from gpustack_delivery.node.report_trigger import BURST
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import NODE, Stage
+from tests.unit.node.harness import NODE, NodeHarness
 
 
-def start_serving(node: Stage) -> None:
+def start_serving(node: NodeHarness) -> None:
     """Start, and wait for the first report."""
     node.start()
     eventually(lambda: node.condition("Ready").get("reason") == "Serving")
 
 
 @pytest.mark.parametrize("status", ["text", {"models": [{"state": "?"}]}, {"capacity": 3}])
-def test_a_status_that_cannot_be_read_is_replaced(node: Stage, status: object) -> None:
+def test_a_status_that_cannot_be_read_is_replaced(node: NodeHarness, status: object) -> None:
     """A malformed stored status does not stop the report."""
     body = node.kube.get(NODE_MODEL_STORES, NODE)
     node.kube.put(NODE_MODEL_STORES, body | {"status": status})
     start_serving(node)
 
 
-def test_a_missing_ca_bundle_is_an_invalid_configuration_until_it_comes(node: Stage) -> None:
+def test_a_missing_ca_bundle_is_an_invalid_configuration_until_it_comes(node: NodeHarness) -> None:
     """Missing, empty, and then there: each change is noticed by itself."""
     hub = {"huggingFaceEndpoint": "https://hub.example", "caBundleConfigMap": "ca"}
     node.configure(hub=hub)
@@ -50,7 +50,7 @@ def test_a_missing_ca_bundle_is_an_invalid_configuration_until_it_comes(node: St
     ],
 )
 def test_a_hub_client_error_is_an_invalid_configuration(
-    node: Stage, error: Exception, message: str
+    node: NodeHarness, error: Exception, message: str
 ) -> None:
     """Any error while the client is built is reported, and the next spec is applied."""
     node.connect_fault = error
@@ -62,7 +62,7 @@ def test_a_hub_client_error_is_an_invalid_configuration(
     eventually(lambda: node.condition("Ready").get("reason") == "Serving")
 
 
-def test_a_spec_change_applies_without_a_restart(node: Stage) -> None:
+def test_a_spec_change_applies_without_a_restart(node: NodeHarness) -> None:
     """Limits apply at once; the hub client is replaced only when `spec.hub` changes."""
     start_serving(node)
     assert node.limits is not None
@@ -77,7 +77,7 @@ def test_a_spec_change_applies_without_a_restart(node: Stage) -> None:
     assert (len(node.bundles), node.hub.closed) == (2, 1)
 
 
-def test_running_downloads_are_served_live(node: Stage) -> None:
+def test_running_downloads_are_served_live(node: NodeHarness) -> None:
     """/model/downloads lists the progress of running downloads, and refuses POST."""
     digest = node.add_artifact(files={"weights": b"x" * 1000})
     node.hub.gate.clear()
@@ -93,7 +93,7 @@ def test_running_downloads_are_served_live(node: Stage) -> None:
     assert node.https("/nowhere")[0] == 404
 
 
-def test_repeated_conflicts_trigger_another_reconcile(node: Stage) -> None:
+def test_repeated_conflicts_trigger_another_reconcile(node: NodeHarness) -> None:
     """After three conflicts the status is written by the next reconcile."""
     start_serving(node)
     digest = node.add_artifact()
@@ -111,7 +111,7 @@ def test_repeated_conflicts_trigger_another_reconcile(node: Stage) -> None:
     assert len(tries) >= 5
 
 
-def test_status_writes_are_rate_limited(node: Stage) -> None:
+def test_status_writes_are_rate_limited(node: NodeHarness) -> None:
     """Fifty mounts cause a few status writes, and the last one is up to date."""
     digest = node.add_artifact()
     start_serving(node)
@@ -126,7 +126,7 @@ def test_status_writes_are_rate_limited(node: Stage) -> None:
     eventually(lambda: node.model(digest).get("referenced"), "the reference of the last")
 
 
-def test_the_last_use_is_written_once_a_minute(node: Stage) -> None:
+def test_the_last_use_is_written_once_a_minute(node: NodeHarness) -> None:
     """Each use is kept in memory; only the first of each minute is written."""
     digest = node.add_artifact()
     start_serving(node)

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 import pytest
 
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import Stage
-from tests.unit.origin import Origin, Seen, Wire
-from tests.unit.silent import Silent
+from tests.unit.node.harness import NodeHarness
+from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter
+from tests.unit.silent import SilentServer
 
 
 class EndlessHub:
@@ -21,7 +21,7 @@ class EndlessHub:
     def __init__(self) -> None:
         self._numbers = itertools.count()
 
-    def __call__(self, seen: Seen, wire: Wire) -> None:
+    def __call__(self, seen: ReceivedRequest, wire: ResponseWriter) -> None:
         """Answer a page."""
         number = next(self._numbers)
         page = [{"type": "file", "path": f"{number}", "size": 1, "oid": "a" * 40}]
@@ -32,7 +32,7 @@ class EndlessHub:
 
 
 @pytest.fixture
-def listing(node: Stage) -> Iterator[str]:
+def listing(node: NodeHarness) -> Iterator[str]:
     """Start an attempt against an endless hub over real HTTP; yield its digest."""
     with Origin(EndlessHub()) as origin:
         node.configure(hub={"huggingFaceEndpoint": origin.url})
@@ -44,7 +44,7 @@ def listing(node: Stage) -> Iterator[str]:
         node.stop()
 
 
-def test_an_endless_listing_times_out_with_a_reason(node: Stage, listing: str) -> None:
+def test_an_endless_listing_times_out_with_a_reason(node: NodeHarness, listing: str) -> None:
     """The attempt fails after five minutes."""
     for _ in range(10):
         node.clock.advance(29)
@@ -56,7 +56,7 @@ def test_an_endless_listing_times_out_with_a_reason(node: Stage, listing: str) -
     assert "did not answer in full within 5 minutes" in message
 
 
-def test_an_endless_listing_does_not_delay_a_stop(node: Stage, listing: str) -> None:
+def test_an_endless_listing_does_not_delay_a_stop(node: NodeHarness, listing: str) -> None:
     """The listing is aborted, and no failure is recorded."""
     node.stop()
     (record,) = (node.cache / "ledger" / "digests").iterdir()
@@ -68,14 +68,16 @@ def test_an_endless_listing_does_not_delay_a_stop(node: Stage, listing: str) -> 
     [("http", True), ("https", True), ("http", False)],
     ids=["no-answer", "no-handshake", "no-connection"],
 )
-def test_a_silent_hub_does_not_delay_a_stop(node: Stage, scheme: str, *, accepts: bool) -> None:
+def test_a_silent_hub_does_not_delay_a_stop(
+    node: NodeHarness, scheme: str, *, accepts: bool
+) -> None:
     """The request is aborted before its 30 s timeout, and no failure is recorded."""
     digest = node.add_artifact()
-    with Silent(accepts=accepts) as hub:
+    with SilentServer(accepts=accepts) as hub:
         node.configure(hub={"huggingFaceEndpoint": f"{scheme}://{hub.address}"})
         node.start(fake_hub=False)
         eventually(lambda: node.publish(digest)[0] == "ABORTED", "an attempt")
-        eventually(hub.waited_for, "a listing that waits")
+        eventually(hub.has_waiting_client, "a listing that waits")
         stopping = threading.Thread(target=node.stop)
         stopping.start()
         eventually(lambda: not stopping.is_alive(), "the stop")  # sooner than any request gives up

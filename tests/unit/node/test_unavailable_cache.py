@@ -18,14 +18,14 @@ from gpustack_delivery.errors import DeliveryError, HostFault
 from gpustack_delivery.node.cache import CacheRoot
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
+from tests.unit.node.harness import NodeHarness
 from tests.unit.node.mount_namespace import run_in_mount_namespace
-from tests.unit.node.stage import Stage
 
 _CALLS = ("open", "stat", "lstat", "statvfs", "scandir", "mkdir", "rename", "replace", "unlink")
 
 
 @contextmanager
-def failing_filesystem(node: Stage, number: int) -> Iterator[list[str]]:
+def failing_filesystem(node: NodeHarness, number: int) -> Iterator[list[str]]:
     """Let every call on the cache's filesystem fail; yield the names of those that were tried."""
     tried: list[str] = []
 
@@ -65,7 +65,7 @@ def logged_errors(caplog: pytest.LogCaptureFixture) -> list[str]:
     "number", [errno.EIO, errno.ENODEV, errno.ESTALE, errno.ENOTCONN, errno.ECONNABORTED]
 )
 def test_a_plugin_unmounts_without_its_cache_and_opens_it_when_it_is_back(
-    node: Stage, caplog: pytest.LogCaptureFixture, number: int
+    node: NodeHarness, caplog: pytest.LogCaptureFixture, number: int
 ) -> None:
     """Mounts fail with the reason, which is logged once, and nothing is downloaded again."""
     digest = node.start_with_mount()
@@ -102,7 +102,7 @@ def test_a_plugin_unmounts_without_its_cache_and_opens_it_when_it_is_back(
 
 
 def test_a_filesystem_failure_is_not_taken_for_a_damaged_tree(
-    node: Stage, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The mount call reports the filesystem's failure instead."""
     digest = node.start_with_mount()
@@ -114,7 +114,7 @@ def test_a_filesystem_failure_is_not_taken_for_a_damaged_tree(
     assert node.publish(digest, "u2") == ("OK", "")
 
 
-def test_a_disk_that_fails_only_fsync_is_unavailable(node: Stage) -> None:
+def test_a_disk_that_fails_only_fsync_is_unavailable(node: NodeHarness) -> None:
     """Reads succeed from the page cache while fsync fails; that counts as unavailable."""
     digest = node.start_with_mount()
     node.stop()
@@ -129,7 +129,7 @@ def test_a_disk_that_fails_only_fsync_is_unavailable(node: Stage) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.ENOTDIR, errno.EPERM])
-def test_a_configuration_error_still_fails_the_start(node: Stage, number: int) -> None:
+def test_a_configuration_error_still_fails_the_start(node: NodeHarness, number: int) -> None:
     """A wrong flag or a missing permission does not go away by waiting."""
     node.start()
     node.stop()
@@ -138,7 +138,7 @@ def test_a_configuration_error_still_fails_the_start(node: Stage, number: int) -
 
 
 def test_a_disk_failure_while_markers_are_read_removes_no_tree(
-    node: Stage, monkeypatch: pytest.MonkeyPatch
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An unreadable marker counts as missing, so the root is probed before trees are removed."""
     digest = node.start_with_mount()
@@ -165,7 +165,7 @@ def test_a_disk_failure_while_markers_are_read_removes_no_tree(
     assert node.publish(digest) == ("OK", "")
 
 
-def test_an_unmount_during_the_rebuild_leaves_no_reference(node: Stage) -> None:
+def test_an_unmount_during_the_rebuild_leaves_no_reference(node: NodeHarness) -> None:
     """The table was read before its unmount, and the references are known only after it."""
     node.start_with_mount()
     node.stop()
@@ -181,7 +181,7 @@ def test_an_unmount_during_the_rebuild_leaves_no_reference(node: Stage) -> None:
 
 
 def test_a_cache_that_became_read_only_is_reported(
-    node: Stage, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Ready is False and one error is logged, until it is writable again.
 
@@ -220,7 +220,7 @@ def test_a_deleted_root_is_not_an_unavailable_filesystem(tmp_path: Path) -> None
 _ON_EXT4 = """
 import fcntl, os, struct, subprocess
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 def mount():
     subprocess.run(["mount", "-o", "loop", image, node.cache], check=True)
@@ -233,7 +233,7 @@ def kill():
 def wait_for_error(digest, words, *pod):
     eventually(lambda: words in node.publish(digest, *pod)[1], words)
 
-node = Stage()
+node = NodeHarness()
 node.configure()
 node.cache.mkdir()
 image = node.root / "image"

@@ -17,18 +17,18 @@ from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.node import verifying
 from gpustack_delivery.node.cache import LAYOUT
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 FILES = {"config.json": b"{}", "w/model.bin": bytes(range(256)) * 16, "w/empty": b""}
 
 
 @pytest.fixture
-def digest(node: Stage) -> str:
+def digest(node: NodeHarness) -> str:
     """Publish one tree and leave the plugin running."""
     return node.start_with_mount(FILES)
 
 
-def verify(node: Stage, *arguments: str) -> int:
+def verify(node: NodeHarness, *arguments: str) -> int:
     """Run the command in this process."""
     return main(["verify", "--cache-root", str(node.cache), *arguments])
 
@@ -42,7 +42,7 @@ def snapshot(root: Path) -> dict[str, tuple[int, int, int, float]]:
 
 
 def test_intact_trees_pass_while_the_plugin_runs(
-    node: Stage, digest: str, capsys: pytest.CaptureFixture[str]
+    node: NodeHarness, digest: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """It checks all trees or the named ones, prints one summary line and writes nothing."""
     other = node.add_artifact("other", repository="org/o", files={"a": b"1"})
@@ -59,7 +59,7 @@ def test_intact_trees_pass_while_the_plugin_runs(
 
 @pytest.mark.parametrize("unreadable", ["marker", "manifest.json", "."])
 def test_a_missing_permission_is_not_reported_as_damage(
-    node: Stage, digest: str, unreadable: str, capsys: pytest.CaptureFixture[str]
+    node: NodeHarness, digest: str, unreadable: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Damaged trees get deleted, so an unprivileged user is told to run it as root."""
     node.stop()  # seteuid affects its threads too
@@ -120,7 +120,7 @@ def chmod_all(tree: Path, directory: int, file: int) -> None:
     ],
 )
 def test_every_damage_is_named(
-    node: Stage,
+    node: NodeHarness,
     digest: str,
     capsys: pytest.CaptureFixture[str],
     damage: Callable[[Path], object],
@@ -147,7 +147,7 @@ def test_every_damage_is_named(
     ],
 )
 def test_a_changed_mode_is_named(
-    node: Stage,
+    node: NodeHarness,
     digest: str,
     capsys: pytest.CaptureFixture[str],
     place: str,
@@ -161,7 +161,10 @@ def test_a_changed_mode_is_named(
 
 
 def test_progress_is_shown_on_a_terminal(
-    node: Stage, digest: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    node: NodeHarness,
+    digest: str,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The progress goes to stderr and is erased at the end."""
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
@@ -172,7 +175,7 @@ def test_progress_is_shown_on_a_terminal(
     assert out.startswith("1 tree, 3 files, ")
 
 
-def test_json_output(node: Stage, digest: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output(node: NodeHarness, digest: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Each tree has its file count, size and damages."""
     (node.tree(digest) / "config.json").chmod(0o644)
     assert verify(node, "--output=json") == 1
@@ -198,7 +201,7 @@ def test_json_output(node: Stage, digest: str, capsys: pytest.CaptureFixture[str
     ],
 )
 def test_bad_input_is_one_line_and_status_two(
-    node: Stage,
+    node: NodeHarness,
     digest: str,
     capsys: pytest.CaptureFixture[str],
     arguments: list[str],
@@ -213,7 +216,7 @@ def test_bad_input_is_one_line_and_status_two(
 
 
 def test_another_layout_is_refused(
-    node: Stage, digest: str, capsys: pytest.CaptureFixture[str]
+    node: NodeHarness, digest: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """This version cannot verify the format of another."""
     (node.cache / "layout").write_text("gpustack-model-store v9\n")
@@ -222,7 +225,7 @@ def test_another_layout_is_refused(
 
 
 def test_a_tree_collected_meanwhile_is_skipped(
-    node: Stage, digest: str, monkeypatch: pytest.MonkeyPatch
+    node: NodeHarness, digest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A tree that is removed before or while it is hashed is not reported."""
     directory = node.tree(digest).parent
@@ -237,7 +240,7 @@ def test_a_tree_collected_meanwhile_is_skipped(
     assert verifying.verify_tree(node.cache, digest, Hashing()) is None
 
 
-def test_a_large_file_needs_little_memory(node: Stage) -> None:
+def test_a_large_file_needs_little_memory(node: NodeHarness) -> None:
     """A file is hashed in pieces: 400 MB of holes under 300 MB of address space."""
     size = 400 << 20
     entry = ManifestEntry("big", size, "sha256:" + "0" * 64)

@@ -11,23 +11,23 @@ from huggingface_hub.errors import LocalEntryNotFoundError
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import COMMIT, FILES, Stage, read_files
+from tests.unit.node.harness import COMMIT, FILES, NodeHarness, read_files
 
 
-def mount_source(node: Stage, pod: str = "u1") -> Path:
+def mount_source(node: NodeHarness, pod: str = "u1") -> Path:
     """Return the source directory of a Pod's mount."""
     (mount,) = [m for m in node.mounts.table() if m.target == node.target(pod)]
     assert mount.read_only
     return Path(mount.root)
 
 
-def mount_view(node: Stage, digest: str, pod: str = "u1") -> Path:
+def mount_view(node: NodeHarness, digest: str, pod: str = "u1") -> Path:
     """Mount an artifact in the Hugging Face cache layout; return the mount's source."""
     node.mount(digest, pod, layout="HuggingFaceCache")
     return mount_source(node, pod)
 
 
-def test_the_hubs_client_finds_a_model_by_its_name(node: Stage) -> None:
+def test_the_hubs_client_finds_a_model_by_its_name(node: NodeHarness) -> None:
     """Offline, by default revision and by commit; a revision that is not there stays unknown."""
     digest = node.add_artifact()
     node.start()
@@ -43,7 +43,7 @@ def test_the_hubs_client_finds_a_model_by_its_name(node: Stage) -> None:
         snapshot_download("org/name", revision="v2", cache_dir=cache, local_files_only=True)
 
 
-def test_a_view_shares_the_trees_files(node: Stage) -> None:
+def test_a_view_shares_the_trees_files(node: NodeHarness) -> None:
     """The tree is unchanged, passes `verify`, and its bytes are counted once."""
     digest = node.start_with_mount()
     before = sorted(p.relative_to(node.tree(digest)) for p in node.tree(digest).rglob("*"))
@@ -59,7 +59,7 @@ def test_a_view_shares_the_trees_files(node: Stage) -> None:
 
 
 def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
-    node: Stage,
+    node: NodeHarness,
 ) -> None:
     """The mount's own root names the digest; when no Pod mounts it, nothing of it is left."""
     digest = node.add_artifact()
@@ -82,7 +82,7 @@ def test_a_mounted_view_keeps_its_tree_across_a_restart_and_is_removed_with_it(
     assert not list(node.cache.rglob("model.bin"))
 
 
-def test_a_modified_view_is_rebuilt(node: Stage) -> None:
+def test_a_modified_view_is_rebuilt(node: NodeHarness) -> None:
     """The Pod that mounts the changed one keeps it."""
     digest = node.add_artifact()
     node.start()
@@ -95,7 +95,7 @@ def test_a_modified_view_is_rebuilt(node: Stage) -> None:
     assert len(list((node.tree(digest).parent / "views").iterdir())) == 2
 
 
-def test_only_known_layouts_are_mounted(node: Stage) -> None:
+def test_only_known_layouts_are_mounted(node: NodeHarness) -> None:
     """An unknown layout is refused, and the message lists the valid ones."""
     digest = node.add_artifact()
     node.start()
@@ -109,7 +109,7 @@ def test_only_known_layouts_are_mounted(node: Stage) -> None:
 @pytest.mark.parametrize(
     "revision", ["v1.0", "refs/pr/1", "../../../../out", "main", "main/v1", "a" * 3000]
 )
-def test_only_safe_revisions_become_refs(node: Stage, revision: str) -> None:
+def test_only_safe_revisions_become_refs(node: NodeHarness, revision: str) -> None:
     """A revision that cannot be a file under `refs/` is found only as `main`."""
     digest = node.add_artifact()
     body = node.kube.get(MODEL_ARTIFACTS, "qwen", "team-a")

@@ -10,10 +10,10 @@ import pytest
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.socket_server import WORKERS
 from spec_tests.waiting import eventually
-from tests.unit.node.stage import Stage
+from tests.unit.node.harness import NodeHarness
 
 
-def start_waiting_call(node: Stage, digest: str, pod: str = "u1") -> Future[tuple[str, str]]:
+def start_waiting_call(node: NodeHarness, digest: str, pod: str = "u1") -> Future[tuple[str, str]]:
     """Repeat a pending mount call on another thread; return once the call waits."""
     call: Future[tuple[str, str]] = Future()
     node.call_seconds = 120
@@ -30,12 +30,12 @@ def waiting_calls() -> int:
 
 
 @pytest.fixture
-def digest(node: Stage) -> str:
+def digest(node: NodeHarness) -> str:
     """Return a digest whose download blocks on `hub.gate`, with one pending volume."""
     return node.start_blocked_download()
 
 
-def test_a_call_answers_after_half_a_minute(node: Stage, digest: str) -> None:
+def test_a_call_answers_after_half_a_minute(node: NodeHarness, digest: str) -> None:
     """It returns ABORTED with the progress."""
     call = start_waiting_call(node, digest)
     began = node.clock.now()
@@ -45,7 +45,7 @@ def test_a_call_answers_after_half_a_minute(node: Stage, digest: str) -> None:
     assert node.clock.now() - began >= 30
 
 
-def test_a_failure_is_returned_at_once(node: Stage, digest: str) -> None:
+def test_a_failure_is_returned_at_once(node: NodeHarness, digest: str) -> None:
     """The waiting call returns when the attempt fails."""
     call = start_waiting_call(node, digest)
     node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
@@ -53,7 +53,7 @@ def test_a_failure_is_returned_at_once(node: Stage, digest: str) -> None:
     assert call.result(timeout=20)[0] == "UNAVAILABLE"
 
 
-def test_waiting_calls_block_no_others(node: Stage, digest: str) -> None:
+def test_waiting_calls_block_no_others(node: NodeHarness, digest: str) -> None:
     """However many Pods wait, others mount and unmount."""
     other = node.add_artifact("other", repository="org/other", files={"a": b"other"})
     pods = [f"w{number}" for number in range(2 * WORKERS)]
@@ -68,7 +68,9 @@ def test_waiting_calls_block_no_others(node: Stage, digest: str) -> None:
     eventually(lambda: waiting_calls() == 0, "no more threads than before")
 
 
-def test_a_volume_unpublished_while_its_call_waits_is_not_mounted(node: Stage, digest: str) -> None:
+def test_a_volume_unpublished_while_its_call_waits_is_not_mounted(
+    node: NodeHarness, digest: str
+) -> None:
     """A restarted kubelet may unpublish a volume whose earlier call still waits."""
     call = start_waiting_call(node, digest)
     assert node.unpublish("u1") == ("OK", "")
@@ -77,7 +79,7 @@ def test_a_volume_unpublished_while_its_call_waits_is_not_mounted(node: Stage, d
     assert not node.mounts.table()
 
 
-def test_a_stop_waits_for_no_call(node: Stage, digest: str) -> None:
+def test_a_stop_waits_for_no_call(node: NodeHarness, digest: str) -> None:
     """The waiting call returns an error that makes kubelet retry."""
     call = start_waiting_call(node, digest)
     node.stop()

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Self
 
-from emulator.stillness import wait_for_rest
+from emulator.idle import wait_until_idle
 from gpustack_delivery.vocabulary.resources import (
     CSI_DRIVERS,
     CSI_NODES,
@@ -19,7 +19,7 @@ from gpustack_delivery.worker.events import EventRecorder
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.leader_term import LeaderComponent
 from gpustack_delivery.worker.settings import Settings
-from spec_tests.waiting import PATIENCE_SECONDS, eventually
+from spec_tests.waiting import WAIT_SECONDS, eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import SteppedClock, secret_data
 
@@ -89,9 +89,9 @@ class ControllerHarness:
         """Wait until all events are handled and all threads are idle."""
 
         def busy() -> bool:
-            return not self.kube.heard or self.clock.waking
+            return not self.kube.watchers_idle or self.clock.waking
 
-        assert wait_for_rest(busy, patience_seconds=PATIENCE_SECONDS), "threads stay busy"
+        assert wait_until_idle(busy, patience_seconds=WAIT_SECONDS), "threads stay busy"
 
     def until(self, condition: Callable[[], Any]) -> None:
         """Wait for a condition, then settle."""

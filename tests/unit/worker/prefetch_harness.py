@@ -18,7 +18,7 @@ from gpustack_delivery.worker.bindings import Bindings
 from gpustack_delivery.worker.digest_index import DigestIndex
 from gpustack_delivery.worker.prefetches import Prefetches
 from gpustack_delivery.worker.stores import Stores
-from tests.unit.decisions.warm import DIGEST, SIZE
+from tests.unit.decisions.builders import DIGEST, SIZE
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.harness import ControllerHarness, add_driver, add_node
 from tests.writers.invariants import node_of

@@ -179,7 +179,7 @@ def idle_cluster() -> Iterator[Cluster]:
 
 def add_node(cluster: Cluster, name: str) -> None:
     """Add a node that runs the plugin, and wait for its object."""
-    cluster.paper_nodes.add(name, drivers=[DRIVER_NAME])
+    cluster.fake_nodes.add(name, drivers=[DRIVER_NAME])
 
     def made() -> bool:
         cluster.clock.advance(1.0)  # type: ignore[union-attr]  # the fixture's is manual

@@ -104,9 +104,9 @@ def test_conflicts_are_retried() -> None:
     """The number of retries is bounded."""
     kube, late = EmulatedKube(), Conflict("moved on", code=409)
     kube.put(VALIDATING_WEBHOOKS, configuration())
-    kube.trouble = [None, None, late]
+    kube.next_errors = [None, None, late]
     inject_ca_into_webhooks(kube, "gpustack", FIRST)
     assert bundles(kube, VALIDATING_WEBHOOKS) == [FIRST, FIRST]
-    kube.trouble = [late] * 5
+    kube.next_errors = [late] * 5
     with pytest.raises(Conflict):
         inject_ca_into_webhooks(kube, "gpustack", SECOND)

@@ -52,7 +52,7 @@ def test_two_replicas_at_once() -> None:
     """The replica that loses the race to create the Secret serves the winner's certificate."""
     kube = EmulatedKube()
     winner = shared(kube).read()
-    kube.trouble = [NotFound("not created yet", code=404)]
+    kube.next_errors = [NotFound("not created yet", code=404)]
     assert shared(kube).read() == winner
     assert kube.count("create") == 2
     assert [secret["type"] for secret in kube.all(SECRETS)] == ["kubernetes.io/tls"]
@@ -264,7 +264,10 @@ def test_an_outage_keeps_the_certificate(caplog: pytest.LogCaptureFixture) -> No
     kube = EmulatedKube()
     certificate = ServingCertificate(shared(kube))
     before = certificate.ca_pem
-    kube.trouble = [Unreachable("down"), Forbidden("403", detail='cannot get resource "secrets"')]
+    kube.next_errors = [
+        Unreachable("down"),
+        Forbidden("403", detail='cannot get resource "secrets"'),
+    ]
     for _ in range(2):
         certificate.refresh()
     assert 'cannot get resource "secrets"' in caplog.text

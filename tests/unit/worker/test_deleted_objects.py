@@ -114,7 +114,7 @@ def test_a_write_to_a_deleted_object_is_no_failure(
                 for found in kube.all(resource):
                     if (name := found["metadata"]["name"]) == more.removeprefix("/"):
                         kube.remove(resource, name, found["metadata"].get("namespace", ""))
-                eventually(lambda: kube.heard, "the informers see the deletion")
+                eventually(lambda: kube.watchers_idle, "the informers see the deletion")
                 raise refusal
         return kind
 

@@ -57,7 +57,7 @@ def test_a_failed_write_is_ignored() -> None:
     """An Event that cannot be written is dropped, and written when it recurs."""
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
-    kube.trouble = [Forbidden("no", code=403)]
+    kube.next_errors = [Forbidden("no", code=403)]
     events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "why")
     assert kube.all(EVENTS) == []
     events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "why")

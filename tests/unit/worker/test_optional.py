@@ -47,7 +47,7 @@ def test_a_removed_kind_empties_the_cache() -> None:
     kube, clock = EmulatedKube(), SteppedClock()
     kube.put(INSTANCE_TYPES, {"metadata": {"name": "a100"}, "spec": {}})
     source = OptionalKinds(kube, clock)
-    kube.trouble = [NotFound("no such resource", code=404)]
+    kube.next_errors = [NotFound("no such resource", code=404)]
     watch = source.watch(ListSelection(INSTANCE_TYPES), "100")
     watch.close()
     assert list(watch) == []

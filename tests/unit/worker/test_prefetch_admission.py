@@ -24,7 +24,7 @@ from gpustack_delivery.worker.lookups import LookupGroup, Lookups
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.reviews import REVIEW_VERSION, Review
 from spec_tests.waiting import eventually
-from tests.unit.decisions.warm import OTHER, SIZE
+from tests.unit.decisions.builders import OTHER, SIZE
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import SteppedClock
 from tests.unit.worker.prefetch_harness import (

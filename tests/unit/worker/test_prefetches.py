@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from gpustack_delivery.errors import Forbidden
 from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_PREFETCHES, PODS
-from tests.unit.decisions.warm import DIGEST
+from tests.unit.decisions.builders import DIGEST
 from tests.unit.worker.prefetch_harness import (
     add_prefetch,
     add_report,

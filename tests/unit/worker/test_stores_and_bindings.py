@@ -10,7 +10,7 @@ from gpustack_delivery.vocabulary.resources import (
     NODE_MODEL_STORES,
     Resource,
 )
-from tests.unit.decisions.warm import OTHER, SIZE
+from tests.unit.decisions.builders import OTHER, SIZE
 from tests.unit.emulated_kube import gone
 from tests.unit.worker.prefetch_harness import (
     add,

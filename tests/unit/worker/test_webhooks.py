@@ -131,7 +131,7 @@ def test_a_deletion_names_the_consumers(client: WebhookClient) -> None:
 
 def test_a_failed_lookup_denies(client: WebhookClient) -> None:
     """The denial is a 500, so that the client retries."""
-    client.kube.trouble = [Unreachable("etcd is away", code=503)]
+    client.kube.next_errors = [Unreachable("etcd is away", code=503)]
     response = client.review(
         "nodemodelstores/status", name="node-a", operation="UPDATE", user=PLUGIN, extra=BOUND
     )
@@ -182,7 +182,7 @@ VOLUME = {"csi": {"driver": "model.csi.gpustack.ai", "volumeAttributes": {"artif
 
 def test_a_pod_review_fails_during_an_api_outage(client: WebhookClient) -> None:
     """The outage is a retryable 500, not a missing artifact."""
-    client.kube.trouble = [Unreachable("the API server does not answer")]
+    client.kube.next_errors = [Unreachable("the API server does not answer")]
     pod = {"spec": {"volumes": [VOLUME]}}
     response = client.review("pods", path="/mutate", group="", namespace="a", new=pod)
     assert response["status"]["code"] == 500

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.node.downloading.site import Serve, Site
+from tests.unit.node.downloading.harness import EngineHarness, Serve
 from tests.unit.origin import Handler, Origin
 
 
@@ -17,10 +17,10 @@ def serve(tmp_path: Path) -> Iterator[Serve]:
     """Yield a function that starts an origin with a handler, and an engine for it."""
     with ExitStack() as stack:
 
-        def start(handler: Handler) -> tuple[Site, Origin]:
+        def start(handler: Handler) -> tuple[EngineHarness, Origin]:
             origin = stack.enter_context(Origin(handler))
-            site = Site(tmp_path, origin.url)
-            stack.callback(site.close)
-            return site, origin
+            engine = EngineHarness(tmp_path, origin.url)
+            stack.callback(engine.close)
+            return engine, origin
 
         yield start

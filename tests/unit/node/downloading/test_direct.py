@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 import pytest
 
 from gpustack_delivery.adapters.host import KernelDisk
-from tests.unit.node.downloading.site import (
+from tests.unit.node.downloading.harness import (
     CHECKPOINT,
     SEGMENT,
+    EngineHarness,
     Serve,
-    Site,
     TruncatingHandler,
     files_of,
     pattern,
@@ -53,20 +53,20 @@ def writes(monkeypatch: pytest.MonkeyPatch) -> Writes:
     return watched
 
 
-def direct_engine(serve: Serve, handler: Handler) -> Site:
+def direct_engine(serve: Serve, handler: Handler) -> EngineHarness:
     """Return an engine that writes with O_DIRECT."""
-    site, _ = serve(handler)
-    site.use(KernelDisk(direct_writes=True))
-    return site
+    engine, _ = serve(handler)
+    engine.use(KernelDisk(direct_writes=True))
+    return engine
 
 
 @pytest.mark.needs("direct-writes")
 def test_only_whole_pages_of_large_files_are_written_directly(serve: Serve, writes: Writes) -> None:
     """A large file's tail and small files are buffered."""
-    site = direct_engine(serve, files_of(FILES))
-    site.fetch(site.target("f", CONTENT), site.target("small", SMALL))
-    assert site.content("f") == CONTENT
-    assert site.content("small") == SMALL
+    engine = direct_engine(serve, files_of(FILES))
+    engine.fetch(engine.target("f", CONTENT), engine.target("small", SMALL))
+    assert engine.content("f") == CONTENT
+    assert engine.content("small") == SMALL
     pages = len(CONTENT) // PAGE * PAGE
     assert sum(size for _, size in writes.direct) == pages
     assert all(start % PAGE == 0 == size % PAGE for start, size in writes.direct)
@@ -78,17 +78,17 @@ def test_only_whole_pages_of_large_files_are_written_directly(serve: Serve, writ
 def test_a_resume_in_the_middle_of_a_page(serve: Serve, writes: Writes, until: int) -> None:
     """The incomplete page is finished with a buffered write, then direct writes continue."""
     source = TruncatingHandler(CONTENT, until)
-    site = direct_engine(serve, source)
-    target = site.target("f", CONTENT)
-    site.fetch_fault(target)
-    held = site.resumable(target)
+    engine = direct_engine(serve, source)
+    target = engine.target("f", CONTENT)
+    engine.fetch_fault(target)
+    held = engine.resumable(target)
     assert held == until
     source.recover()
     writes.direct.clear()
     writes.cached.clear()
-    site.fetch(target)
-    assert site.content("f") == CONTENT
-    assert site.received == len(CONTENT) - held
+    engine.fetch(target)
+    assert engine.content("f") == CONTENT
+    assert engine.received == len(CONTENT) - held
     assert writes.direct
     assert len(writes.cached) == (2 if until % PAGE else 1)
 
@@ -97,9 +97,9 @@ def test_a_resume_in_the_middle_of_a_page(serve: Serve, writes: Writes, until: i
 def test_a_failed_direct_write_is_buffered(serve: Serve, writes: Writes) -> None:
     """Some filesystems accept O_DIRECT in open and reject it in write."""
     writes.refuses = True
-    site = direct_engine(serve, files_of(FILES))
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine = direct_engine(serve, files_of(FILES))
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
     assert not writes.direct
     assert sum(size for _, size in writes.cached) == len(CONTENT)
 
@@ -116,15 +116,15 @@ def test_a_failed_direct_open_is_buffered(
         return opened(path, flags, *more, **named)
 
     monkeypatch.setattr(os, "open", refusing)
-    site = direct_engine(serve, files_of(FILES))
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine = direct_engine(serve, files_of(FILES))
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
     assert sum(size for _, size in writes.cached) == len(CONTENT)
 
 
 def test_off_is_the_default(serve: Serve, writes: Writes) -> None:
     """No write is direct unless the disk has `direct_writes`."""
-    site, _ = serve(files_of(FILES))
-    site.fetch(site.target("f", CONTENT))
+    engine, _ = serve(files_of(FILES))
+    engine.fetch(engine.target("f", CONTENT))
     assert not writes.direct
-    assert site.content("f") == CONTENT
+    assert engine.content("f") == CONTENT

@@ -16,11 +16,11 @@ from gpustack_delivery.adapters import kernel
 from gpustack_delivery.adapters.host import KernelDisk
 from gpustack_delivery.errors import AttemptFault, DiskFault, FailureReason, HostFault
 from gpustack_delivery.node.downloading import writing
-from tests.unit.node.downloading.site import (
+from tests.unit.node.downloading.harness import (
     CHECKPOINT,
     SEGMENT,
+    EngineHarness,
     Serve,
-    Site,
     pattern,
     ranges_of,
 )
@@ -45,10 +45,10 @@ class FailingDisk(KernelDisk):
         super().sync_file(path)
 
 
-def fetch_disk_fault(site: Site) -> tuple[FailureReason, str]:
+def fetch_disk_fault(engine: EngineHarness) -> tuple[FailureReason, str]:
     """Fetch a file that cannot be stored; return the DiskFault's reason and message."""
     with pytest.raises(DiskFault) as caught:
-        site.fetch(site.target("f", CONTENT))
+        engine.fetch(engine.target("f", CONTENT))
     return caught.value.reason, str(caught.value)
 
 
@@ -57,7 +57,7 @@ def test_failed_write(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, number: int, outcome: tuple[FailureReason, str]
 ) -> None:
     """A write that fails ends the attempt; what was hashed before it is kept for the resume."""
-    site, _ = serve(ranges_of(CONTENT))
+    engine, _ = serve(ranges_of(CONTENT))
     write = os.pwrite
 
     def failing(descriptor: int, data: bytes, offset: int) -> int:
@@ -67,13 +67,13 @@ def test_failed_write(
 
     with monkeypatch.context() as broken:
         broken.setattr(os, "pwrite", failing)
-        assert fetch_disk_fault(site) == outcome
-    target = site.target("f", CONTENT)
-    held = site.resumable(target)
+        assert fetch_disk_fault(engine) == outcome
+    target = engine.target("f", CONTENT)
+    held = engine.resumable(target)
     assert 0 < held <= SEGMENT * 6
-    site.fetch(target)
-    assert site.content("f") == CONTENT
-    assert site.received == len(CONTENT) - held
+    engine.fetch(target)
+    assert engine.content("f") == CONTENT
+    assert engine.received == len(CONTENT) - held
 
 
 @pytest.mark.parametrize(("number", "outcome"), [(errno.ENOSPC, FULL), (errno.EIO, BROKEN)])
@@ -81,7 +81,7 @@ def test_failed_rename_of_a_checkpoint(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, number: int, outcome: tuple[FailureReason, str]
 ) -> None:
     """The attempt ends, and the previous checkpoint stays valid."""
-    site, _ = serve(ranges_of(CONTENT))
+    engine, _ = serve(ranges_of(CONTENT))
     renames, replace = [], os.replace
 
     def failing(source: Path, target: Path) -> None:
@@ -92,22 +92,22 @@ def test_failed_rename_of_a_checkpoint(
 
     with monkeypatch.context() as broken:
         broken.setattr(os, "replace", failing)
-        assert fetch_disk_fault(site) == outcome
-    target = site.target("f", CONTENT)
-    held = site.resumable(target)
+        assert fetch_disk_fault(engine) == outcome
+    target = engine.target("f", CONTENT)
+    held = engine.resumable(target)
     assert held >= CHECKPOINT
-    site.fetch(target)
-    assert site.content("f") == CONTENT
-    assert site.received == len(CONTENT) - held
+    engine.fetch(target)
+    assert engine.content("f") == CONTENT
+    assert engine.received == len(CONTENT) - held
 
 
 def test_short_writes_are_continued(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel may take less than it was given; the rest is written too."""
-    site, _ = serve(ranges_of(CONTENT))
+    engine, _ = serve(ranges_of(CONTENT))
     write = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda fd, data, at: write(fd, data[:1000], at))
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
 
 
 @pytest.mark.parametrize(("number", "outcome"), [(errno.ENOSPC, FULL), (errno.EIO, BROKEN)])
@@ -115,19 +115,19 @@ def test_failed_fallocate(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, number: int, outcome: tuple[FailureReason, str]
 ) -> None:
     """The attempt ends before the first request."""
-    site, origin = serve(ranges_of(CONTENT))
+    engine, origin = serve(ranges_of(CONTENT))
 
     def failing(descriptor: int, offset: int, size: int) -> None:
         raise OSError(number, os.strerror(number))
 
     monkeypatch.setattr(kernel, "allocate", failing)
-    assert fetch_disk_fault(site) == outcome
+    assert fetch_disk_fault(engine) == outcome
     assert origin.seen == []
 
 
 def test_disk_that_fills_up_midway(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     """Blocks are allocated extent by extent; a failure keeps the bytes before it."""
-    site, _ = serve(ranges_of(CONTENT))
+    engine, _ = serve(ranges_of(CONTENT))
     extents = set[tuple[int, int]]()
     monkeypatch.setattr(writing, "RESERVED_BYTES", 2 * SEGMENT)
     reserve = kernel.allocate
@@ -139,13 +139,13 @@ def test_disk_that_fills_up_midway(serve: Serve, monkeypatch: pytest.MonkeyPatch
         reserve(descriptor, offset, size)
 
     monkeypatch.setattr(kernel, "allocate", filling)
-    assert fetch_disk_fault(site) == FULL
+    assert fetch_disk_fault(engine) == FULL
     assert extents == {(at, 2 * SEGMENT) for at in range(0, 2 * CHECKPOINT + 1, 2 * SEGMENT)}
-    target = site.target("f", CONTENT)
-    assert 0 < site.resumable(target) == target.destination.stat().st_size <= 2 * CHECKPOINT
+    target = engine.target("f", CONTENT)
+    assert 0 < engine.resumable(target) == target.destination.stat().st_size <= 2 * CHECKPOINT
     monkeypatch.setattr(kernel, "allocate", reserve)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
 
 
 @pytest.mark.parametrize("number", [errno.EOPNOTSUPP, errno.EINVAL])
@@ -153,14 +153,14 @@ def test_filesystem_without_fallocate(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     """The download works without preallocation."""
-    site, _ = serve(ranges_of(CONTENT))
+    engine, _ = serve(ranges_of(CONTENT))
 
     def refusing(descriptor: int, offset: int, size: int) -> None:
         raise OSError(number, os.strerror(number))
 
     monkeypatch.setattr(kernel, "allocate", refusing)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
 
 
 @pytest.mark.parametrize(("number", "outcome"), [(errno.ENOSPC, FULL), (errno.EIO, BROKEN)])
@@ -172,8 +172,8 @@ def test_failed_sync(
 
     The kernel reports a lost page once: a later sync that succeeds proves nothing.
     """
-    site, _ = serve(ranges_of(CONTENT))
-    target = site.target("f", CONTENT)
+    engine, _ = serve(ranges_of(CONTENT))
+    target = engine.target("f", CONTENT)
     syncs: list[Path] = []
 
     def fails(path: Path) -> bool:
@@ -189,31 +189,31 @@ def test_failed_sync(
             case _:
                 return path.name == "finished"
 
-    site.use(FailingDisk(number, fails))
-    assert fetch_disk_fault(site) == outcome
-    held = site.resumable(target)
+    engine.use(FailingDisk(number, fails))
+    assert fetch_disk_fault(engine) == outcome
+    held = engine.resumable(target)
     if what == "content":
         assert held == CHECKPOINT
     elif what == "last sync":
         assert held == CHECKPOINT * 3
-    site.use(KernelDisk())
-    site.fetch(target)
-    assert site.content("f") == CONTENT
-    assert site.received == len(CONTENT) - held
+    engine.use(KernelDisk())
+    engine.fetch(target)
+    assert engine.content("f") == CONTENT
+    assert engine.received == len(CONTENT) - held
 
 
 def test_failed_sync_of_small_files(serve: Serve) -> None:
     """Small files whose sync failed are not noted as finished."""
     content = pattern(100)
-    site, _ = serve(ranges_of(content))
-    targets = [site.target(f"f{i}", content) for i in range(5)]
-    site.use(FailingDisk(errno.EIO, lambda path: path.name == "f3"))
+    engine, _ = serve(ranges_of(content))
+    targets = [engine.target(f"f{i}", content) for i in range(5)]
+    engine.use(FailingDisk(errno.EIO, lambda path: path.name == "f3"))
     with pytest.raises(AttemptFault, match="EIO"):
-        site.fetch(*targets)
-    assert site.resumable(*targets) == 0
-    site.use(KernelDisk())
-    site.fetch(*targets)
-    assert site.resumable(*targets) == 500
+        engine.fetch(*targets)
+    assert engine.resumable(*targets) == 0
+    engine.use(KernelDisk())
+    engine.fetch(*targets)
+    assert engine.resumable(*targets) == 500
 
 
 PLANTED: dict[str, Callable[[Path, Path], None]] = {
@@ -230,32 +230,32 @@ def test_a_special_file_at_a_temporary_path_is_replaced(
     serve: Serve, tmp_path: Path, what: str, record: str
 ) -> None:
     """Nothing outside is written, a FIFO does not block, and the download succeeds."""
-    site, _ = serve(ranges_of(CONTENT))
+    engine, _ = serve(ranges_of(CONTENT))
     outside = tmp_path / "outside"
     outside.write_text("precious")
-    target = site.target("f", CONTENT)
-    site.fetch(target, site.target("g", CONTENT))
+    target = engine.target("f", CONTENT)
+    engine.fetch(target, engine.target("g", CONTENT))
     target.destination.unlink()  # so that its entry in `finished` is removed
     name = hashlib.sha256(b"f").hexdigest() if record == "checkpoint" else record
-    PLANTED[what](site.state / f"{name}.tmp", outside)
-    site.fetch(target)
-    assert site.content("f") == CONTENT
+    PLANTED[what](engine.state / f"{name}.tmp", outside)
+    engine.fetch(target)
+    assert engine.content("f") == CONTENT
     assert outside.read_text() == "precious"
-    assert {path.name for path in site.state.iterdir()} <= {"finished", f"{name}.tmp"}
+    assert {path.name for path in engine.state.iterdir()} <= {"finished", f"{name}.tmp"}
     assert not outside.with_name("nothing").exists()
 
 
 def test_a_symlink_as_the_finished_list_ends_the_attempt(serve: Serve, tmp_path: Path) -> None:
     """Its target is neither read nor appended to."""
-    site, _ = serve(ranges_of(CONTENT))
-    target = site.target("f", CONTENT)
-    site.fetch(target)
-    finished, outside = site.state / "finished", tmp_path / "outside"
+    engine, _ = serve(ranges_of(CONTENT))
+    target = engine.target("f", CONTENT)
+    engine.fetch(target)
+    finished, outside = engine.state / "finished", tmp_path / "outside"
     finished.rename(outside)
     before = outside.read_bytes()
     finished.symlink_to(outside)
-    assert site.resumable(target) == 0
-    assert fetch_disk_fault(site) == (
+    assert engine.resumable(target) == 0
+    assert fetch_disk_fault(engine) == (
         FailureReason.SOURCE_UNAVAILABLE,
         "the node's disk failed: ELOOP",
     )
@@ -276,13 +276,13 @@ def test_an_obstacle_in_the_tree_ends_the_attempt(
     serve: Serve, tmp_path: Path, path: str, create: Callable[[Path, Path], None], error: str
 ) -> None:
     """No symlink is followed, and a FIFO does not block."""
-    site, _ = serve(ranges_of(b"content"))
+    engine, _ = serve(ranges_of(b"content"))
     outside = tmp_path / "outside"
     outside.mkdir()
-    (site.tree / path).parent.mkdir(exist_ok=True)
-    create(site.tree / path, outside)
+    (engine.tree / path).parent.mkdir(exist_ok=True)
+    create(engine.tree / path, outside)
     with pytest.raises(AttemptFault, match=f"the node's disk failed: ({error})"):
-        site.fetch(site.target("d/f", b"content"))
+        engine.fetch(engine.target("d/f", b"content"))
     assert list(outside.iterdir()) == []
 
 
@@ -290,23 +290,23 @@ _ON_A_SMALL_DISK = """
 import sys
 from pathlib import Path
 from gpustack_delivery.errors import AttemptFault
-from tests.unit.node.downloading.site import *
+from tests.unit.node.downloading.harness import *
 from tests.unit.origin import Origin
 
 content = pattern(CHECKPOINT * 40)
 more = pattern(CHECKPOINT * 8, 1)
 files = {"/a": content, "/b": more}
 with Origin(lambda seen, wire: wire.respond_range(seen, files[seen.target])) as origin:
-    site = Site(Path(sys.argv[1]), origin.url)
-    site.fetch(site.target("b", more))
+    engine = EngineHarness(Path(sys.argv[1]), origin.url)
+    engine.fetch(engine.target("b", more))
     try:
-        site.fetch(site.target("b", more), site.target("a", content))
+        engine.fetch(engine.target("b", more), engine.target("a", content))
     except AttemptFault as fault:
         print(fault.reason.value, fault)
     else:
         print("it fitted")
-    print(site.resumable(site.target("b", more)) == len(more))
-    site.close()
+    print(engine.resumable(engine.target("b", more)) == len(more))
+    engine.close()
 """
 
 

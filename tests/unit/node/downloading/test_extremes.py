@@ -20,14 +20,14 @@ from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading import TargetFile
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import (
+from tests.unit.node.downloading.harness import (
     CHECKPOINT,
     SEGMENT,
+    EngineHarness,
     Serve,
-    Site,
     pattern,
 )
-from tests.unit.origin import HANG_UP, Origin, Seen, Wire
+from tests.unit.origin import HANG_UP, Origin, ReceivedRequest, ResponseWriter
 
 
 def test_resume_at_sixty_gigabytes(serve: Serve) -> None:
@@ -41,33 +41,33 @@ def test_resume_at_sixty_gigabytes(serve: Serve) -> None:
     hasher.update(tail)
     entry = ManifestEntry("f", size, "sha256:" + hasher.hexdigest())
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         first, last = seen.byte_range
         part = tail[first - offset : last - offset + 1]
         wire.respond(206, part, Content_Range=f"bytes {first}-{last}/{size}")
 
-    site, origin = serve(handler)
-    target = TargetFile(entry, f"{origin.url}/f", site.tree / "f")
+    engine, origin = serve(handler)
+    target = TargetFile(entry, f"{origin.url}/f", engine.tree / "f")
     with target.destination.open("wb") as file:
         file.truncate(offset)
-    site.state.mkdir()
+    engine.state.mkdir()
     name = hashlib.sha256(b"f").hexdigest() + ".json"
     record = {"path": "f", "size": size, "digest": entry.digest, "offset": offset}
-    (site.state / name).write_text(json.dumps({**record, "state": state.to_wire()}))
-    site.fetch(target)
+    (engine.state / name).write_text(json.dumps({**record, "state": state.to_wire()}))
+    engine.fetch(target)
     with target.destination.open("rb") as arrived:
         arrived.seek(offset)
         assert arrived.read() == tail
-    assert site.received == len(tail)
+    assert engine.received == len(tail)
 
 
 _KILLED = """
 import sys
 from pathlib import Path
-from tests.unit.node.downloading.site import *
+from tests.unit.node.downloading.harness import *
 root, url = Path(sys.argv[1]), sys.argv[2]
-site = Site(root, url)
-site.start(site.target("f", pattern(int(sys.argv[3])))).finish()
+engine = EngineHarness(root, url)
+engine.start(engine.target("f", pattern(int(sys.argv[3])))).finish()
 """
 
 
@@ -77,23 +77,23 @@ def test_killed_process_loses_at_most_a_checkpoint(serve: Serve, tmp_path: Path)
     content = pattern(CHECKPOINT * 6)
     killed: list[int] = []
 
-    def handler(seen: Seen, wire: Wire) -> object:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         if not killed and seen.byte_range[1] >= until:
             wire.wait_for_hangup()
             return HANG_UP
         wire.respond_range(seen, content)
         return None
 
-    site, origin = serve(handler)
-    target = site.target("f", content)
+    engine, origin = serve(handler)
+    target = engine.target("f", content)
     command = [sys.executable, "-c", _KILLED, str(tmp_path), origin.url, str(len(content))]
     with subprocess.Popen(command, cwd=Path(__file__).parents[4]) as process:  # noqa: S603 - ours
-        eventually(lambda: site.resumable(target) == CHECKPOINT * 3, "the third checkpoint")
+        eventually(lambda: engine.resumable(target) == CHECKPOINT * 3, "the third checkpoint")
         process.send_signal(signal.SIGKILL)
     killed.append(process.returncode)
     before = len(origin.seen)
-    site.fetch(target)
-    assert site.content("f") == content
+    engine.fetch(target)
+    assert engine.content("f") == content
     assert min(seen.byte_range[0] for seen in origin.seen[before:]) == CHECKPOINT * 3
 
 
@@ -104,7 +104,7 @@ def test_any_sequence_of_faults_ends_with_the_right_bytes(seed: int) -> None:
     rng = random.Random(seed)  # noqa: S311 - repeats a failure by its seed
     files = {f"f{i}": pattern(rng.choice([0, 9, SEGMENT, SEGMENT * 7 + 1]), i) for i in range(4)}
 
-    def handler(seen: Seen, wire: Wire) -> object:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         content = files[seen.target[1:]]
         if "range" not in seen.headers:  # asked so after a 416
             wire.respond(200, content)
@@ -132,23 +132,23 @@ def test_any_sequence_of_faults_ends_with_the_right_bytes(seed: int) -> None:
         return None
 
     with tempfile.TemporaryDirectory() as root, Origin(handler) as origin:
-        site = Site(Path(root), origin.url)
-        targets = [site.target(path, content) for path, content in files.items()]
+        engine = EngineHarness(Path(root), origin.url)
+        targets = [engine.target(path, content) for path, content in files.items()]
         total = sum(len(content) for content in files.values())
         for _ in range(60):
-            held = site.resumable(*targets)
-            site.received = 0
-            running = site.start(*targets)
+            held = engine.resumable(*targets)
+            engine.received = 0
+            running = engine.start(*targets)
             if rng.random() < 0.3:
                 running.cancellation.cancel()
             fault = running.outcome()
             if fault is None:
-                assert held + site.received == total
+                assert held + engine.received == total
                 break
             assert isinstance(fault, AttemptFault)
             assert fault.reason in {FailureReason.SOURCE_UNAVAILABLE, FailureReason.CANCELED}
-            assert held + site.received <= total
+            assert held + engine.received <= total
         else:
             pytest.fail("the files never arrived")
-        assert {path: site.content(path) for path in files} == files
-        site.close()
+        assert {path: engine.content(path) for path in files} == files
+        engine.close()

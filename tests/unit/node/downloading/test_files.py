@@ -12,14 +12,14 @@ from gpustack_delivery.adapters.host import KernelDisk
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.node.downloading.limits import WINDOW_SEGMENTS
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import (
+from tests.unit.node.downloading.harness import (
     CHECKPOINT,
     SEGMENT,
     Serve,
     files_of,
     pattern,
 )
-from tests.unit.origin import Seen, Wire
+from tests.unit.origin import ReceivedRequest, ResponseWriter
 
 
 @pytest.mark.parametrize("algorithm", ["sha256", "gitsha1"])
@@ -29,11 +29,11 @@ from tests.unit.origin import Seen, Wire
 def test_file_of_any_size_arrives(serve: Serve, algorithm: str, size: int) -> None:
     """Both digests, from nothing to several checkpoints; an empty file makes no request."""
     content = pattern(size)
-    site, origin = serve(files_of({"x": content}))
-    named = site.target("a/b c.bin", content, algorithm)
-    site.fetch(replace(named, url=f"{origin.url}/x"))
-    assert site.content("a/b c.bin") == content
-    assert site.received == size
+    engine, origin = serve(files_of({"x": content}))
+    named = engine.target("a/b c.bin", content, algorithm)
+    engine.fetch(replace(named, url=f"{origin.url}/x"))
+    assert engine.content("a/b c.bin") == content
+    assert engine.received == size
     assert len(origin.seen) == -(-size // SEGMENT)
 
 
@@ -42,14 +42,14 @@ def test_first_segment_is_requested_alone(serve: Serve) -> None:
     content = pattern(SEGMENT * 8)
     asked: list[int] = []
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         asked.append(seen.byte_range[0])
         if seen.byte_range[0] == 0:
             assert len(asked) == 1
         wire.respond_range(seen, content)
 
-    site, _ = serve(handler)
-    site.fetch(site.target("big", content))
+    engine, _ = serve(handler)
+    engine.fetch(engine.target("big", content))
     assert asked[0] == 0
     assert len(asked) == 8
 
@@ -59,7 +59,7 @@ def test_window_bounds_what_is_fetched_ahead(serve: Serve) -> None:
     content = pattern(SEGMENT * 40)
     release = threading.Event()
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.byte_range[0] == 0:
             span = f"bytes 0-{SEGMENT - 1}/{len(content)}"
             wire.respond(206, Content_Length=str(SEGMENT), Content_Range=span)
@@ -68,33 +68,33 @@ def test_window_bounds_what_is_fetched_ahead(serve: Serve) -> None:
         else:
             wire.respond_range(seen, content)
 
-    site, origin = serve(handler)
-    running = site.start(site.target("big", content))
+    engine, origin = serve(handler)
+    running = engine.start(engine.target("big", content))
     eventually(lambda: len(origin.seen) >= WINDOW_SEGMENTS, "a window's worth of requests")
-    site.clock.advance(1)
+    engine.clock.advance(1)
     assert len(origin.seen) == WINDOW_SEGMENTS
     assert not running.done
     release.set()
     running.finish()
-    assert site.content("big") == content
+    assert engine.content("big") == content
 
 
 def test_small_files_share_few_connections(serve: Serve) -> None:
     """Hundreds of small files need no more connections than the concurrency limit."""
     files = {f"d{i % 7}/f{i}": pattern(i * 3, i) for i in range(1, 300)}
-    site, origin = serve(files_of(files))
-    site.fetch(*(site.target(path, content, "gitsha1") for path, content in files.items()))
-    assert {path: site.content(path) for path in files} == files
+    engine, origin = serve(files_of(files))
+    engine.fetch(*(engine.target(path, content, "gitsha1") for path, content in files.items()))
+    assert {path: engine.content(path) for path in files} == files
     assert len(origin.seen) == len(files)
-    assert origin.connections <= site.limits.concurrency
+    assert origin.connections <= engine.limits.concurrency
 
 
 def test_many_large_files_arrive_together(serve: Serve) -> None:
     """More large files than may be open at once all arrive, each asked for exactly once."""
     files = {f"shard-{i}": pattern(SEGMENT * 3 + i + 1, i) for i in range(20)}
-    site, origin = serve(files_of(files))
-    site.fetch(*(site.target(path, content) for path, content in files.items()))
-    assert {path: site.content(path) for path in files} == files
+    engine, origin = serve(files_of(files))
+    engine.fetch(*(engine.target(path, content) for path, content in files.items()))
+    assert {path: engine.content(path) for path in files} == files
     assert len(origin.seen) == 20 * 4
 
 
@@ -108,32 +108,32 @@ def test_everything_is_synced_before_the_end(serve: Serve) -> None:
             synced[path.name] = path.stat().st_size
             super().sync_file(path)
 
-    site, _ = serve(files_of(files))
-    site.use(RecordingDisk())
-    site.fetch(*(site.target(path, content) for path, content in files.items()))
+    engine, _ = serve(files_of(files))
+    engine.use(RecordingDisk())
+    engine.fetch(*(engine.target(path, content) for path, content in files.items()))
     assert {name: synced[name] for name in files} == {n: len(c) for n, c in files.items()}
 
 
 def test_threads_and_files_are_gone_afterwards(serve: Serve) -> None:
     """A fetch leaves no thread and no open file behind, whether it succeeds or fails."""
     content = pattern(SEGMENT * 6)
-    site, _ = serve(files_of({"big": content, "wrong": content[::-1]}))
-    site.fetch(site.target("big", content))
-    fault = site.fetch_fault(site.target("wrong", content))
+    engine, _ = serve(files_of({"big": content, "wrong": content[::-1]}))
+    engine.fetch(engine.target("big", content))
+    fault = engine.fetch_fault(engine.target("wrong", content))
     assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert not [t.name for t in threading.enumerate() if t.name.startswith("download:")]
     links = [link for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
-    assert not [link for link in links if str(site.tree) in str(link.readlink())]
+    assert not [link for link in links if str(engine.tree) in str(link.readlink())]
 
 
 def test_nothing_to_fetch_returns_at_once(serve: Serve) -> None:
     """No targets, or only finished ones, make no request."""
     content = pattern(SEGMENT * 3)
-    site, origin = serve(files_of({"big": content}))
-    site.fetch()
-    site.fetch(site.target("big", content))
+    engine, origin = serve(files_of({"big": content}))
+    engine.fetch()
+    engine.fetch(engine.target("big", content))
     before = len(origin.seen)
-    site.fetch(site.target("big", content))
+    engine.fetch(engine.target("big", content))
     assert len(origin.seen) == before
-    assert site.received == 0
-    assert site.resumable(site.target("big", content)) == len(content)
+    assert engine.received == 0
+    assert engine.resumable(engine.target("big", content)) == len(content)

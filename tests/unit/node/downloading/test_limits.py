@@ -19,14 +19,14 @@ from gpustack_delivery.node.downloading.limits import (
     DownloadEnded,
 )
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import (
+from tests.unit.node.downloading.harness import (
     SEGMENT,
+    EngineHarness,
     Serve,
-    Site,
     pattern,
     ranges_of,
 )
-from tests.unit.origin import HANG_UP, Seen, Wire
+from tests.unit.origin import HANG_UP, ReceivedRequest, ResponseWriter
 
 CONTENT = pattern(SEGMENT * 10)
 
@@ -46,7 +46,7 @@ class BlockingHandler:
             self._open = True
             self._condition.notify_all()
 
-    def __call__(self, seen: Seen, wire: Wire) -> None:
+    def __call__(self, seen: ReceivedRequest, wire: ResponseWriter) -> None:
         with self._condition:
             self.active += 1
             self.peak = max(self.peak, self.active)
@@ -60,10 +60,10 @@ class BlockingHandler:
 def test_concurrency_limit_holds_across_downloads(serve: Serve, concurrency: int) -> None:
     """However many downloads run, no more requests than allowed are under way at once."""
     handler = BlockingHandler()
-    site, _ = serve(handler)
-    site.limits.change(concurrency=concurrency, bytes_per_second=0)
-    runs = [site.start(site.target(name, CONTENT)) for name in ("a", "b", "c")]
-    site.clock.advance(5)
+    engine, _ = serve(handler)
+    engine.limits.change(concurrency=concurrency, bytes_per_second=0)
+    runs = [engine.start(engine.target(name, CONTENT)) for name in ("a", "b", "c")]
+    engine.clock.advance(5)
     assert handler.active == concurrency
     handler.open()
     for running in runs:
@@ -74,16 +74,16 @@ def test_concurrency_limit_holds_across_downloads(serve: Serve, concurrency: int
 def test_concurrency_changes_while_a_download_runs(serve: Serve) -> None:
     """A higher limit starts more requests at once; a lower one starts none until enough ended."""
     handler = BlockingHandler()
-    site, _ = serve(handler)
-    site.limits.change(concurrency=2, bytes_per_second=0)
-    running = site.start(site.target("f", CONTENT))
-    site.clock.advance(1)
+    engine, _ = serve(handler)
+    engine.limits.change(concurrency=2, bytes_per_second=0)
+    running = engine.start(engine.target("f", CONTENT))
+    engine.clock.advance(1)
     assert handler.active == 2
-    site.limits.change(concurrency=6, bytes_per_second=0)
-    site.clock.advance(1)
+    engine.limits.change(concurrency=6, bytes_per_second=0)
+    engine.clock.advance(1)
     assert handler.active == 6
-    site.limits.change(concurrency=1, bytes_per_second=0)
-    site.clock.advance(1)
+    engine.limits.change(concurrency=1, bytes_per_second=0)
+    engine.clock.advance(1)
     assert handler.active == 6
     handler.open()
     running.finish()
@@ -93,16 +93,16 @@ def test_concurrency_changes_while_a_download_runs(serve: Serve) -> None:
 def test_bandwidth_holds_across_downloads(serve: Serve) -> None:
     """Two downloads together get one second's burst and then the rate."""
     rate = 64 << 10
-    site, _ = serve(ranges_of(CONTENT))
-    site.limits = NodeDownloadLimits(site.clock, concurrency=4, bytes_per_second=rate)
-    site.rebuild()
-    runs = [site.start(site.target(name, CONTENT)) for name in ("a", "b")]
-    begun = site.clock.monotonic()
+    engine, _ = serve(ranges_of(CONTENT))
+    engine.limits = NodeDownloadLimits(engine.clock, concurrency=4, bytes_per_second=rate)
+    engine.rebuild()
+    runs = [engine.start(engine.target(name, CONTENT)) for name in ("a", "b")]
+    begun = engine.clock.monotonic()
     while any(not running.done for running in runs):
-        site.clock.advance(0.25)
-        passed = site.clock.monotonic() - begun
-        assert site.received <= rate * (1 + passed) + 1
-    taken = site.clock.monotonic() - begun
+        engine.clock.advance(0.25)
+        passed = engine.clock.monotonic() - begun
+        assert engine.received <= rate * (1 + passed) + 1
+    taken = engine.clock.monotonic() - begun
     total = 2 * len(CONTENT)
     assert (total - rate) / rate <= taken <= (total - rate) / rate + 1
     for running in runs:
@@ -120,13 +120,13 @@ def test_a_high_bandwidth_is_used_in_large_reads(rate: int, at_once: int) -> Non
 
 def test_bandwidth_changes_while_a_download_runs(serve: Serve) -> None:
     """Lifting the limit lets a waiting download finish without the clock."""
-    site, _ = serve(ranges_of(CONTENT))
-    site.limits = NodeDownloadLimits(site.clock, concurrency=2, bytes_per_second=1024)
-    site.rebuild()
-    running = site.start(site.target("f", CONTENT))
-    site.clock.advance(2)
-    assert 0 < site.received < len(CONTENT)
-    site.limits.change(concurrency=2, bytes_per_second=0)
+    engine, _ = serve(ranges_of(CONTENT))
+    engine.limits = NodeDownloadLimits(engine.clock, concurrency=2, bytes_per_second=1024)
+    engine.rebuild()
+    running = engine.start(engine.target("f", CONTENT))
+    engine.clock.advance(2)
+    assert 0 < engine.received < len(CONTENT)
+    engine.limits.change(concurrency=2, bytes_per_second=0)
     eventually(lambda: running.done, "the end without a limit")
     running.finish()
 
@@ -134,10 +134,10 @@ def test_bandwidth_changes_while_a_download_runs(serve: Serve) -> None:
 def test_waiting_for_bandwidth_is_no_stall(serve: Serve) -> None:
     """A download that its own node throttles does not time out."""
     content = pattern(SEGMENT * 4)
-    site, origin = serve(ranges_of(content))
-    site.limits = NodeDownloadLimits(site.clock, concurrency=1, bytes_per_second=256)
-    site.rebuild()
-    running = site.start(site.target("f", content))
+    engine, origin = serve(ranges_of(content))
+    engine.limits = NodeDownloadLimits(engine.clock, concurrency=1, bytes_per_second=256)
+    engine.rebuild()
+    running = engine.start(engine.target("f", content))
     assert running.outcome(step_seconds=20) is None
     assert len(origin.seen) == 4
 
@@ -145,21 +145,21 @@ def test_waiting_for_bandwidth_is_no_stall(serve: Serve) -> None:
 def test_cancellation_ends_a_wait_for_a_limit(serve: Serve) -> None:
     """Cancellation reaches downloads that wait for bandwidth and for a request's slot."""
     handler = BlockingHandler()
-    site, _ = serve(handler)
-    site.limits.change(concurrency=1, bytes_per_second=0)
-    holding = site.start(site.target("a", CONTENT))
-    site.clock.advance(1)
-    waiting = site.start(site.target("b", CONTENT))
-    site.clock.advance(1)
+    engine, _ = serve(handler)
+    engine.limits.change(concurrency=1, bytes_per_second=0)
+    holding = engine.start(engine.target("a", CONTENT))
+    engine.clock.advance(1)
+    waiting = engine.start(engine.target("b", CONTENT))
+    engine.clock.advance(1)
     waiting.cancellation.cancel()
     eventually(lambda: waiting.done, "the end of the waiting download")
     assert isinstance(waiting.fault, AttemptFault)
     assert waiting.fault.reason is FailureReason.CANCELED
     handler.open()
     holding.finish()
-    site.limits.change(concurrency=1, bytes_per_second=1)
-    slow = site.start(site.target("c", CONTENT))
-    site.clock.advance(1)
+    engine.limits.change(concurrency=1, bytes_per_second=1)
+    slow = engine.start(engine.target("c", CONTENT))
+    engine.clock.advance(1)
     slow.cancellation.cancel()
     eventually(lambda: slow.done, "the end of the slow download")
 
@@ -204,13 +204,14 @@ def test_memory_is_shared_between_downloads() -> None:
 
 def test_many_downloads_with_little_memory_all_end(serve: Serve) -> None:
     """Twelve downloads of several files, two segments each, finish whatever their order."""
-    site, _ = serve(ranges_of(CONTENT))
+    engine, _ = serve(ranges_of(CONTENT))
     runs = [
-        site.start(*(site.target(f"{n}-{part}", CONTENT) for part in range(3))) for n in range(12)
+        engine.start(*(engine.target(f"{n}-{part}", CONTENT) for part in range(3)))
+        for n in range(12)
     ]
     for running in runs:
         running.finish()
-    assert site.received == len(CONTENT) * 36
+    assert engine.received == len(CONTENT) * 36
 
 
 @pytest.mark.parametrize("sent", [0, 512])
@@ -218,7 +219,7 @@ def test_stalled_range_is_resumed_at_its_last_byte(serve: Serve, sent: int) -> N
     """After 30 seconds without a byte the range is asked again from where it stopped."""
     content = pattern(1024)
 
-    def handler(seen: Seen, wire: Wire) -> object:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         if len(origin.seen) > 1:
             wire.respond_range(seen, content)
             return None
@@ -228,18 +229,18 @@ def test_stalled_range_is_resumed_at_its_last_byte(serve: Serve, sent: int) -> N
         wire.wait_for_hangup()
         return HANG_UP
 
-    site, origin = serve(handler)
-    running = site.start(site.target("f", content))
-    eventually(lambda: len(origin.seen) == 1 and site.received == sent, "the first bytes")
-    site.clock.advance(29.5)
+    engine, origin = serve(handler)
+    running = engine.start(engine.target("f", content))
+    eventually(lambda: len(origin.seen) == 1 and engine.received == sent, "the first bytes")
+    engine.clock.advance(29.5)
     assert len(origin.seen) == 1
-    site.clock.advance(0.6)
+    engine.clock.advance(0.6)
     running.finish()
     assert [seen.headers["range"] for seen in origin.seen] == [
         "bytes=0-1023",
         f"bytes={sent}-1023",
     ]
-    assert site.content("f") == content
+    assert engine.content("f") == content
 
 
 def test_trickle_is_no_stall(serve: Serve) -> None:
@@ -247,18 +248,18 @@ def test_trickle_is_no_stall(serve: Serve) -> None:
     content = pattern(5)
     step = threading.Semaphore(0)
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond(206, b"", Content_Range="bytes 0-4/5", Content_Length="5")
         for at in range(5):
             step.acquire(timeout=20)
             wire.send(content[at : at + 1])
 
-    site, origin = serve(handler)
-    running = site.start(site.target("f", content))
+    engine, origin = serve(handler)
+    running = engine.start(engine.target("f", content))
     for expected in range(1, 6):
-        site.clock.advance(20)
+        engine.clock.advance(20)
         step.release()
-        eventually(lambda n=expected: site.received == n, "the next byte")  # type: ignore[misc]  # bound early
+        eventually(lambda n=expected: engine.received == n, "the next byte")  # type: ignore[misc]  # bound early
     running.finish()
     assert len(origin.seen) == 1
 
@@ -266,12 +267,12 @@ def test_trickle_is_no_stall(serve: Serve) -> None:
 def test_source_that_stays_silent_is_given_up(serve: Serve) -> None:
     """Six silent requests of 30 seconds each end the attempt as a timeout."""
 
-    def handler(seen: Seen, wire: Wire) -> str:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         wire.wait_for_hangup()
         return HANG_UP
 
-    site, origin = serve(handler)
-    fault = site.fetch_fault(site.target("f", CONTENT))
+    engine, origin = serve(handler)
+    fault = engine.fetch_fault(engine.target("f", CONTENT))
     assert (fault.reason, str(fault)) == (
         FailureReason.SOURCE_UNAVAILABLE,
         "a timeout",
@@ -280,27 +281,30 @@ def test_source_that_stays_silent_is_given_up(serve: Serve) -> None:
 
 
 def retry_delays(
-    serve: Serve, retry_after: Callable[[Site], str], failures: int, step_seconds: float = 0.05
+    serve: Serve,
+    retry_after: Callable[[EngineHarness], str],
+    failures: int,
+    step_seconds: float = 0.05,
 ) -> list[float]:
     """Return the delays between the requests to a source that first answers 429."""
     times: list[float] = []
 
-    def handler(seen: Seen, wire: Wire) -> None:
-        times.append(site.clock.monotonic())
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
+        times.append(engine.clock.monotonic())
         if len(times) <= failures:
-            wire.respond(429, b"", Retry_After=retry_after(site))
+            wire.respond(429, b"", Retry_After=retry_after(engine))
         else:
             wire.respond_range(seen, b"x")
 
-    site, _ = serve(handler)
-    running = site.start(site.target("f", b"x"))
+    engine, _ = serve(handler)
+    running = engine.start(engine.target("f", b"x"))
     assert running.outcome(step_seconds=step_seconds) is None
     return [later - earlier for earlier, later in itertools.pairwise(times)]
 
 
 def test_retry_delays_grow_with_jitter(serve: Serve) -> None:
     """Without Retry-After the n-th retry waits between n/2 and n seconds."""
-    pauses = retry_delays(serve, lambda site: "", 5)
+    pauses = retry_delays(serve, lambda engine: "", 5)
     assert len(pauses) == 5
     for number, pause in enumerate(pauses, start=1):
         assert number * 0.5 <= pause <= number + 0.1
@@ -309,19 +313,19 @@ def test_retry_delays_grow_with_jitter(serve: Serve) -> None:
 @pytest.mark.parametrize(
     ("retry_after", "least", "most"),
     [
-        (lambda site: "7", 7, 7.1),
-        (lambda site: formatdate(site.clock.now() + 20, usegmt=True), 19, 20.1),
-        (lambda site: formatdate(site.clock.now() - 1000, usegmt=True), 0.5, 1.1),
-        (lambda site: "86400", 600, 600.1),
-        (lambda site: "soon", 0.5, 1.1),
-        (lambda site: "-5", 0.5, 1.1),
-        (lambda site: "9" * 400, 0.5, 600.1),
-        (lambda site: "0", 0.5, 1.1),
+        (lambda engine: "7", 7, 7.1),
+        (lambda engine: formatdate(engine.clock.now() + 20, usegmt=True), 19, 20.1),
+        (lambda engine: formatdate(engine.clock.now() - 1000, usegmt=True), 0.5, 1.1),
+        (lambda engine: "86400", 600, 600.1),
+        (lambda engine: "soon", 0.5, 1.1),
+        (lambda engine: "-5", 0.5, 1.1),
+        (lambda engine: "9" * 400, 0.5, 600.1),
+        (lambda engine: "0", 0.5, 1.1),
     ],
     ids=["seconds", "date", "past date", "a day", "words", "negative", "absurd", "zero"],
 )
 def test_retry_after_is_honoured_within_bounds(
-    serve: Serve, retry_after: Callable[[Site], str], least: float, most: float
+    serve: Serve, retry_after: Callable[[EngineHarness], str], least: float, most: float
 ) -> None:
     """Seconds and dates count, up to ten minutes; invalid values are ignored."""
     (pause,) = retry_delays(serve, retry_after, 1, step_seconds=max(0.05, least / 100))
@@ -332,14 +336,14 @@ def test_progress_resets_the_retry_count(serve: Serve) -> None:
     """A source that gets a little further each time is never given up."""
     content = pattern(40)
 
-    def handler(seen: Seen, wire: Wire) -> str:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         first, last = seen.byte_range
         span = f"bytes {first}-{last}/40"
         length = str(last - first + 1)
         wire.respond(206, content[first : first + 1], Content_Range=span, Content_Length=length)
         return HANG_UP
 
-    site, origin = serve(handler)
-    site.fetch(site.target("f", content))
+    engine, origin = serve(handler)
+    engine.fetch(engine.target("f", content))
     assert len(origin.seen) == 40
-    assert site.content("f") == content
+    assert engine.content("f") == content

@@ -17,7 +17,7 @@ from gpustack_delivery.node.downloading.responses import ContentRange
 from gpustack_delivery.node.downloading.work import DownloadQueue
 from gpustack_delivery.node.workspace import Workspace
 from spec_tests.waiting import eventually
-from tests.unit.node.downloading.site import SEGMENT, entry, pattern
+from tests.unit.node.downloading.harness import SEGMENT, entry, pattern
 
 WAITING = 5
 

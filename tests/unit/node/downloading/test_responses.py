@@ -8,19 +8,19 @@ from dataclasses import replace
 import pytest
 
 from gpustack_delivery.errors import FailureReason
-from tests.unit.node.downloading.site import (
+from tests.unit.node.downloading.harness import (
     SEGMENT,
     Serve,
     pattern,
     ranges_of,
 )
-from tests.unit.origin import HANG_UP, Seen, Wire
+from tests.unit.origin import HANG_UP, ReceivedRequest, ResponseWriter
 
 CONTENT = pattern(SEGMENT * 5 + 100)
 PAGE = b"<html>sign in</html>"
 
 
-def chunked(wire: Wire, content: bytes, status: int = 200, **headers: str) -> None:
+def chunked(wire: ResponseWriter, content: bytes, status: int = 200, **headers: str) -> None:
     """Respond with chunked transfer encoding."""
     wire.respond(status, b"", Content_Length="", Transfer_Encoding="chunked", **headers)
     for at in range(0, len(content), 10_000):
@@ -32,8 +32,8 @@ def chunked(wire: Wire, content: bytes, status: int = 200, **headers: str) -> No
 @pytest.mark.parametrize("status", [401, 403, 404])
 def test_refusal_is_not_retried(serve: Serve, status: int) -> None:
     """One request, then AccessDenied with the status as its detail."""
-    site, origin = serve(lambda seen, wire: wire.respond(status, b"no"))
-    fault = site.fetch_fault(site.target("f", CONTENT))
+    engine, origin = serve(lambda seen, wire: wire.respond(status, b"no"))
+    fault = engine.fetch_fault(engine.target("f", CONTENT))
     assert (fault.reason, str(fault)) == (FailureReason.ACCESS_DENIED, f"HTTP {status}")
     assert len(origin.seen) == 1
 
@@ -41,8 +41,8 @@ def test_refusal_is_not_retried(serve: Serve, status: int) -> None:
 @pytest.mark.parametrize("status", [204, 400, 409, 416, 429, 500, 502, 503])
 def test_failing_source_is_asked_six_times(serve: Serve, status: int) -> None:
     """A first request and five retries, then SourceUnavailable."""
-    site, origin = serve(lambda seen, wire: wire.respond(status))
-    fault = site.fetch_fault(site.target("f", CONTENT))
+    engine, origin = serve(lambda seen, wire: wire.respond(status))
+    fault = engine.fetch_fault(engine.target("f", CONTENT))
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
     assert str(fault).endswith(f"HTTP {status}")
     assert len(origin.seen) == 6
@@ -52,15 +52,15 @@ def test_failing_source_is_asked_six_times(serve: Serve, status: int) -> None:
 def test_a_server_without_ranges_is_asked_for_the_whole_file(serve: Serve, status: int) -> None:
     """Some mirrors reject a Range header but serve the whole file."""
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if "range" in seen.headers:
             wire.respond(status)
         else:
             wire.respond(200, CONTENT)
 
-    site, _ = serve(handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine, _ = serve(handler)
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
 
 
 @pytest.mark.parametrize("status", [416, 429, 502])
@@ -68,16 +68,16 @@ def test_one_failure_is_survived(serve: Serve, status: int) -> None:
     """A failure in the middle costs one retry of one range."""
     failed: list[int] = []
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.byte_range[0] == SEGMENT * 2 and not failed:
             failed.append(status)
             wire.respond(status)
         else:
             wire.respond_range(seen, CONTENT)
 
-    site, origin = serve(handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine, origin = serve(handler)
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
     assert len(origin.seen) == 7
 
 
@@ -86,8 +86,8 @@ def test_one_failure_is_survived(serve: Serve, status: int) -> None:
 )
 def test_wrong_range_is_not_used(serve: Serve, span: str) -> None:
     """A 206 with a wrong or missing Content-Range, as in a multipart response, is discarded."""
-    site, _ = serve(lambda seen, wire: wire.respond(206, CONTENT, Content_Range=span))
-    fault = site.fetch_fault(site.target("f", CONTENT))
+    engine, _ = serve(lambda seen, wire: wire.respond(206, CONTENT, Content_Range=span))
+    fault = engine.fetch_fault(engine.target("f", CONTENT))
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
     assert str(fault) == "another range than asked for"
 
@@ -96,23 +96,23 @@ def test_wrong_range_is_not_used(serve: Serve, span: str) -> None:
 def test_another_total_is_a_mismatch(serve: Serve, total: int) -> None:
     """A 206 of a file of another size fails the attempt at once and leaves no file."""
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         first, last = seen.byte_range
         wire.respond(206, CONTENT[first : last + 1], Content_Range=f"bytes {first}-{last}/{total}")
 
-    site, origin = serve(handler)
-    fault = site.fetch_fault(site.target("f", CONTENT))
+    engine, origin = serve(handler)
+    fault = engine.fetch_fault(engine.target("f", CONTENT))
     assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert str(total) in str(fault)
     assert len(origin.seen) == 1
-    assert not (site.tree / "f").exists()
+    assert not (engine.tree / "f").exists()
 
 
 @pytest.mark.parametrize("way", ["unknown total", "chunked", "too long"])
 def test_unusual_206_is_accepted(serve: Serve, way: str) -> None:
     """The total may be `*`, the length may be missing, and bytes past the range are dropped."""
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         first, last = seen.byte_range
         total = "*" if way == "unknown total" else len(CONTENT)
         part, span = CONTENT[first : last + 1], f"bytes {first}-{last}/{total}"
@@ -123,16 +123,16 @@ def test_unusual_206_is_accepted(serve: Serve, way: str) -> None:
         else:
             wire.respond(206, part, Content_Range=span)
 
-    site, _ = serve(handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine, _ = serve(handler)
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
 
 
 @pytest.mark.parametrize("way", ["declared", "chunked", "unframed"])
 def test_source_without_ranges_is_used_in_one_request(serve: Serve, way: str) -> None:
     """A 200 to the first range is read to its end, segment after segment."""
 
-    def handler(seen: Seen, wire: Wire) -> object:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         if way == "declared":
             wire.respond(200, CONTENT)
         elif way == "chunked":
@@ -142,33 +142,33 @@ def test_source_without_ranges_is_used_in_one_request(serve: Serve, way: str) ->
             return HANG_UP
         return None
 
-    site, origin = serve(handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine, origin = serve(handler)
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
     assert len(origin.seen) == 1
-    assert site.received == len(CONTENT)
+    assert engine.received == len(CONTENT)
 
 
 def test_source_that_stops_honouring_ranges(serve: Serve) -> None:
     """The part of a 200 body that was already received is skipped, not appended."""
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.byte_range[0] < SEGMENT * 2:
             wire.respond_range(seen, CONTENT)
         else:
             wire.respond(200, CONTENT)
 
-    site, _ = serve(handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
-    assert site.received == len(CONTENT)
+    engine, _ = serve(handler)
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
+    assert engine.received == len(CONTENT)
 
 
 def test_broken_200_is_resumed_by_skipping(serve: Serve) -> None:
     """After a 200 breaks off, the beginning of the next 200 is skipped."""
-    broken: list[Seen] = []
+    broken: list[ReceivedRequest] = []
 
-    def handler(seen: Seen, wire: Wire) -> object:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         if len(broken) < 2:
             broken.append(seen)
             wire.respond(200, CONTENT[: SEGMENT * 2 + 50], Content_Length=str(len(CONTENT)))
@@ -176,10 +176,10 @@ def test_broken_200_is_resumed_by_skipping(serve: Serve) -> None:
         wire.respond(200, CONTENT)
         return None
 
-    site, origin = serve(handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
-    assert site.received == len(CONTENT)
+    engine, origin = serve(handler)
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
+    assert engine.received == len(CONTENT)
     assert [seen.byte_range[0] for seen in origin.seen] == [0, SEGMENT * 2 + 50, SEGMENT * 2 + 50]
 
 
@@ -190,19 +190,19 @@ def test_page_in_place_of_a_file(serve: Serve, size: int, way: str) -> None:
     content = pattern(size)
     kind = "text/html; charset=utf-8"
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if way == "declared":
             wire.respond(200, PAGE, Content_Type=kind)
         else:
             chunked(wire, PAGE if way == "chunked" else PAGE * 10_000, Content_Type=kind)
 
-    site, _ = serve(handler)
-    fault = site.fetch_fault(site.target("f", content))
+    engine, _ = serve(handler)
+    fault = engine.fetch_fault(engine.target("f", content))
     assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert "bytes" in str(fault) or "digest" in str(fault)
     if way == "declared":
         assert str(fault) == f"a web page of {len(PAGE)} bytes came in place of a file of {size}"
-    assert not (site.tree / "f").exists()
+    assert not (engine.tree / "f").exists()
 
 
 @pytest.mark.parametrize("status", [200, 206])
@@ -210,10 +210,10 @@ def test_compressed_body_is_not_taken_for_content(serve: Serve, status: int) -> 
     """A gzip body is rejected, as the request asks for the identity encoding."""
     packed = gzip.compress(CONTENT)
     span = f"bytes 0-{SEGMENT - 1}/{len(CONTENT)}"
-    site, origin = serve(
+    engine, origin = serve(
         lambda seen, wire: wire.respond(status, packed, Content_Encoding="gzip", Content_Range=span)
     )
-    fault = site.fetch_fault(site.target("f", CONTENT))
+    fault = engine.fetch_fault(engine.target("f", CONTENT))
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
     assert "compressed" in str(fault)
     assert all(seen.headers["accept-encoding"] == "identity" for seen in origin.seen)
@@ -224,7 +224,7 @@ def test_short_body_is_resumed_at_its_last_byte(serve: Serve, way: str) -> None:
     """A range that ends early is continued with the first missing byte."""
     cut: set[int] = set()
 
-    def handler(seen: Seen, wire: Wire) -> object:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         first, last = seen.byte_range
         if first % SEGMENT or first in cut:
             wire.respond_range(seen, CONTENT)
@@ -241,10 +241,10 @@ def test_short_body_is_resumed_at_its_last_byte(serve: Serve, way: str) -> None:
             return HANG_UP
         return None
 
-    site, origin = serve(handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
-    assert site.received == len(CONTENT)
+    engine, origin = serve(handler)
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
+    assert engine.received == len(CONTENT)
     starts = {seen.byte_range[0] for seen in origin.seen}
     assert {0, 77, SEGMENT, SEGMENT + 77} <= starts
 
@@ -256,34 +256,38 @@ def test_flipped_byte_is_found(serve: Serve, at: int) -> None:
     flipped = bytearray(CONTENT)
     flipped[at] ^= 1
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond_range(seen, other if seen.target == "/other" else bytes(flipped))
 
-    site, _ = serve(handler)
-    site.fetch(site.target("other", other))
-    fault = site.fetch_fault(site.target("other", other), site.target("f", CONTENT))
+    engine, _ = serve(handler)
+    engine.fetch(engine.target("other", other))
+    fault = engine.fetch_fault(engine.target("other", other), engine.target("f", CONTENT))
     assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert "sha256 digest" in str(fault)
-    assert not (site.tree / "f").exists()
-    assert site.content("other") == other
-    assert site.resumable(site.target("f", CONTENT), site.target("other", other)) == len(other)
+    assert not (engine.tree / "f").exists()
+    assert engine.content("other") == other
+    assert engine.resumable(engine.target("f", CONTENT), engine.target("other", other)) == len(
+        other
+    )
 
 
 def test_flipped_byte_of_a_small_file_never_reaches_the_disk(serve: Serve) -> None:
     """A small file is written only when it is right."""
     content = pattern(100)
-    site, _ = serve(ranges_of(content[::-1]))
-    assert site.fetch_fault(site.target("f", content)).reason is FailureReason.INTEGRITY_MISMATCH
-    assert not (site.tree / "f").exists()
+    engine, _ = serve(ranges_of(content[::-1]))
+    assert (
+        engine.fetch_fault(engine.target("f", content)).reason is FailureReason.INTEGRITY_MISMATCH
+    )
+    assert not (engine.tree / "f").exists()
 
 
 @pytest.mark.parametrize("digest", ["sha256", "gitsha1"])
 def test_empty_file_is_verified_too(serve: Serve, digest: str) -> None:
     """An empty file with a wrong digest fails without a request."""
-    site, origin = serve(lambda seen, wire: wire.respond(200))
-    right = site.target("f", b"", digest)
-    wrong = site.target("f", b"x", digest).entry.digest
+    engine, origin = serve(lambda seen, wire: wire.respond(200))
+    right = engine.target("f", b"", digest)
+    wrong = engine.target("f", b"x", digest).entry.digest
     entry = replace(right.entry, digest=wrong)
-    fault = site.fetch_fault(replace(right, entry=entry))
+    fault = engine.fetch_fault(replace(right, entry=entry))
     assert fault.reason is FailureReason.INTEGRITY_MISMATCH
     assert origin.seen == []

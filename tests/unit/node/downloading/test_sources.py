@@ -15,45 +15,45 @@ from gpustack_delivery.node.downloading.fetching import FetchContext, Fetcher, F
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 from tests.unit.fakes import ManualClock
-from tests.unit.node.downloading.site import (
+from tests.unit.node.downloading.harness import (
     SEGMENT,
+    EngineHarness,
     Serve,
-    Site,
     pattern,
     ranges_of,
 )
-from tests.unit.origin import Origin, Seen, Wire
+from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter
 
 CONTENT = pattern(SEGMENT * 5 + 100)
 MIB = 1 << 20
 
 
 def hub_and_cdn(
-    serve: Serve, cdn_handler: Callable[[Seen, Wire], object]
-) -> tuple[Site, Origin, Origin]:
+    serve: Serve, cdn_handler: Callable[[ReceivedRequest, ResponseWriter], object]
+) -> tuple[EngineHarness, Origin, Origin]:
     """Return an engine, its hub, and the CDN to whose signed URLs the hub redirects."""
     _, cdn = serve(cdn_handler)
     signatures: list[str] = []
 
-    def hub(seen: Seen, wire: Wire) -> None:
+    def hub(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         signatures.append(f"{cdn.url}/blob?signature={len(signatures)}")
         wire.respond(302, Location=signatures[-1])
 
-    site, origin = serve(hub)
-    site.credential = lambda: Token("canary")
-    return site, origin, cdn
+    engine, origin = serve(hub)
+    engine.credential = lambda: Token("canary")
+    return engine, origin, cdn
 
 
 def test_signed_url_is_reused(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
     """It serves all ranges without the credential, and neither is logged or stored."""
     caplog.set_level(logging.DEBUG, "gpustack_delivery")
-    site, hub, cdn = hub_and_cdn(serve, ranges_of(CONTENT))
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine, hub, cdn = hub_and_cdn(serve, ranges_of(CONTENT))
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
     assert len(hub.seen) == 1
     assert hub.seen[0].headers["authorization"] == "Bearer canary"
     assert all("authorization" not in seen.headers for seen in cdn.seen)
-    written = caplog.text + "".join(path.read_text() for path in site.state.iterdir())
+    written = caplog.text + "".join(path.read_text() for path in engine.state.iterdir())
     assert "canary" not in written
     assert "signature" not in written
 
@@ -65,15 +65,15 @@ def test_expired_signed_url_is_resolved_again(serve: Serve, status: int) -> None
     The same holds for a CDN server that keeps failing.
     """
 
-    def cdn_handler(seen: Seen, wire: Wire) -> None:
+    def cdn_handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         if seen.target.endswith("=0") and seen.byte_range[0] > 0:
             wire.respond(status)
         else:
             wire.respond_range(seen, CONTENT)
 
-    site, hub, _ = hub_and_cdn(serve, cdn_handler)
-    site.fetch(site.target("f", CONTENT))
-    assert site.content("f") == CONTENT
+    engine, hub, _ = hub_and_cdn(serve, cdn_handler)
+    engine.fetch(engine.target("f", CONTENT))
+    assert engine.content("f") == CONTENT
     assert len(hub.seen) >= 2
 
 
@@ -94,11 +94,11 @@ class RacingSource(FileSource):
         pass
 
 
-def fetch_context(site: Site, clock: Clock) -> FetchContext:
+def fetch_context(engine: EngineHarness, clock: Clock) -> FetchContext:
     """Return the context for one fetcher outside a download."""
     return FetchContext(
-        http=site.http,
-        limits=site.limits,
+        http=engine.http,
+        limits=engine.limits,
         clock=clock,
         over=lambda: False,
         pause=lambda seconds: None,
@@ -109,8 +109,8 @@ def fetch_context(site: Site, clock: Clock) -> FetchContext:
 
 def test_a_signed_url_is_read_once_per_request(serve: Serve) -> None:
     """The fetchers of a file share it, and any of them may clear it."""
-    site, origin = serve(ranges_of(CONTENT))
-    context = fetch_context(site, site.clock)
+    engine, origin = serve(ranges_of(CONTENT))
+    context = fetch_context(engine, engine.clock)
     source = RacingSource(f"{origin.url}/f", f"{origin.url}/blob?signature=0")
     segment = Segment(source, 0, memoryview(bytearray(SEGMENT)))
     Fetcher(context).fetch(segment, lambda body: None)
@@ -131,15 +131,15 @@ def test_a_slow_source_gets_smaller_ranges(
     """
     clock = ManualClock()
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         clock.advance(answer_seconds)
         wire.respond_range(seen, bytes(MIB))
 
     def received(count: int) -> None:
         clock.advance(body_seconds * count / MIB)
 
-    site, origin = serve(handler)
-    fetcher = Fetcher(replace(fetch_context(site, clock), received=received))
+    engine, origin = serve(handler)
+    fetcher = Fetcher(replace(fetch_context(engine, clock), received=received))
     assert fetcher.segment_bytes(4 * MIB) == MIB
     fetcher.fetch(
         Segment(FileSource(origin.url, MIB), 0, memoryview(bytearray(MIB))), lambda body: None
@@ -151,36 +151,38 @@ def test_a_slow_source_gets_smaller_ranges(
 def test_a_file_of_one_segment_is_asked_for_whole(serve: Serve) -> None:
     """It has one request, however slow its source may be."""
     content = pattern(3 * MIB)
-    site, origin = serve(ranges_of(content))
-    site.downloader = Downloader(site.http, site.limits, site.clock, KernelDisk(), site.hashing)
-    site.fetch(site.target("f", content))
-    assert site.content("f") == content
+    engine, origin = serve(ranges_of(content))
+    engine.downloader = Downloader(
+        engine.http, engine.limits, engine.clock, KernelDisk(), engine.hashing
+    )
+    engine.fetch(engine.target("f", content))
+    assert engine.content("f") == content
     assert len(origin.seen) == 1
 
 
 def test_fresh_signed_url_that_is_refused_is_a_refusal(serve: Serve) -> None:
     """When every new URL of the hub's is refused too, the attempt ends as denied."""
-    site, hub, cdn = hub_and_cdn(serve, lambda seen, wire: wire.respond(403))
-    fault = site.fetch_fault(site.target("f", CONTENT))
+    engine, hub, cdn = hub_and_cdn(serve, lambda seen, wire: wire.respond(403))
+    fault = engine.fetch_fault(engine.target("f", CONTENT))
     assert (fault.reason, str(fault)) == (FailureReason.ACCESS_DENIED, "HTTP 403")
     assert (len(hub.seen), len(cdn.seen)) == (6, 6)
 
 
 def test_credential_is_asked_for_before_each_request(serve: Serve) -> None:
     """A rotated credential reaches the next range."""
-    site, origin = serve(ranges_of(CONTENT))
+    engine, origin = serve(ranges_of(CONTENT))
     tokens = iter(range(100))
-    site.credential = lambda: Token(f"t{next(tokens)}")
-    site.fetch(site.target("f", CONTENT))
+    engine.credential = lambda: Token(f"t{next(tokens)}")
+    engine.fetch(engine.target("f", CONTENT))
     sent = [seen.headers["authorization"] for seen in origin.seen]
     assert len(set(sent)) == len(sent) == 6
 
 
 def test_credential_that_cannot_be_sent_is_a_refusal(serve: Serve) -> None:
     """A token with a line end in it is AccessDenied without a request, and is not repeated."""
-    site, origin = serve(ranges_of(CONTENT))
-    site.credential = lambda: Token("can\nary")
-    fault = site.fetch_fault(site.target("f", CONTENT))
+    engine, origin = serve(ranges_of(CONTENT))
+    engine.credential = lambda: Token("can\nary")
+    fault = engine.fetch_fault(engine.target("f", CONTENT))
     assert fault.reason is FailureReason.ACCESS_DENIED
     assert "ary" not in f"{fault}{fault.detail}".replace("carry", "")
     assert origin.seen == []

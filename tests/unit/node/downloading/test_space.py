@@ -14,15 +14,15 @@ from gpustack_delivery.adapters.host import KernelDisk
 from gpustack_delivery.errors import AttemptFault
 from gpustack_delivery.node.downloading import writing
 from gpustack_delivery.node.workspace import Workspace
-from tests.unit.node.downloading.site import (
+from tests.unit.node.downloading.harness import (
     CHECKPOINT,
     SEGMENT,
+    EngineHarness,
     Serve,
-    Site,
     pattern,
     ranges_of,
 )
-from tests.unit.origin import Seen, Wire
+from tests.unit.origin import ReceivedRequest, ResponseWriter
 
 FILES = {
     "empty": b"",
@@ -32,9 +32,9 @@ FILES = {
 }
 
 
-def measured_bytes(site: Site) -> int:
+def measured_bytes(engine: EngineHarness) -> int:
     """Return the workspace's size from a new scan."""
-    return Workspace(site.workspace.path, 1).size_bytes()
+    return Workspace(engine.workspace.path, 1).size_bytes()
 
 
 @pytest.fixture(params=["reserved", "not reserved"])
@@ -60,7 +60,7 @@ def test_the_counted_size_matches_the_disk(
     """It matches after every kind of outcome, and after the resume."""
     write, requests = os.pwrite, itertools.count(1)
 
-    def handler(seen: Seen, wire: Wire) -> None:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         number, content = next(requests), FILES[seen.target[1:]]
         if end == "wrong content" and number == 12:
             content = bytes(len(content))
@@ -74,21 +74,21 @@ def test_the_counted_size_matches_the_disk(
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return write(descriptor, data, offset)
 
-    site, _ = serve(handler)
-    site.use(disk)
-    targets = [site.target(path, content) for path, content in FILES.items()]
-    site.workspace.keep([target.entry for target in targets])
+    engine, _ = serve(handler)
+    engine.use(disk)
+    targets = [engine.target(path, content) for path, content in FILES.items()]
+    engine.workspace.keep([target.entry for target in targets])
     if end == "disk full":
         monkeypatch.setattr(os, "pwrite", full)
     if end == "whole":
-        site.fetch(*targets)
+        engine.fetch(*targets)
     else:
-        site.fetch_fault(*targets)
-    assert site.workspace.size_bytes() == measured_bytes(site)
+        engine.fetch_fault(*targets)
+    assert engine.workspace.size_bytes() == measured_bytes(engine)
     monkeypatch.setattr(os, "pwrite", write)
     end = "whole"
-    site.fetch(*targets)
-    assert site.workspace.size_bytes() == measured_bytes(site) == sum(map(len, FILES.values()))
+    engine.fetch(*targets)
+    assert engine.workspace.size_bytes() == measured_bytes(engine) == sum(map(len, FILES.values()))
 
 
 def test_a_failed_download_releases_its_preallocated_blocks(
@@ -96,8 +96,8 @@ def test_a_failed_download_releases_its_preallocated_blocks(
 ) -> None:
     """They are released before the last checkpoint, which needs the space on a full disk."""
     content = FILES["large"]
-    site, _ = serve(ranges_of(content))
-    target = site.target("large", content)
+    engine, _ = serve(ranges_of(content))
+    target = engine.target("large", content)
     write, replace = os.pwrite, os.replace
 
     def full(descriptor: int, data: bytes, offset: int) -> int:
@@ -113,8 +113,8 @@ def test_a_failed_download_releases_its_preallocated_blocks(
     monkeypatch.setattr(os, "pwrite", full)
     monkeypatch.setattr(os, "replace", replace_unless_full)
     with pytest.raises(AttemptFault, match="ENOSPC"):
-        site.fetch(target)
-    assert 0 < site.resumable(target) == target.destination.stat().st_size <= CHECKPOINT // 2
+        engine.fetch(target)
+    assert 0 < engine.resumable(target) == target.destination.stat().st_size <= CHECKPOINT // 2
     monkeypatch.undo()
-    site.fetch(target)
-    assert site.content("large") == content
+    engine.fetch(target)
+    assert engine.content("large") == content

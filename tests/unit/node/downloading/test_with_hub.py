@@ -11,7 +11,7 @@ from emulator.hubs import HuggingFaceHub, ModelScopeHub, Reset
 from gpustack_delivery.adapters.huggingface import HuggingFace
 from gpustack_delivery.adapters.modelscope import ModelScope
 from gpustack_delivery.node.downloading import TargetFile
-from tests.unit.node.downloading.site import SEGMENT, Site, pattern
+from tests.unit.node.downloading.harness import SEGMENT, EngineHarness, pattern
 
 FILES = {
     "config.json": b'{"model_type": "tiny"}',
@@ -32,15 +32,17 @@ def test_a_download_survives_connection_resets(
     branch: str,
 ) -> None:
     """Files with names that need escaping arrive, although a body is reset midway."""
-    with closing(Site(tmp_path, "")) as site, server(clock=site.clock) as hub:
+    with closing(EngineHarness(tmp_path, "")) as engine, server(clock=engine.clock) as hub:
         hub.add_repository("org/model", FILES)
-        api = client(hub.url, site.http)
+        api = client(hub.url, engine.http)
         commit = api.resolve("org/model", branch, None)
         targets = [
-            TargetFile(entry, api.file_url("org/model", commit, entry.path), site.tree / entry.path)
+            TargetFile(
+                entry, api.file_url("org/model", commit, entry.path), engine.tree / entry.path
+            )
             for entry in api.list_tree("org/model", commit, None)
         ]
         rule = hub.faults.add(Reset(offset=SEGMENT * 3 + 7), path="*#1.safetensors", times=2)
-        site.fetch(*targets)
+        engine.fetch(*targets)
     assert rule.hits
-    assert {path: site.content(path) for path in FILES} == FILES
+    assert {path: engine.content(path) for path in FILES} == FILES

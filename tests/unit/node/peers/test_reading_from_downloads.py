@@ -36,8 +36,8 @@ from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS
 from spec_tests.targets.loopback import free_port
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
-from tests.unit.node.downloading.site import entry, pattern
-from tests.unit.origin import Origin, Seen, Wire
+from tests.unit.node.downloading.harness import entry, pattern
+from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter
 
 SEGMENT = 64 << 10
 CONTENTS = {"a.bin": pattern(40 * SEGMENT + 5, 1), "b/c.bin": pattern(9 * SEGMENT, 2), "d": b"d"}
@@ -64,7 +64,7 @@ class Hub:
         self.open.set()
         self.closed_from = SIZE
 
-    def answer(self, seen: Seen, wire: Wire) -> None:
+    def answer(self, seen: ReceivedRequest, wire: ResponseWriter) -> None:
         """Send a range."""
         if seen.byte_range[0] >= self.closed_from:
             self.open.wait(60)

@@ -25,7 +25,7 @@ from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.vocabulary.manifest import Manifest
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import ManualClock
-from tests.unit.node.downloading.site import entry, pattern
+from tests.unit.node.downloading.harness import entry, pattern
 from tests.unit.origin import HANG_UP, Origin
 
 SEGMENT = 16 << 10

@@ -24,7 +24,7 @@ from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import ManualClock
-from tests.unit.silent import Silent
+from tests.unit.silent import SilentServer
 
 DIGEST = "sha256:" + "ab" * 32
 NAMESPACE = "gpustack-system"
@@ -109,7 +109,7 @@ def test_an_odd_object_hides_no_other(setup: SearchSetup) -> None:
 def test_an_api_that_refuses_means_nobody(setup: SearchSetup) -> None:
     """The hub is asked at once: nothing is waited for."""
     setup.node("a", "127.0.0.9", state="Ready")
-    setup.kube.trouble = [Forbidden("no", code=403)]
+    setup.kube.next_errors = [Forbidden("no", code=403)]
     assert setup.search.next_peer(wait=True) is None
 
 
@@ -270,7 +270,7 @@ def _checks(setup: SearchSetup, count: int) -> threading.Event:
 
 def test_a_silent_peer_holds_up_no_end(setup: SearchSetup) -> None:
     """A cancelled attempt does not wait for a listing that never comes, and blames nobody."""
-    with Silent() as peer:
+    with SilentServer() as peer:
         setup.node("a", "127.0.0.1", peer.port, state="Ready")
         ended: list[AttemptFault] = []
 
@@ -281,7 +281,7 @@ def test_a_silent_peer_holds_up_no_end(setup: SearchSetup) -> None:
 
         thread = threading.Thread(target=search)
         thread.start()
-        eventually(peer.waited_for, "a listing that waits")
+        eventually(peer.has_waiting_client, "a listing that waits")
         setup.cancellation.cancel()
         eventually(lambda: not thread.is_alive(), "the search's end")
     assert [fault.reason for fault in ended] == [FailureReason.CANCELED]

@@ -15,7 +15,7 @@ from gpustack_delivery.errors import HostFault
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
-from gpustack_delivery.worker.public_api.progress import LIVE_AT_ONCE, LIVE_NODES, Deliveries
+from gpustack_delivery.worker.public_api.progress import LIVE_AT_ONCE, LIVE_NODES, ProgressApi
 from gpustack_delivery.worker.public_api.statuses import StatusError
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
@@ -83,10 +83,12 @@ def add_node(kube: EmulatedKube, number: int, downloaded: int, *, ready: bool = 
 
 
 @contextmanager
-def deliveries(kube: EmulatedKube, plugins: FakePlugins, status: int = 200) -> Iterator[Deliveries]:
-    """Yield `Deliveries` with synced informers."""
+def progress_api(
+    kube: EmulatedKube, plugins: FakePlugins, status: int = 200
+) -> Iterator[ProgressApi]:
+    """Yield `ProgressApi` with synced informers."""
     forwarder = FakeForwarder(Reply(status, artifact()), max_timeout_seconds=3)
-    found = Deliveries(kube, forwarder, ManualClock(), plugins, NAMESPACE)
+    found = ProgressApi(kube, forwarder, ManualClock(), plugins, NAMESPACE)
     found.start()
     try:
         eventually(lambda: found.synced, "the informers")
@@ -101,7 +103,7 @@ def test_at_most_64_nodes_are_asked_16_at_once() -> None:
     for number in range(80):
         add_node(kube, number, 10)
     plugins = FakePlugins({f"node-{number:03d}": downloads(20) for number in range(2, 80)})
-    with deliveries(kube, plugins) as found:
+    with progress_api(kube, plugins) as found:
         answer = found.progress("team-a", "model")
     assert len(plugins.asked) == LIVE_NODES
     assert 0 < plugins.max_concurrent <= LIVE_AT_ONCE
@@ -123,7 +125,7 @@ def test_stale_or_invalid_readings_are_ignored() -> None:
         "node-004": downloads(900),
     }
     plugins = FakePlugins(answers)
-    with deliveries(kube, plugins) as found:
+    with progress_api(kube, plugins) as found:
         answer = found.progress("team-a", "model")
     assert (answer["live"], answer["downloadingBytes"]) == (1, 5 * 500)
     assert "node-004" not in plugins.asked
@@ -131,7 +133,7 @@ def test_stale_or_invalid_readings_are_ignored() -> None:
 
 def test_a_missing_artifact_is_not_found() -> None:
     """The API server's 404 reaches the client."""
-    with deliveries(EmulatedKube(), FakePlugins({}), status=404) as found:
+    with progress_api(EmulatedKube(), FakePlugins({}), status=404) as found:
         with pytest.raises(StatusError) as refused:
             found.progress("team-a", "model")
         assert refused.value.code == 404
@@ -139,7 +141,7 @@ def test_a_missing_artifact_is_not_found() -> None:
 
 def test_progress_is_unavailable_until_synced() -> None:
     """The client gets a 503 instead of wrong zeros."""
-    found = Deliveries(
+    found = ProgressApi(
         EmulatedKube(), FakeForwarder(Reply(200, artifact())), ManualClock(), FakePlugins({}), "ns"
     )
     with pytest.raises(StatusError) as refused:

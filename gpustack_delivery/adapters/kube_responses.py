@@ -44,7 +44,7 @@ def decode(raw: bytes) -> Json | None:
     return body if isinstance(body, dict) else None
 
 
-def read_change(line: bytes) -> WatchEvent:
+def parse_watch_event(line: bytes) -> WatchEvent:
     """Read one line of a watch.
 
     Raises:

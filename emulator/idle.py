@@ -29,7 +29,7 @@ _STAT_BYTES = 512
 _RUNNABLE = frozenset((b"R", b"D"))
 
 
-def wait_for_rest(
+def wait_until_idle(
     busy: Callable[[], bool],
     *,
     patience_seconds: float,

@@ -28,7 +28,7 @@ from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from tests.unit.origin import HANG_UP, Handler, Origin, Seen, Wire
+from tests.unit.origin import HANG_UP, Handler, Origin, ReceivedRequest, ResponseWriter
 
 SEGMENT = 16 << 10
 CHECKPOINT = 64 << 10
@@ -74,7 +74,7 @@ class TruncatingHandler:
         self.until = len(self.content)
         self.ranges = []
 
-    def __call__(self, seen: Seen, wire: Wire) -> object:
+    def __call__(self, seen: ReceivedRequest, wire: ResponseWriter) -> object:
         first, last = seen.byte_range
         self.ranges.append((first, last))
         if last < self.until:
@@ -86,27 +86,27 @@ class TruncatingHandler:
         return HANG_UP
 
 
-class Running:
+class RunningFetch:
     """A fetch that runs on its own thread."""
 
     def __init__(
-        self, site: Site, targets: Sequence[TargetFile], received: Callable[[int], None]
+        self, engine: EngineHarness, targets: Sequence[TargetFile], received: Callable[[int], None]
     ) -> None:
         self.cancellation = Cancellation()
         self.fault: Exception | None = None
-        self._site = site
+        self._engine = engine
         self._targets = targets
         self._received = received
         self._thread = threading.Thread(target=self._run, name="download:test")
         self._thread.start()
 
     def _run(self) -> None:
-        site = self._site
+        engine = self._engine
         try:
-            site.downloader.fetch(
+            engine.downloader.fetch(
                 self._targets,
-                site.workspace,
-                credential=site.credential,
+                engine.workspace,
+                credential=engine.credential,
                 cancellation=self.cancellation,
                 received=self._received,
             )
@@ -121,7 +121,7 @@ class Running:
     def outcome(self, step_seconds: float = 0.5) -> Exception | None:
         """Advance the clock until the fetch ends; return its exception, if any."""
         while not self.done:
-            self._site.clock.advance(step_seconds)
+            self._engine.clock.advance(step_seconds)
         self._thread.join()
         return self.fault
 
@@ -132,7 +132,7 @@ class Running:
             raise fault
 
 
-class Site:
+class EngineHarness:
     """A download engine with a workspace, for one origin; close it after use."""
 
     def __init__(self, root: Path, url: str, *, concurrency: int = 4) -> None:
@@ -170,9 +170,9 @@ class Site:
         """Return the target of a file that the origin serves under its path."""
         return TargetFile(entry(path, content, algorithm), f"{self.url}/{path}", self.tree / path)
 
-    def start(self, *targets: TargetFile) -> Running:
+    def start(self, *targets: TargetFile) -> RunningFetch:
         """Start a fetch; the caller advances the clock."""
-        return Running(self, targets, self._count)
+        return RunningFetch(self, targets, self._count)
 
     def fetch(self, *targets: TargetFile) -> None:
         """Fetch from beginning to end."""
@@ -199,5 +199,5 @@ class Site:
             self.received += count
 
 
-Serve = Callable[[Handler], tuple[Site, Origin]]
+Serve = Callable[[Handler], tuple[EngineHarness, Origin]]
 """The type of the `serve` fixture."""

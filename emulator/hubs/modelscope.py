@@ -74,10 +74,10 @@ class ModelScopeHub(Hub):
 
     default_branch = "master"
 
-    def __init__(self, *, habits: ModelScopeQuirks | None = None, **options: Any) -> None:
+    def __init__(self, *, quirks: ModelScopeQuirks | None = None, **options: Any) -> None:
         """`options` are those of `Hub`."""
         super().__init__(**options)
-        self._habits = habits or ModelScopeQuirks()
+        self._quirks = quirks or ModelScopeQuirks()
 
     def answer(self, request: Request) -> tuple[HubReply, Subject]:
         query = {name: values[0] for name, values in parse_qs(request.query).items()}
@@ -131,7 +131,7 @@ class ModelScopeHub(Hub):
 
     def _commit(self, repository: Repository, revision: str) -> Commit:
         commit = repository.resolve(revision or self.default_branch)
-        if commit is None and self._habits.unknown_ref_is_default:
+        if commit is None and self._quirks.unknown_ref_is_default:
             commit = repository.resolve(self.default_branch)
         if commit is None:
             raise _Problem(404, REVISION_NOT_FOUND, "the revision does not exist")
@@ -153,7 +153,7 @@ class ModelScopeHub(Hub):
         if root not in commit.directories:
             raise _Problem(404, 404, "the folder does not exist")
         recursive = query.get("Recursive", "").lower() == "true"
-        paths = commit.below(root, recursive=recursive)[: self._habits.listing_entries]
+        paths = commit.below(root, recursive=recursive)[: self._quirks.listing_entries]
         return _envelope({"Files": [_entry(commit, path) for path in paths]})
 
     def _file(self, name: str, request: Request, query: Mapping[str, str]) -> HubReply:

@@ -17,7 +17,7 @@ from gpustack_delivery.csi_wire import csi_pb2
 from gpustack_delivery.node.collector import CollectionResult
 from gpustack_delivery.node.downloading import NodeDownloadLimits
 from gpustack_delivery.node.hub_clients import HubClientFactory
-from gpustack_delivery.node.plugin import Plugin, PluginOptions, PluginPorts
+from gpustack_delivery.node.plugin import Plugin, PluginOptions
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.node_store import HubAccess
 from gpustack_delivery.vocabulary.resources import (
@@ -43,7 +43,7 @@ def read_files(directory: Path) -> dict[str, bytes]:
     return {str(path.relative_to(directory)): path.read_bytes() for path in files}
 
 
-class Stage:
+class NodeHarness:
     """One node and its plugin."""
 
     def __init__(self) -> None:
@@ -88,8 +88,14 @@ class Stage:
         """Start a plugin with `changes` to its options, and wait until it is ready."""
         options = PluginOptions(NODE, self.kubelet, self.cache, self.socket, 0, NAMESPACE)
         connect = self._hub_client_factory if fake_hub else HubClientFactory
-        ports = PluginPorts(self.clock, self.kube, self.mounts, self.disk)
-        self._plugin = Plugin(replace(options, **changes), ports, connect)
+        self._plugin = Plugin(
+            replace(options, **changes),
+            clock=self.clock,
+            kube=self.kube,
+            mounts=self.mounts,
+            disk=self.disk,
+            connect=connect,
+        )
         self._plugin.start()
         if wait:
             eventually(self.is_ready, "readiness")
@@ -173,7 +179,7 @@ class Stage:
                 },
             },
         )
-        eventually(lambda: self.kube.heard, "the plugin's watch event")
+        eventually(lambda: self.kube.watchers_idle, "the plugin's watch event")
         return digest
 
     def target(self, pod: str = "u1") -> Path:

@@ -11,7 +11,7 @@ from emulator.clock import wait_until
 from emulator.contracts import Clock, Json, ListOptions, Target, copied
 
 
-class Follower:
+class Informer:
     """Calls `seen` with the event type and the object, on its own thread.
 
     After a relist it reports the differences, deleted objects in their last known state.
@@ -102,25 +102,25 @@ class Follower:
 class InformerController(ABC):
     """Reconciles on its own thread after informer events and at requested times."""
 
-    def __init__(self, clock: Clock, name: str, *followers: Follower) -> None:
+    def __init__(self, clock: Clock, name: str, *informers: Informer) -> None:
         """Event handlers call `_wake` while holding `_condition`."""
         self._clock = clock
         self._condition = threading.Condition()
         self._dirty = self._stopped = False
-        self._followers = followers
+        self._informers = informers
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
-        for follower in self._followers:
-            follower.start()
+        for informer in self._informers:
+            informer.start()
         self._thread.start()
 
     def stop(self) -> None:
         with self._condition:
             self._stopped = True
             self._condition.notify_all()
-        for follower in self._followers:
-            follower.stop()
+        for informer in self._informers:
+            informer.stop()
         self._thread.join()
 
     def _wake(self) -> None:

@@ -1,5 +1,0 @@
-"""The former place of `SteppedClock`."""
-
-from tests.unit.fakes import SteppedClock
-
-__all__ = ["SteppedClock"]
