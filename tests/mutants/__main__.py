@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +20,8 @@ from gpustack_delivery.terminal import Parser
 from tests.mutants import MUTANTS
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
-_RUN_SECONDS: Final = 900
+_RUN_SECONDS: Final = 1800
+_WORKERS: Final = 2
 _CRASH: Final = re.compile(
     r"^(?:WARNING|ERROR|CRITICAL) .*\b(?:Attribute|Name|Type)Error\b.*", re.M
 )
@@ -34,15 +36,16 @@ def main(argv: Sequence[str] | None = None) -> int:
     if unknown := sorted(set(names) - MUTANTS.keys()):
         parser.error(f"no mutant {unknown[0]!r}: there are {', '.join(MUTANTS)}")
     chosen = [(name, rule) for name in names for rule in MUTANTS[name].rules]
-    verdicts, output = _run({rule for _, rule in chosen})
-    bad = 0
-    for name, rule in chosen:
+    verdicts, output = _run({rule for _, rule in chosen}, f"-n{_WORKERS}", "--dist=worksteal")
+
+    def proven(name: str, rule: str) -> bool:
         before = verdicts.get(rule, "no verdict")
         if before != "passed":
-            bad += 1
             _say(f"UNPROVEN  {name}: {rule} is {before} without it\n{_tail(output)}")
-        else:
-            bad += not _caught(name, rule)
+        return before == "passed" and _caught(name, rule)
+
+    with ThreadPoolExecutor(_WORKERS) as pool:
+        bad = list(pool.map(lambda pair: proven(*pair), chosen)).count(False)
     _say(f"{len(chosen) - bad} of {len(chosen)} were caught by the rule they break")
     return 1 if bad else 0
 
