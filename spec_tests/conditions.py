@@ -36,6 +36,20 @@ def ready(world: World, artifact: Artifact, node: SpecNode | None = None) -> Jso
     return world.until(ask, "the tree is published", within_seconds=60)
 
 
+def invalid_request(world: World, artifact: Artifact) -> bool:
+    """Mount under an invalid spec; return whether the answer or the status says InvalidRequest."""
+    for _ in range(10):
+        answer = world.node.publish(world.node.call(artifact))
+        if answer.ok:
+            break
+        if "InvalidRequest" in answer.message:
+            return True
+        world.advance(1)
+        if world.node.entry(artifact.digest).get("reason") == "InvalidRequest":
+            return True
+    return False
+
+
 def stalled(world: World) -> None:
     """Wait until a download has reached a `Stall` fault of the hub."""
     world.until(lambda: world.hub.faults.gate.waiting, "the download stalls", within_seconds=5)

@@ -26,8 +26,7 @@ _MOUNT_TRIES: Final = 130
 """Kubelet's longest pause between two tries is two minutes."""
 _BACKOFFS: Final = 3
 """How many backoffs `mount` waits for before it gives up."""
-
-
+_FIRST_STATUS_SECONDS: Final = 10
 _COLLECTION_SECONDS: Final = 301
 """Just over the interval at which a plugin measures its disk and collects."""
 
@@ -179,13 +178,19 @@ class SpecNode:
         """Return the node's disk."""
         return self._emulated.disk
 
-    def refresh_disk_usage(self) -> None:
-        """Make the plugin measure its disk: by waiting five minutes, or else by a restart."""
-        if self._world.backend.max_advance_seconds < _COLLECTION_SECONDS:
-            self.restart_plugin()
-            self._world.until(self.observed, "a status after the start", within_seconds=10)
-        else:
+    def fill_disk(self, percent: float) -> None:
+        """Fill the disk and make the plugin measure it: after five minutes, or a restart."""
+        self.disk.fill(percent)
+        if self._world.backend.max_advance_seconds >= _COLLECTION_SECONDS:
             self._world.advance(_COLLECTION_SECONDS)
+            return
+        self.restart_plugin()
+        # The previous plugin's status stays until the new one writes. The test judges the value.
+        for _ in range(_FIRST_STATUS_SECONDS):
+            self._world.advance(1)
+            capacity = self.store().get("status", {}).get("capacity", {})
+            if capacity.get("usedPercent") == percent // 5 * 5:
+                return
 
     def share_with_kubelet(self) -> None:
         """Raise Unsupported unless the cache is on kubelet's filesystem."""

@@ -15,9 +15,11 @@ the feature, and so is a test whose condition a target cannot make.
 from __future__ import annotations
 
 import inspect
+import re
 from collections import Counter
 from collections.abc import Generator, Iterator, Mapping
 from pathlib import Path
+from traceback import extract_tb
 from types import CodeType
 from typing import Final
 
@@ -266,10 +268,15 @@ def _unclaimed(item: pytest.Item) -> Mapping[str, str]:
 
 
 def first_line(error: BaseException) -> str:
-    """Return the first informative line of an error."""
-    lines = str(error).strip().splitlines() or [type(error).__name__]
-    bare = lines[0] in {"assert False", "assert not True"} and len(lines) > 1
-    return lines[bare].strip(" +").removeprefix("where ")[:300]
+    """Return an error in one line: an assertion with its values, and its message or source."""
+    first, *rest = str(error).strip().splitlines() or [type(error).__name__]
+    if first in {"assert False", "assert not True"} and rest:
+        first = rest[0].strip(" +").removeprefix("where ")
+    elif rest and re.fullmatch(r"assert .{1,40} [=<>]=? .{1,40}", rest[0]):
+        first = f"{first} ({rest[0]})"
+    elif first.startswith("assert ") and (frames := extract_tb(error.__traceback__)):
+        first = f"{first}, from `{frames[-1].line}`"
+    return first[:300]
 
 
 def _by_rule(

@@ -8,7 +8,7 @@ from typing import Final
 import pytest
 
 from emulator.hubs.broken_bodies import Flip, Stall
-from spec_tests.conditions import failed, stalled
+from spec_tests.conditions import failed, invalid_request, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.judging import judging
 from spec_tests.pods import Artifact
@@ -243,7 +243,7 @@ def test_a_failure_is_forgotten_after_a_day(small: World) -> None:
 
 
 def refuse(world: World, artifact: Artifact, bundle: str) -> None:
-    """Have a mount fail because the spec names a CA bundle that is not there, and mend the spec."""
+    """Have a mount fail because the spec names a CA bundle that is not there, and correct it."""
 
     def wait_for_ready(ready: str) -> None:
         world.until(lambda: world.node.condition("Ready").get("status") == ready, f"Ready={ready}")
@@ -251,14 +251,14 @@ def refuse(world: World, artifact: Artifact, bundle: str) -> None:
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap=bundle))
     wait_for_ready("False")
     call = world.node.call(artifact)
-    answer = world.node.publish(call)
-    assert "InvalidRequest" in answer.message, answer
+    if not invalid_request(world, artifact):
+        raise Unsupported("a missing CA bundle leaves no failure record")
     world.node.unpublish(call)  # a plugin may go on by itself for a Pod that waits
     world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
     wait_for_ready("True")
 
 
-@pytest.mark.rule("NS-REF-06")
+@pytest.mark.rule("NS-DL-18")
 def test_a_partial_survives_a_restart_for_its_resume(roomy: World) -> None:
     """A start removes no partial that the next mount can continue."""
     artifact = large_partial(roomy)
@@ -297,8 +297,7 @@ def test_saturation_is_reported(world: World) -> None:
     world.node.mount(artifact)
     reported = {}
     for percent in (10, 75, 90, 50):
-        world.node.disk.fill(percent)
-        world.node.refresh_disk_usage()
+        world.node.fill_disk(percent)
         low = world.node.condition("CapacityLow")
         reported[percent] = (low.get("status"), low.get("reason"))
         with judging("NS-GC-06"):

@@ -71,6 +71,28 @@ def test_each_repository_sees_its_own_credential_alone(world: World) -> None:
         assert sent <= {None, f"Bearer {repository.token}"}
 
 
+@pytest.mark.rule("NS-DL-22")
+def test_a_joining_mounts_credential_stays_out_of_the_running_download(world: World) -> None:
+    """A download from one repository does not go on with the token of another tenant who joins."""
+    first = world.repository("acme/first", private=True)
+    second = world.repository("other/second", private=True)
+    mine = world.artifact("mine", repository=first, namespace="team-a")
+    theirs = world.artifact("theirs", repository=second, namespace="team-b")
+    listing = world.hub.faults.add(Delay(), at="tree", times=1)
+    world.node.publish(world.node.call(mine))
+    world.until(lambda: listing.hits, "the listing is requested", within_seconds=5)
+    world.node.publish(world.node.call(theirs))
+    world.hub.faults.release()
+    world.until(
+        lambda: world.node.entry(mine.digest).get("state") in {"Ready", "Failed"},
+        "the attempt has ended",
+        within_seconds=60,
+    )
+    for entry in world.hub_requests("*acme/first*", host="hub"):
+        lent = entry.headers.get("Authorization") == f"Bearer {second.token}"
+        assert not lent, "acme/first was requested with the token of other/second"
+
+
 def _deliver_beside_a_wrong_token(world: World, mine: Artifact, theirs: Artifact) -> None:
     """Have one artifact refused for its token while another waits for the same digest."""
     refused = world.hub.faults.add(Delay(), at="any", path="*", times=1)

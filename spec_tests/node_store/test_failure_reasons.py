@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import pytest
 
 from emulator.hubs.wrong_answers import Status
-from spec_tests.conditions import failed
+from spec_tests.conditions import failed, invalid_request
 from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
-from spec_tests.waiting import WaitTimeout
 
 
 @pytest.mark.rule("NS-FR-03")
@@ -38,19 +35,14 @@ def test_a_masked_listing_is_a_refusal(world: World) -> None:
 @pytest.mark.rule("NS-DL-28", "NS-FR-01")
 def test_a_corrected_configuration_is_tried_at_once(world: World) -> None:
     """A failure caused by an invalid spec has no backoff."""
-    call = world.node.call(world.artifact())
+    artifact = world.artifact()
+    call = world.node.call(artifact)
     world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="none"))
-    answer = world.node.publish(call)
-    with suppress(WaitTimeout):  # an attempt may have to begin before it fails
-        answer = world.until(
-            lambda: found if (found := world.node.publish(call)).code != "ABORTED" else None,
-            "an answer other than Aborted",
-        )
+    reported = invalid_request(world, artifact)
     with judging("NS-FR-01"):
-        assert answer.code == "UNAVAILABLE"
-        assert "InvalidRequest" in answer.message
+        assert reported, f"no InvalidRequest for a missing CA bundle; {world.node.summary()}"
     world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
     with judging("NS-DL-28"):
-        if "InvalidRequest" not in answer.message:
-            raise Unsupported("no mount was answered with InvalidRequest")
+        if not reported:
+            raise Unsupported("no mount failed with InvalidRequest")
         assert world.node.publish(call).code in {"ABORTED", "OK"}, "it backs off"

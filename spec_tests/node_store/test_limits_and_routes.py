@@ -94,6 +94,14 @@ def test_one_byte_limit_holds_over_all_downloads(world: World) -> None:
 # proxies and CAs
 
 
+@pytest.mark.rule("NS-REQ-05")
+def test_a_node_without_peers_downloads_from_the_hub(world: World) -> None:
+    """Every file of the mounted tree was requested from the hub."""
+    world.node.mount(world.artifact())
+    missing = [f.path for f in TINY.files if f.content and not world.hub_requests(f"*/{f.path}")]
+    assert missing == []
+
+
 def tiny_on(hub: HuggingFaceHub) -> HubRepository:
     """Put the usual repository on another hub than the world's."""
     found = hub.add_repository("acme/tiny", TINY.contents())
@@ -113,7 +121,7 @@ def behind_a_proxy(world: World, hub: HuggingFaceHub, hub_settings: Mapping[str,
     return world.artifact("proxied", repository=repository)
 
 
-@pytest.mark.rule("NS-DL-11", "NS-REQ-05")
+@pytest.mark.rule("NS-DL-11")
 @pytest.mark.parametrize(
     ("no_proxy", "delivered"), [("", True), ("other.test", True), (NAME, False)]
 )

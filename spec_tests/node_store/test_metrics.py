@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 import pytest
@@ -13,7 +12,6 @@ from spec_tests.conditions import failed, ready, stalled
 from spec_tests.judging import judging
 from spec_tests.observe import fetch
 from spec_tests.scenario import World
-from spec_tests.waiting import WaitTimeout
 from spec_tests.worlds import TINY
 
 PREFIX: Final = "gpustack_model_manager"
@@ -41,21 +39,16 @@ def test_a_publication_is_counted(world: World) -> None:
     world.hub.faults.clear()
     world.node.mount(artifact)
     ready(world, artifact)
-    with suppress(WaitTimeout):
-        world.until(
-            lambda: world.node.metrics().value(f"{PREFIX}_publish_duration_seconds_count"),
-            "the publication is counted",
-        )
-    metrics = world.node.metrics()
-    whole = world.now() - began
-    with judging("NS-MET-02"):
-        assert metrics.value(f"{PREFIX}_download_bytes_total", source="hub") == TINY.size_bytes
-    with judging("NS-MET-04"):
-        assert metrics.value(f"{PREFIX}_materializations_total", result="published") == 1
+    metrics = world.node.metrics
     with judging("NS-MET-05"):
-        assert metrics.value(f"{PREFIX}_publish_duration_seconds_count") == 1
-        assert least <= metrics.value(f"{PREFIX}_publish_duration_seconds_sum") <= whole
-        assert metrics.value(f"{PREFIX}_publish_duration_seconds_bucket", le="+Inf") == 1
+        count = f"{PREFIX}_publish_duration_seconds_count"
+        assert world.until(lambda: metrics().value(count), "the publication is counted") == 1
+        seconds = metrics().value(f"{PREFIX}_publish_duration_seconds_sum")
+        assert least <= seconds <= world.now() - began
+    with judging("NS-MET-02"):
+        assert metrics().value(f"{PREFIX}_download_bytes_total", source="hub") == TINY.size_bytes
+    with judging("NS-MET-04"):
+        assert metrics().value(f"{PREFIX}_materializations_total", result="published") == 1
 
 
 @pytest.mark.rule("NS-MET-03")
@@ -122,7 +115,6 @@ def test_collected_bytes_are_counted(world: World) -> None:
     world.node.unpublish(world.node.mount(artifact))
     world.advance(900)
     world.node.disk.resize(1_000_000)
-    world.node.disk.fill(90)
-    world.node.refresh_disk_usage()
+    world.node.fill_disk(90)
     world.until(lambda: not world.node.entry(artifact.digest), "the tree is collected")
     assert world.node.metrics().value(f"{PREFIX}_gc_removed_bytes_total") == TINY.size_bytes

@@ -163,6 +163,27 @@ def test_another_artifacts_digest_is_refused(world: World) -> None:
     assert_refused(world.node.publish(call))
 
 
+@pytest.mark.rule("NS-AUT-01", "NS-AUT-02", "NS-AUT-03", "NS-AUT-04", "NS-AUT-05", "NS-AUT-07")
+def test_a_cache_hit_skips_no_check(world: World) -> None:
+    """A node that has just mounted an artifact refuses the same calls as a cold one."""
+    node, artifact = world.node, world.artifact()
+    node.mount(artifact)
+    with judging("NS-AUT-01"):
+        assert_refused(node.publish(REFUSALS["not ephemeral"](node.call(artifact, pod="a"))))
+    with judging("NS-AUT-02"):
+        assert_refused(node.publish(REFUSALS["block"](node.call(artifact, pod="b"))))
+    with judging("NS-AUT-03"):
+        outside = node.kubelet_dir.parent / "outside"
+        assert_refused(node.publish(replace(node.call(artifact, pod="c"), target=outside)))
+    with judging("NS-AUT-04"):
+        assert_refused(node.publish(REFUSALS["no artifact"](node.call(artifact, pod="d"))))
+    with judging("NS-AUT-05"):
+        assert_refused(node.publish(REFUSALS["another uid"](node.call(artifact, pod="e"))))
+    with judging("NS-AUT-07"):
+        world.set_resolved(artifact, "False")
+        assert_refused(node.publish(node.call(artifact, pod="f")))
+
+
 @pytest.mark.rule("NS-AUT-09")
 def test_a_forged_namespace_is_overwritten(world: World) -> None:
     """A Pod that claims another namespace in its attributes is judged in its own."""

@@ -16,6 +16,7 @@ from spec_tests import contract
 from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.judging import judging
+from spec_tests.observe import fetch
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.worlds import TINY
@@ -27,6 +28,7 @@ HOUR: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:00:00Z")
 
 
 @pytest.mark.rule("NS-RES-01")
+@pytest.mark.usefixtures("own_crds")
 def test_the_resource_is_cluster_scoped_and_named(world: World) -> None:
     """The definition says cluster scope, nms and gpustack; the object bears the Node's name."""
     name = f"nodemodelstores.{contract.GROUP}"
@@ -42,13 +44,13 @@ def test_the_resource_is_cluster_scoped_and_named(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-12")
+@pytest.mark.usefixtures("own_crds")
 def test_kubectl_would_print_ready_used_and_age(world: World) -> None:
     """The table has the node's Ready condition, its usedPercent and its age, and no more."""
     world.until(
         lambda: world.node.condition("Ready").get("status") == "True", "Ready", within_seconds=30
     )
-    world.node.disk.fill(42)
-    world.node.refresh_disk_usage()
+    world.node.fill_disk(42)
     table = world.admin.table(f"/apis/{contract.API}/nodemodelstores")
     names = [column["name"] for column in table["columnDefinitions"]]
     assert names == ["Name", "Ready", "Used", "Age"]
@@ -96,8 +98,7 @@ def test_capacity_reports_size_and_stored_bytes(world: World) -> None:
 def test_used_percent_is_rounded_down_to_five(world: World, filled: float, percent: int) -> None:
     """usedPercent is the whole filesystem's usage in steps of five, rounded down."""
     world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
-    world.node.disk.fill(filled)
-    world.node.refresh_disk_usage()
+    world.node.fill_disk(filled)
     assert world.node.store()["status"]["capacity"]["usedPercent"] == percent
 
 
@@ -223,6 +224,8 @@ def test_nothing_names_a_tenant(world: World) -> None:
         reported = str(store["spec"]) + str(store["status"])
         assert [name for name in tenants if name in reported] == []
     with judging("NS-MET-08"):
+        if fetch(f"{world.node.url}/metrics")[0] == 404:
+            raise Unsupported("the plugin has no metrics")
         labels = str(list(world.node.metrics().labels()))
         assert [name for name in tenants if name in labels] == []
 
@@ -301,8 +304,7 @@ def test_a_change_is_written_at_once_with_current_progress(world: World) -> None
 def test_a_changed_usage_is_written(world: World) -> None:
     """A change of usedPercent alone causes a status write."""
     world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
-    world.node.disk.fill(52)
-    world.node.refresh_disk_usage()
+    world.node.fill_disk(52)
     world.until(
         lambda: world.node.store()["status"]["capacity"]["usedPercent"] == 50,
         "the usage is reported",

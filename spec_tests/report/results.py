@@ -158,7 +158,7 @@ class Results:
         for name, share in by_level(verdicts).items() if self._live else ():
             terminalreporter.line(f"{name:14} {share}: {LEVELS[name].promise}")
         for reason, count in unsupported_reasons(run) if self._live else ():
-            terminalreporter.line(f"not tried: {count} rules, for {reason}", yellow=True)
+            terminalreporter.line(f"{count} not tried: {reason}", yellow=True)
         terminalreporter.line(", ".join(f"{run.count(each)} {each}" for each in Verdict))
         for breach in run.breaches:
             terminalreporter.line(f"BREACH {breach}", red=True)

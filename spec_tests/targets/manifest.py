@@ -130,6 +130,13 @@ class ProgramManifest:
             first = str(self.folder / first)  # an absolute path stays what it is
         return [_PLACEHOLDER.sub(lambda found: values[found[1]], word) for word in (first, *rest)]
 
+    def variables(self, values: Mapping[str, str]) -> dict[str, str]:
+        """Return `environment` with one program's placeholders filled in; other braces stay."""
+        return {
+            name: _PLACEHOLDER.sub(lambda found: values.get(found[1], found[0]), text)
+            for name, text in self.environment.items()
+        }
+
 
 def load(file: Path) -> ProgramManifest:
     """Read a manifest.

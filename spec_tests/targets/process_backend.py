@@ -240,7 +240,8 @@ class ProcessBackend:
     ) -> Program:
         argv = self._manifest.command(command, values)
         log = self._folder / f"{len(self._started):02}-{name}.log"
-        environment = {**self._manifest.environment, **more}
+        # A killed program leaves its temporary files behind.
+        environment = {"TMPDIR": str(self._folder), **self._manifest.variables(values), **more}
         folder, server = self._manifest.folder, self._server
         program = Program(f"{command} {name}", argv, log, environment, folder=folder, server=server)
         self._started.append(program)

@@ -158,7 +158,7 @@ def keeps_what_no_attempt_owns(patch: Patch) -> None:
     patch.setattr(Partials, "discard_orphans", do_nothing)
 
 
-@breaks("NS-REF-06")
+@breaks("NS-DL-18")
 def clears_every_partial_at_the_start(patch: Patch) -> None:
     """Treat every partial as orphaned."""
     discard = Partials.discard_orphans

@@ -147,7 +147,13 @@ def needs_the_name_of_the_node(patch: Patch) -> None:
 
 
 @breaks("NS-REQ-05")
+def never_asks_a_peer(patch: Patch) -> None:
+    """Download from the hub although a peer has the tree."""
+    patch.setattr(searching.PeerSearch, "next_peer", lambda _self, **_: None)
+
+
+@breaks("NS-DL-11")
 def fetches_files_past_the_proxy(patch: Patch) -> None:
-    """Take the proxy for listings, and the straight way for content."""
+    """Connect directly although a proxy is set."""
     manager = Http._manager
     patch.setattr(Http, "_manager", lambda self, _proxy: manager(self, ""))

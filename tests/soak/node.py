@@ -73,6 +73,7 @@ class SoakNode:
             process = subprocess.Popen(  # noqa: S603 - our own module
                 [*unshare, *where],
                 cwd=ROOT,
+                env={**os.environ, "TMPDIR": str(folder)},  # killed plugins leave files there
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,
