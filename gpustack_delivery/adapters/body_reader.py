@@ -16,10 +16,10 @@ import ssl
 import threading
 from typing import Any, Final
 
-READ_BYTES: Final = 512 << 10
+READ_BYTES: Final = 4 << 20
 """The most that one call returns."""
 
-_BATCH_BYTES: Final = 256 << 10
+_BATCH_BYTES: Final = 1 << 20
 _BATCH_MILLISECONDS: Final = 20
 _RECORD_BYTES: Final = 16 << 10
 # Threads that decrypt side by side hand the GIL back and forth for every record, which costs more
