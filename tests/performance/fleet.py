@@ -48,9 +48,10 @@ def at_once(bench: Bench) -> list[MeasuredRow]:
             bench.log("fleet: one more node, from four ready peers")
             for name in names[:4]:
                 network.limit(name, _LINK_BITS_PER_SECOND // 4)
-            late, _ = measured(
+            late, from_hub = measured(
                 testbed, partial(deliver, testbed.plugins[-1:], models[_FLEETS.index(4)])
             )
+            assert from_hub < 1, "the hub sent what the peers were to send"
     size_mib = sum(size for size, _ in model.source.files.values()) / MIB
     rows = [row for count in _FLEETS for row in _rows(count, size_mib, ours, theirs)]
     return [*rows, _FROM_PEERS.beside([late], [ours[1][0]])]
