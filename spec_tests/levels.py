@@ -24,19 +24,19 @@ def _numbered(prefix: str, *numbers: int) -> tuple[str, ...]:
 
 LEVELS: Final[Mapping[str, Level]] = {
     "core": Level(
-        "only who may mounts weights, and only weights that are whole and verified",
+        "only authorized Pods mount, and only complete, verified weights",
         (
             "NS-AUT-",
             *_numbered("NS-MNT-", 3, 4, 5),
             *_numbered("NS-DL-", 1, 2, 3, 4, 10, 16, 19, 20, 21, 22, 23),
             *_numbered("NS-FR-", 2, 3, 4, 7, 8),
             *_numbered("NS-REF-", 3, 4, 7),
-            *_numbered("NS-RES-", 1, 7, 13),
+            *_numbered("NS-RES-", 7, 13),
             "NS-MET-01",
         ),
     ),
     "downloads": Level(
-        "downloads resume, back off, keep to their limits and take the configured way",
+        "downloads resume, back off, keep to their limits and use the configured proxy",
         ("NS-DL-", "NS-FR-", "NS-REQ-05", *_numbered("NS-RES-", 22, 23)),
     ),
     "capacity": Level(
@@ -58,8 +58,8 @@ LEVELS: Final[Mapping[str, Level]] = {
     ),
     "artifacts": Level("a revision becomes one commit and one digest, and stays so", ("AR-",)),
     "configuration": Level(
-        "every node has its configuration, and only who may writes a status",
-        ("NS-OWN-", *_numbered("NS-RES-", 2, 3), "NS-REQ-", "OP-"),
+        "every node has its configuration, and status writes are authorized",
+        ("NS-OWN-", *_numbered("NS-RES-", 1, 2, 3), "NS-REQ-", "OP-"),
     ),
     "consumers": Level(
         "ModelDeployments and Instances get the volume, on nodes that hold the weights",

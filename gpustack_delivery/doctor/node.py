@@ -98,7 +98,7 @@ def _cache(folder: Path) -> str:
     except OSError as error:
         raise Problem(
             f"{folder} cannot be read: {error.strerror}",
-            "name the chart's modelManager.rootPath with --cache-root, or mend the disk",
+            "name the chart's modelManager.rootPath with --cache-root, or repair the disk",
         ) from None
     if facts.f_flag & os.ST_RDONLY:
         raise Problem(

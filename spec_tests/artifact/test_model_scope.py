@@ -76,7 +76,7 @@ def test_a_disagreement_is_an_outage(scope: ModelScopeWorld) -> None:
     artifact = scope.unresolved("a", repository)
     assert decided(scope.world, artifact) == ("False", "SourceUnavailable")
     assert scope.world.resolved(artifact) == {}
-    assert not scope.requests(FILES), "the tree is not even listed"
+    assert not scope.requests(FILES), "the tree was listed"
     scope.hub.faults.remove(rule)
     scope.world.until(
         lambda: scope.world.resolution(artifact) == ("True", "Resolved"),
@@ -267,5 +267,5 @@ def test_a_node_delivers_from_model_scope(worlds: Worlds, *, private: bool) -> N
     pod = world.pod(artifact)
     pod.wait_until_running()
     assert {path: world.node.read_pod(pod, path) for path in TINY.contents()} == TINY.contents()
-    assert not world.hub_requests("*acme/tiny*"), "the other hub is not asked"
+    assert not world.hub_requests("*acme/tiny*"), "the other hub was asked"
     assert not any(entry.authorized for entry in scope.requests(host="cdn"))

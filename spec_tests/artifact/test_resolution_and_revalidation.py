@@ -57,7 +57,7 @@ def test_nothing_follows_the_branch_afterwards(world: World) -> None:
     repository.hub.commit({"config.json": b"something else"})
     world.advance(200)
     after = world.resolved(artifact)
-    assert after["lastValidatedTime"] > before["lastValidatedTime"], "it was checked meanwhile"
+    assert after["lastValidatedTime"] > before["lastValidatedTime"], "it was not revalidated"
     for field in ("revision", "manifestDigest", "fileCount", "sizeBytes", "resolvedTime"):
         assert after[field] == before[field]
     assert world.resolution(artifact) == ("True", "Resolved")

@@ -182,7 +182,7 @@ def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(resolved: PrivateA
     world.until(lambda: resolved.state()[0] == "False", "it is revoked", within_seconds=10)
     assert 58 <= world.now() - first <= 65
     assert world.resolution(resolved.artifact) == ("False", "AccessDenied")
-    assert world.resolved(resolved.artifact) == before, "what it was resolved to is not forgotten"
+    assert world.resolved(resolved.artifact) == before, "status.resolved changed"
     resolved.restore_access()
     world.advance(600)
     healthy(world, resolved.artifact, within_seconds=60)
@@ -293,7 +293,7 @@ def test_an_unreadable_secret_is_an_outage(world: World) -> None:
         resolved.wait_for_state("True", "True", "SourceUnavailable")
         world.advance(180)
         assert resolved.state() == ("True", "True", "SourceUnavailable")
-        assert resolved.asked() == asked, "without its token nobody is asked"
+        assert resolved.asked() == asked, "the hub was asked without the token"
     healthy(world, resolved.artifact, within_seconds=70)
 
 

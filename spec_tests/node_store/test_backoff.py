@@ -51,7 +51,7 @@ def test_backoff_doubles_from_a_minute_to_an_hour(world: World) -> None:
             assert entry["reason"]
             assert entry["message"]
         before = retry_at(entry)
-        assert before > began, "the earliest next attempt lies ahead"
+        assert before > began, "retryTime is not in the future"
         waits.append(round((before - began) / 60))
         world.advance(before - world.now() + 1)
     assert waits == [1, 2, 4, 8, 16, 32, 60, 60]
@@ -127,7 +127,7 @@ def test_backoff_survives_a_restart(world: World) -> None:
     began = world.now()
     assert world.node.publish(call).code == "ABORTED"
     second = failed(world, artifact, retry_after=retry_at(first))
-    assert round((retry_at(second) - began) / 60) == 2, "the count went on"
+    assert round((retry_at(second) - began) / 60) == 2, "the backoff did not double"
 
 
 @pytest.mark.rule("NS-DL-27", "NS-FR-02")
@@ -165,10 +165,10 @@ def test_an_attempt_without_mount_calls_is_canceled(world: World) -> None:
         assert counted.value("gpustack_model_manager_materializations_total", result="Canceled")
     held = world.hub.requests.sent_bytes(host="cdn")
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=0))
-    assert world.node.publish(call).code == "ABORTED", "no backoff"
+    assert world.node.publish(call).code == "ABORTED", "it backs off"
     world.node.mount(artifact)
     again = world.hub.requests.sent_bytes(host="cdn") - held
-    assert again < artifact.tree.size_bytes, "the partial was there for the resume"
+    assert again < artifact.tree.size_bytes, "the download did not resume"
 
 
 @pytest.mark.rule("NS-DL-29")
@@ -195,7 +195,7 @@ def test_a_silent_range_is_retried_from_its_last_byte(world: World) -> None:
     stalled(world)
     asked = len(world.hub_requests(host="cdn"))
     world.advance(25)
-    assert len(world.hub_requests(host="cdn")) == asked, "not before thirty seconds"
+    assert len(world.hub_requests(host="cdn")) == asked, "retried within thirty seconds"
     world.advance(10)
     world.node.mount(artifact)
     ranges = [entry.range for entry in world.hub_requests(host="cdn")]

@@ -121,12 +121,12 @@ def test_a_resume_reserves_the_rest_alone(small: World) -> None:
     limit(small, concurrency=1, bytes_per_second=12_000)
     small.node.publish(small.node.call(artifact))
     small.advance(400)
-    assert small.node.entry(artifact.digest).get("state") != "Downloading", "nobody wants it"
-    assert stored(small) >= 3 * MEGABYTE, "one of its two files"
+    assert small.node.entry(artifact.digest).get("state") != "Downloading", "it still downloads"
+    assert stored(small) >= 3 * MEGABYTE, "the finished file was not kept"
     limit(small, concurrency=8, bytes_per_second=0)
     other = model(small, "other", 3 * MEGABYTE)  # a part of the second file may be there, too
     small.node.mount(other)
-    assert failure(small, artifact) == "InsufficientCapacity", "two do not fit under eight"
+    assert failure(small, artifact) == "InsufficientCapacity", "both were admitted"
     small.node.unpublish(small.node.call(other))
     small.advance(900)
     small.node.mount(artifact)
@@ -143,7 +143,7 @@ def test_room_is_made_oldest_first(small: World) -> None:
     small.advance(3600)
     new = model(small, "new", 3 * MEGABYTE)
     small.node.mount(new)
-    assert held(small, *models, new) == ["a", "new"], "b and c were used before a was used again"
+    assert held(small, *models, new) == ["a", "new"], "not collected by last use"
 
 
 @pytest.mark.rule("NS-GC-01", "NS-GC-02")
@@ -155,7 +155,7 @@ def test_passing_the_high_watermark_collects_to_the_low_one(small: World) -> Non
         small.advance(3600)
     small.node.disk.fill(75)
     small.advance(301)
-    assert held(small, *models) == ["a", "b", "c", "d"], "below the high watermark nothing goes"
+    assert held(small, *models) == ["a", "b", "c", "d"], "collected below the high watermark"
     small.node.disk.fill(85)
     small.advance(301)
     assert held(small, *models) == ["c", "d"]
@@ -172,7 +172,7 @@ def test_referenced_and_recent_trees_are_not_collected(small: World) -> None:
     small.advance(301)
     assert held(small, used, fresh) == ["used", "fresh"]
     small.advance(600)
-    assert held(small, used, fresh) == ["used"], "ten minutes later the fresh one goes"
+    assert held(small, used, fresh) == ["used"], "not collected after the grace period"
 
 
 @pytest.mark.rule("NS-GC-07", "MP-PIN-01")
@@ -185,7 +185,7 @@ def test_a_pinned_digest_is_no_candidate(small: World) -> None:
     small.node.disk.fill(95)
     small.advance(3600)
     assert held(small, pinned) == ["pinned"]
-    assert small.node.condition("CapacityLow")["status"] == "True", "it still counts as usage"
+    assert small.node.condition("CapacityLow")["status"] == "True", "not counted as usage"
     small.reconfigure(lambda spec: spec.pop("pinned"))
     small.advance(3600)
     assert held(small, pinned) == []
@@ -205,10 +205,10 @@ def test_a_partial_goes_after_a_day_without_a_mount(roomy: World) -> None:
     roomy.node.disk.fill(95)
     roomy.advance(22 * 3600)
     held = stored(roomy)
-    assert held >= MEGABYTE, "26 hours after the first mount, and not a day after the last"
+    assert held >= MEGABYTE, "the partial was removed within a day of the last mount"
     roomy.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
     roomy.advance(3 * 3600)
-    assert stored(roomy) >= MEGABYTE, "not under an invalid spec"
+    assert stored(roomy) >= MEGABYTE, "the partial was removed under an invalid spec"
     roomy.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
     roomy.until(lambda: stored(roomy) < MEGABYTE, "it is collected", within_seconds=10)
     with judging("NS-MET-06"):
@@ -237,7 +237,7 @@ def test_a_failure_is_forgotten_after_a_day(small: World) -> None:
     small.advance(2 * 3600)
     refuse(small, artifact, "nor-such-a-bundle")
     small.advance(23 * 3600)
-    assert small.node.entry(artifact.digest).get("state") == "Failed", "a day after the first only"
+    assert small.node.entry(artifact.digest).get("state") == "Failed", "forgotten too early"
     small.advance(2 * 3600)
     assert small.node.entry(artifact.digest) == {}
 

@@ -79,7 +79,7 @@ def test_the_object_comes_with_the_driver(world: World) -> None:
     assert world.nodes["node-a"].store() == {}
     stored(world)
     assert world.nodes["node-a"].store()["metadata"]["name"] == "node-a"
-    assert world.nodes["node-b"].store() == {}, "its CSINode does not list the driver"
+    assert world.nodes["node-b"].store() == {}, "a node without the driver has a store"
 
 
 @pytest.mark.rule("NS-RES-02")

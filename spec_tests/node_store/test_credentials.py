@@ -38,7 +38,7 @@ def test_a_credential_is_never_written(world: World) -> None:
     answers = [world.node.publish(call)]
     stalled(world)
     answers.append(world.node.publish(call))
-    assert files_with_secret(world.node.cache_root, repository.token) == [], "while it runs"
+    assert files_with_secret(world.node.cache_root, repository.token) == [], "the token is on disk"
     world.hub.faults.remove(stall)
     world.hub.faults.add(Status(500), path="*")
     world.hub.faults.release()
@@ -138,7 +138,7 @@ def test_a_credential_does_not_follow_a_redirect_elsewhere(world: World) -> None
     artifact = world.artifact(repository=repository)
     world.node.mount(artifact)
     elsewhere = world.hub_requests(host="cdn")
-    assert elsewhere, "an LFS file comes from another host"
+    assert elsewhere, "the redirect to the content host was not followed"
     assert not [entry for entry in elsewhere if entry.carries(repository.token)]
     assert [entry for entry in world.hub_requests(host="hub") if entry.authorized]
 

@@ -159,7 +159,7 @@ def test_a_large_file_comes_as_parallel_ranges(world: World) -> None:
     assert spans[0][0] == 0
     assert spans[-1][1] == size - 1
     for (_, last), (first, _) in pairwise(spans):
-        assert first == last + 1, "ranges neither overlap nor leave a gap"
+        assert first == last + 1, "ranges overlap or leave a gap"
     assert world.hub.requests.peak(host="cdn") > 1
 
 

@@ -82,7 +82,7 @@ def test_one_byte_limit_holds_over_all_downloads(world: World) -> None:
     for artifact in artifacts:
         world.node.publish(world.node.call(artifact))
     world.advance(20)
-    assert not all(ready(world, artifact) for artifact in artifacts), "3 MB in 20 s"
+    assert not all(ready(world, artifact) for artifact in artifacts), "faster than the limit"
     limit(0)
     world.until(
         lambda: all(ready(world, artifact) for artifact in artifacts),

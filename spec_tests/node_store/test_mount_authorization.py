@@ -271,8 +271,8 @@ def test_a_revocation_stops_new_mounts_only(world: World) -> None:
     mounted = world.node.mount(artifact)
     world.set_resolved(artifact, "False")
     assert_refused(world.node.publish(world.node.call(artifact, pod="late")))
-    assert world.node.publish(mounted).ok, "kubelet publishes again after its restart"
-    assert len(world.node.mounted(mounted)) == 1, "a repeated publish stacks nothing"
+    assert world.node.publish(mounted).ok, "the repeated publish of a mounted volume failed"
+    assert len(world.node.mounted(mounted)) == 1, "a repeated publish stacked mounts"
     assert world.node.read_all(mounted) == artifact.tree.contents()
 
 

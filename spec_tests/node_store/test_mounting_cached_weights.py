@@ -36,7 +36,7 @@ def test_the_whole_way_from_an_artifact_to_a_file(worlds: Worlds) -> None:
     sent = world.hub.requests.sent_bytes()
     second = world.pod(artifact, name="second")
     second.wait_until_running()
-    assert world.hub.requests.sent_bytes() == sent, "the second Pod on a node costs the hub nothing"
+    assert world.hub.requests.sent_bytes() == sent, "the second Pod caused a download"
     other = world.pod(artifact, name="other", node=world.nodes["node-b"])
     other.wait_until_running()
     for pod, node in ((first, "node-a"), (second, "node-a"), (other, "node-b")):
@@ -81,7 +81,7 @@ def test_the_tree_is_read_only_and_world_readable(world: World) -> None:
         facts = path.stat()
         wanted = 0o555 if path.is_dir() else 0o444
         assert stat.S_IMODE(facts.st_mode) & wanted == wanted, path
-        assert facts.st_uid == os.geteuid(), "the plugin's ownership is kept"
+        assert facts.st_uid == os.geteuid(), "the owner of the files changed"
 
 
 @pytest.mark.rule("NS-MNT-05")

@@ -28,11 +28,11 @@ def test_referenced_follows_mount_and_unmount(world: World) -> None:
     world.until(lambda: referenced(world, artifact.digest), "the mounted digest is referenced")
     assert world.node.unpublish(first).ok
     world.stay_idle(5)
-    assert referenced(world, artifact.digest), "one Pod still mounts it"
+    assert referenced(world, artifact.digest), "unreferenced while a Pod mounts it"
     assert world.node.unpublish(second).ok
     world.until(lambda: not referenced(world, artifact.digest), "nothing mounts it any more")
     with judging("NS-RES-07"):
-        assert world.node.entry(artifact.digest)["state"] == "Ready", "the tree itself stays"
+        assert world.node.entry(artifact.digest)["state"] == "Ready", "the tree is gone"
 
 
 @pytest.mark.rule("NS-REF-03")
@@ -45,7 +45,7 @@ def test_a_mount_that_fails_leaves_nothing(world: World) -> None:
     assert not world.node.publish(call).ok
     assert world.node.mounted(call) == []
     world.until(lambda: not referenced(world, artifact.digest), "nothing is referenced")
-    assert world.node.publish(call).ok, "the next call finds nothing in its way"
+    assert world.node.publish(call).ok, "the next publish failed"
 
 
 @pytest.mark.rule("NS-REF-03")
@@ -70,7 +70,7 @@ def test_unmounting_what_was_never_mounted_succeeds(world: World) -> None:
     for _ in range(3):
         assert world.node.unpublish(call).ok
     call.target.mkdir(parents=True)
-    assert world.node.unpublish(call).ok, "a directory that is no mount"
+    assert world.node.unpublish(call).ok, "unpublishing an unmounted directory failed"
     assert world.node.unpublish(call).ok
 
 
@@ -150,7 +150,7 @@ def test_a_mounted_pod_reads_on_through_a_restart(world: World) -> None:
     assert world.node.read_all(call) == TINY.contents()
     assert len(world.node.mounted(call)) == 1
     assert world.node.publish(call).ok
-    assert len(world.node.mounted(call)) == 1, "publishing again stacks nothing"
+    assert len(world.node.mounted(call)) == 1, "a repeated publish stacked mounts"
 
 
 @pytest.mark.rule("NS-REF-07")

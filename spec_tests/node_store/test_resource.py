@@ -90,7 +90,7 @@ def test_capacity_reports_size_and_stored_bytes(world: World) -> None:
     )
     after = world.node.store()["status"]["capacity"]
     grown = after["storedBytes"] - before["storedBytes"]
-    assert grown - TINY.size_bytes <= BOOKKEEPING, "more than the tree and what is noted of it"
+    assert grown - TINY.size_bytes <= BOOKKEEPING, "storedBytes grew by too much"
 
 
 @pytest.mark.rule("NS-RES-06")
@@ -216,8 +216,8 @@ def test_nothing_names_a_tenant(world: World) -> None:
     world.hub.faults.add(Status(503), path="other-file.bin")
     world.node.publish(world.node.call(bad))
     with judging("NS-RES-14"):
-        assert "503" in failed(world, bad)["message"], "a detail such as the hub's HTTP status"
-        assert "other-file.bin" in world.log.text, "the log has what the status withholds"
+        assert "503" in failed(world, bad)["message"], "the message lacks the HTTP status"
+        assert "other-file.bin" in world.log.text, "the log does not name the file"
     store = world.node.store()
     tenants = ("tenant-x", "quiet", "loud", "shy-pod", "secretive", "hidden", "other-file")
     with judging("NS-RES-13"):
@@ -291,7 +291,7 @@ def test_a_change_is_written_at_once_with_current_progress(world: World) -> None
         within_seconds=60,
     )
     world.advance(5)
-    assert downloaded() == before, "progress alone waits"
+    assert downloaded() == before, "progress was written within thirty seconds"
     assert world.node.unpublish(call).ok
     world.until(
         lambda: not any(m.get("referenced") for m in world.node.store()["status"]["models"]),
@@ -339,12 +339,14 @@ def test_an_invalid_spec_stops_downloads_and_collection(world: World) -> None:
         assert len(world.hub_requests()) == asked, "a download started"
     with judging("NS-RES-23"):
         require_invalid(world)
-        assert world.node.publish(world.node.call(held, pod="again")).ok, "published content mounts"
+        assert world.node.publish(world.node.call(held, pod="again")).ok, (
+            "a cached tree did not mount"
+        )
     world.node.unpublish(world.node.call(held, pod="again"))
     world.node.disk.fill(95)
     with judging("NS-GC-08", "NS-GC-09"):
         require_invalid(world)
         world.advance(3600)
-        assert world.node.entry(held.digest)["state"] == "Ready", "the old watermarks are in force"
+        assert world.node.entry(held.digest)["state"] == "Ready", "the tree was collected"
     with judging("NS-GC-08"):
         assert "collection skipped" in world.node.condition("Ready")["message"]

@@ -39,7 +39,7 @@ def test_the_objects_go_with_the_driver_and_the_cache_stays(worlds: Worlds) -> N
     for node in world.nodes.values():
         node.start_plugin()
         wait_and_mount(world, node, artifact)
-    assert world.hub_requests("*", host="cdn") == [], "nothing was downloaded again"
+    assert world.hub_requests("*", host="cdn") == [], "it was downloaded again"
 
 
 def wait_and_mount(world: World, node: SpecNode, artifact: Artifact) -> None:

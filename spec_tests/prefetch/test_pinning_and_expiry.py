@@ -132,7 +132,7 @@ def test_a_copy_lapses_when_its_time_has_come(warming: PrefetchWorld) -> None:
         warming.report(node, warming.entry(artifact))
     until_pinned(warming, "node-a", artifact.digest)
     warming.world.advance(1800)
-    assert warming.pinned("node-a") == [artifact.digest], "at most an hour after its last use"
+    assert warming.pinned("node-a") == [artifact.digest], "unpinned too early"
     warming.world.advance(5401)
     until_pinned(warming, "node-a")
     warming.wait("Lapsed", "RetentionTTLExpired")

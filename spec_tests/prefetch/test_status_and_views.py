@@ -152,7 +152,7 @@ def test_lapsed_counts_the_copies_whose_time_ran_out(
     assert [warming.pinned(node) for node in NODES] == [[], [], [artifact.digest]]
     warming.report("node-a")
     warming.world.advance(120)
-    assert not stale & {node_of(pod) for pod in warming.pods()}, "nobody asked for it again"
+    assert not stale & {node_of(pod) for pod in warming.pods()}, "an expired copy is warmed again"
     assert warming.condition("Lapsed")["status"] == "True"
     assert "2 of 3 target node copies lapsed" in warming.condition("Lapsed")["message"]
 

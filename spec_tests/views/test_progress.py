@@ -67,7 +67,7 @@ def report(world: World, artifact: Artifact) -> int:
 def test_it_counts_what_the_nodes_report(world: World) -> None:
     """Every field, from the nodes' own reports; nodes without a plugin to ask are not live."""
     artifact = world.artifact()
-    assert counts(progress(world, artifact)) == (0, 0, 0, 0), "nobody has reported yet"
+    assert counts(progress(world, artifact)) == (0, 0, 0, 0), "counts before any node reported"
     size = report(world, artifact)
     answer = progress(world, artifact)
     assert answer["kind"] == "ModelArtifactProgress"

@@ -112,7 +112,7 @@ def discards_cancelled_partials(patch: Patch) -> None:
 
 @breaks("NS-FR-01")
 def takes_a_bad_configuration_for_an_outage(patch: Patch) -> None:
-    """Back off from what only a change of the configuration mends."""
+    """Back off after an invalid configuration."""
 
     def refused(self: Any, digest: str, fault: str) -> None:
         self._record(digest, FailureReason.SOURCE_UNAVAILABLE, fault)
