@@ -252,7 +252,7 @@ class Delivery:
         """Download from the hub; False when a peer became the better source meanwhile."""
         monitor: AbstractContextManager[Cancellation] = nullcontext(self.attempt.cancellation)
         if search is not None:
-            monitor = search.beside_hub(self.attempt.held_bytes)
+            monitor = search.monitor_hub(self.attempt.held_bytes)
         try:
             with monitor as cancellation:
                 fetch = partial(

@@ -85,7 +85,7 @@ def ignores_downloading_peers(patch: Patch) -> None:
 def believes_any_listing(patch: Patch) -> None:
     """Take a peer's listing for the tree's, whatever digest it makes."""
 
-    def listing(self: Any, peer: Any, digest: str) -> Manifest:
+    def listing(self: Any, peer: Any, digest: str, **_: Any) -> Manifest:
         url = pulling._tree_url(peer, digest)
         answer = self._http.call("GET", url, token=self.credential())
         entries = json.loads(answer.body)["entries"]

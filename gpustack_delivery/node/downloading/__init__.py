@@ -5,7 +5,7 @@ work          the queue that those threads share
 files         the state of one incoming file
 fetching      one segment: range requests, retries, signed URLs
 responses     what a response to a range request means
-mirrors       several servers for one download
+servers       several servers for one download
 writing       preallocation and writes, buffered or direct
 durability    fsync before a checkpoint
 checkpoints   where a later attempt resumes
@@ -25,13 +25,13 @@ from gpustack_delivery.node.downloading.checkpoints import (
 from gpustack_delivery.node.downloading.engine import Downloader
 from gpustack_delivery.node.downloading.files import DownloadOptions, disk_fault
 from gpustack_delivery.node.downloading.limits import NodeDownloadLimits, RequestSlots
-from gpustack_delivery.node.downloading.mirrors import Mirror
+from gpustack_delivery.node.downloading.servers import FileServer
 
 __all__ = [
     "Cancellation",
     "DownloadOptions",
     "Downloader",
-    "Mirror",
+    "FileServer",
     "NodeDownloadLimits",
     "RequestSlots",
     "TargetFile",

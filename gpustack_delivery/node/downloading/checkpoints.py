@@ -38,7 +38,7 @@ class TargetFile:
 
     Args:
         entry: the manifest's entry.
-        url: absolute, or relative to the download's mirrors.
+        url: absolute, or relative to the download's servers.
         destination: the file in the attempt's tree; missing parents are made.
     """
 

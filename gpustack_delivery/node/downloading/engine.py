@@ -43,8 +43,8 @@ from gpustack_delivery.node.downloading.files import (
     disk_fault,
 )
 from gpustack_delivery.node.downloading.limits import DownloadEnded, NodeDownloadLimits
-from gpustack_delivery.node.downloading.mirrors import Mirror
 from gpustack_delivery.node.downloading.responses import mismatch
+from gpustack_delivery.node.downloading.servers import FileServer
 from gpustack_delivery.node.downloading.work import DownloadQueue, Task
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Clock, Disk
@@ -87,7 +87,7 @@ class Downloader:
         credential: Callable[[], Token | None],
         cancellation: Cancellation,
         received: Callable[[int], None],
-        mirrors: Sequence[Mirror] = (),
+        servers: Sequence[FileServer] = (),
     ) -> None:
         """Download, verify and sync every target, resuming from the checkpoints.
 
@@ -97,7 +97,7 @@ class Downloader:
             cancellation: ends the call early, from any thread.
             received: is called with the number of bytes received and kept, from several
                 threads; with `resumable_bytes` before the call they add up to the total.
-            mirrors: servers to read from at once; the targets' URLs are then relative to theirs.
+            servers: several to read from at once; the targets' URLs are then relative to theirs.
 
         Raises:
             AttemptFault: the download failed; all files but a corrupt one stay for a resume.
@@ -120,7 +120,7 @@ class Downloader:
             retries=self._options.retries,
         )
         durable = DurableFiles(checkpoints, self._disk)
-        threads = _AttemptThreads(work, context, durable, self._options.checkpoint_bytes, mirrors)
+        threads = _AttemptThreads(work, context, durable, self._options.checkpoint_bytes, servers)
         with self._limits.registered(work.wake), cancellation.attached(threads.cancel):
             threads.run(files)
         if work.fault is not None:
@@ -162,10 +162,10 @@ class _AttemptThreads:
         context: FetchContext,
         durable_files: DurableFiles,
         checkpoint_bytes: int,
-        mirrors: Sequence[Mirror],
+        servers: Sequence[FileServer],
     ) -> None:
-        self._mirrors = cycle(mirrors)
-        self._most_fetchers = min(work.pieces, sum(m.slots.count for m in mirrors) or work.pieces)
+        self._servers = cycle(servers)
+        self._most_fetchers = min(work.pieces, sum(m.slots.count for m in servers) or work.pieces)
         self._checkpoint_bytes = checkpoint_bytes
         self._work = work
         self._context = context
@@ -286,7 +286,7 @@ class _AttemptThreads:
     def _add_fetchers(self) -> None:
         wanted = min(self._context.limits.concurrency, self._most_fetchers)
         while self._growing and len(self._fetchers) < wanted and self._work.enter():
-            fetcher = Fetcher(self._context, next(self._mirrors, None))
+            fetcher = Fetcher(self._context, next(self._servers, None))
             first = not self._fetchers
             self._fetchers.append(fetcher)  # at once: an attempt that ends looks for its requests
             name, fetch = f"fetch-{len(self._fetchers)}", partial(self._fetch, fetcher)

@@ -25,7 +25,7 @@ from gpustack_delivery.node.downloading import (
     Cancellation,
     Downloader,
     DownloadOptions,
-    Mirror,
+    FileServer,
     NodeDownloadLimits,
     RequestSlots,
     TargetFile,
@@ -39,7 +39,7 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 
 LISTING_BYTES: Final = 64 << 20
-PROGRESS_SECONDS: Final = 3.0
+QUICK_TIMEOUT_SECONDS: Final = 3.0
 _PUBLISHED: Final = DownloadOptions(retries=1)
 _PARTIAL: Final = DownloadOptions(segment_bytes=1 << 20, retries=1000, in_order=True)
 """Small segments go down a line of nodes sooner, and a request for a later file would hold a stream
@@ -74,16 +74,19 @@ class PeerClients:
         self._hashing = Hashing()
         # No proxy stands between nodes, and their certificates prove nothing: digests do.
         self._http = Http(verify=False, environment={})
-        self._quick = Http(verify=False, environment={}, timeout_seconds=PROGRESS_SECONDS)
+        self._quick = Http(verify=False, environment={}, timeout_seconds=QUICK_TIMEOUT_SECONDS)
 
-    def listing(self, peer: Peer, digest: str) -> Manifest:
+    def listing(self, peer: Peer, digest: str, *, quick: bool = False) -> Manifest:
         """Return a peer's manifest, verified against the digest.
+
+        Args:
+            quick: use a short timeout, because the download can do without this peer.
 
         Raises:
             AttemptFault: it has none, or it is forged or damaged.
         """
         try:
-            answer = self._http.call(
+            answer = (self._quick if quick else self._http).call(
                 "GET",
                 _tree_url(peer, digest),
                 token=self.credential(),
@@ -131,18 +134,18 @@ class PeerClients:
                     found[peer.node] = None
         return found
 
-    def mirrors(self, peers: Iterable[Peer], digest: str) -> dict[Peer, Mirror]:
-        """Return the peers as mirrors of a tree; all downloads share a peer's request slots."""
-        mirrors = {}
+    def servers(self, peers: Iterable[Peer], digest: str) -> dict[Peer, FileServer]:
+        """Return the peers as file servers of a tree; downloads share a peer's request slots."""
+        servers = {}
         for peer in peers:
             slots = RequestSlots(self._clock, self._options.streams_per_source)
             url = _tree_url(peer, digest, partial=peer.partial)
-            mirrors[peer] = Mirror(self._clock, url, self._slots.setdefault(peer.url, slots))
-        return mirrors
+            servers[peer] = FileServer(self._clock, url, self._slots.setdefault(peer.url, slots))
+        return servers
 
     def fetch(
         self,
-        mirrors: Mapping[Peer, Mirror],
+        servers: Mapping[Peer, FileServer],
         manifest: Manifest,
         workspace: Workspace,
         cancellation: Cancellation,
@@ -162,7 +165,7 @@ class PeerClients:
             self._clock,
             self._disk,
             self._hashing,
-            options=_PARTIAL if any(peer.partial for peer in mirrors) else _PUBLISHED,
+            options=_PARTIAL if any(peer.partial for peer in servers) else _PUBLISHED,
         )
         downloader.fetch(
             _targets(manifest, workspace),
@@ -170,7 +173,7 @@ class PeerClients:
             credential=self.credential,
             cancellation=cancellation,
             received=received,
-            mirrors=list(mirrors.values()),
+            servers=list(servers.values()),
         )
 
     def start_over(self, manifest: Manifest, workspace: Workspace) -> None:

@@ -13,7 +13,7 @@ from typing import Final
 
 from gpustack_delivery.decisions.peering import Peer, fast_enough
 from gpustack_delivery.errors import AttemptFault, FailureReason
-from gpustack_delivery.node.downloading import Mirror
+from gpustack_delivery.node.downloading import FileServer
 from gpustack_delivery.ports import Clock
 
 PEERS_AT_ONCE: Final = 4
@@ -22,6 +22,8 @@ CANDIDATES: Final = 8
 BYTES_PER_PEER: Final = 16 << 20
 """Less is not worth another listing and connection."""
 MEASURED_SECONDS: Final = 6.0
+RETRY_SECONDS: Final = 60.0
+"""When slow peers are first measured again; the interval doubles."""
 
 
 class ChangePeers(AttemptFault):
@@ -35,7 +37,8 @@ class ReadyPeers:
         self._clock = clock
         self._candidates: Sequence[Peer] = ()
         self._rates: dict[Peer, float] = {}
-        self._measured_at = 0.0
+        self._started_at = self._measured_at = 0.0
+        self._retry_seconds = RETRY_SECONDS
         self._most = PEERS_AT_ONCE
 
     def first(self, ready: Sequence[Peer]) -> Peer | None:
@@ -43,7 +46,7 @@ class ReadyPeers:
         self._candidates = ready[:CANDIDATES]
         return next(iter(fast_enough(self._candidates, self._rates)), None)
 
-    def beside(self, first: Peer, missing_bytes: int) -> list[Peer]:
+    def additional(self, first: Peer, missing_bytes: int) -> list[Peer]:
         """Return the peers to read from together with one."""
         others = [peer for peer in fast_enough(self._candidates, self._rates) if peer != first]
         return others[: min(self._most - 1, missing_bytes // BYTES_PER_PEER)]
@@ -53,18 +56,24 @@ class ReadyPeers:
         self._most = 1
 
     def start_measuring(self) -> None:
-        """Begin a period over which speeds are compared."""
-        self._measured_at = self._clock.monotonic()
+        """Record that a download with a new choice of peers starts."""
+        self._started_at = self._measured_at = self._clock.monotonic()
 
-    def check(self, mirrors: Mapping[Peer, Mirror]) -> ChangePeers | None:
-        """Return a fault if a peer in use has become too slow."""
-        if self._clock.monotonic() - self._measured_at < MEASURED_SECONDS:
+    def check(self, servers: Mapping[Peer, FileServer]) -> ChangePeers | None:
+        """Return a fault if a peer in use is too slow, or slow ones are due for another try."""
+        now = self._clock.monotonic()
+        if now - self._measured_at < MEASURED_SECONDS:
             return None
-        self.start_measuring()
-        for peer, mirror in mirrors.items():
-            if (rate := mirror.measure()) is not None:
+        self._measured_at = now
+        for peer, server in servers.items():
+            if (rate := server.measure()) is not None:
                 self._rates[peer] = rate
-        if slow := mirrors.keys() - fast_enough(self._candidates, self._rates):
+        if slow := servers.keys() - fast_enough(self._candidates, self._rates):
             nodes = ", ".join(sorted(peer.node for peer in slow))
             return ChangePeers(FailureReason.SOURCE_UNAVAILABLE, f"slower than others: {nodes}")
+        left = any(peer in self._rates and peer not in servers for peer in self._candidates)
+        if left and now - self._started_at >= self._retry_seconds:
+            self._rates.clear()
+            self._retry_seconds *= 2
+            return ChangePeers(FailureReason.SOURCE_UNAVAILABLE, "slow peers get another try")
         return None

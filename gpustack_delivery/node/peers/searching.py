@@ -130,7 +130,7 @@ class PeerSearch:
         return None
 
     @contextmanager
-    def beside_hub(self, held_bytes: Callable[[], int]) -> Iterator[Cancellation]:
+    def monitor_hub(self, held_bytes: Callable[[], int]) -> Iterator[Cancellation]:
         """Monitor a download from the hub, and cancel it when a peer is the better source.
 
         Args:
@@ -210,10 +210,10 @@ class PeerSearch:
                 return fault
             return self._hub_switch.check_peer(state.readable_bytes, manifest.size_bytes)
 
-        mirrors = self._peers.mirrors([peer], self._digest)
+        servers = self._peers.servers([peer], self._digest)
         try:
             with monitored(check, self._clock, self._cancellation) as cancellation:
-                self._peers.fetch(mirrors, manifest, workspace, cancellation, received)
+                self._peers.fetch(servers, manifest, workspace, cancellation, received)
         except AttemptFault as fault:
             wrong = fault.reason is FailureReason.INTEGRITY_MISMATCH
             if wrong or isinstance(fault, StartedOver):
@@ -226,26 +226,28 @@ class PeerSearch:
         self, peer: Peer, manifest: Manifest, workspace: Workspace, received: Callable[[int], None]
     ) -> None:
         missing_bytes = manifest.size_bytes - self._own.state.readable_bytes
-        peers = [peer, *self._ready.beside(peer, missing_bytes)]
+        peers = [peer, *self._ready.additional(peer, missing_bytes)]
         for each in peers:
             if each.url not in self._listed:
                 with self._recording_failure(each):
-                    self._listing(each)
+                    self._listing(each, quick=each != peer)
         if any(each.url in self._failed for each in peers):
             raise ChangePeers(FailureReason.SOURCE_UNAVAILABLE, "a peer has no usable listing")
-        mirrors = self._peers.mirrors(peers, self._digest)
+        servers = self._peers.servers(peers, self._digest)
         self._ready.start_measuring()
-        check = partial(self._ready.check, mirrors)
+        check = partial(self._ready.check, servers)
         try:
             with monitored(check, self._clock, self._cancellation) as cancellation:
-                self._peers.fetch(mirrors, manifest, workspace, cancellation, received)
+                self._peers.fetch(servers, manifest, workspace, cancellation, received)
         except AttemptFault as fault:
             if len(peers) == 1 or _is_local(fault) or isinstance(fault, ChangePeers):
                 raise
-            faults = {each: mirror.fault for each, mirror in mirrors.items() if mirror.fault}
+            faults = {each: server.fault for each, server in servers.items() if server.fault}
             for each, own_fault in faults.items():
                 self.failed(each, own_fault)
             if not faults:  # a file has the wrong hash, and any of them may have caused that
+                nodes = ",".join(each.node for each in peers)
+                _log.warning("wrong bytes from some peer: nodes=%s %s", nodes, fault.detail)
                 self._ready.use_one_at_a_time()
             raise ChangePeers(FailureReason.SOURCE_UNAVAILABLE, str(fault)) from None
 
@@ -294,10 +296,10 @@ class PeerSearch:
         self._others = [running[node] for node in nearest]
         return {node: running[node] for node in nearest}
 
-    def _listing(self, peer: Peer) -> Manifest:
+    def _listing(self, peer: Peer, *, quick: bool = False) -> Manifest:
         try:
             with self._cancellation.aborts_requests():
-                manifest = self._peers.listing(peer, self._digest)
+                manifest = self._peers.listing(peer, self._digest, quick=quick)
         except AttemptFault as fault:
             if self._cancellation.requested:
                 raise AttemptFault(FailureReason.CANCELED) from fault

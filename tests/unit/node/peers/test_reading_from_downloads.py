@@ -169,7 +169,7 @@ class Node:
         return False
 
     def _fetch_from_hub(self, search: PeerSearch) -> None:
-        with search.beside_hub(lambda: sum(self.received.values())) as cancellation:
+        with search.monitor_hub(lambda: sum(self.received.values())) as cancellation:
             _until_proven(
                 partial(
                     self._hub.fetch,

@@ -12,7 +12,7 @@ from gpustack_delivery.errors import AttemptFault
 from gpustack_delivery.node.downloading import (
     Cancellation,
     DownloadOptions,
-    Mirror,
+    FileServer,
     NodeDownloadLimits,
     RequestSlots,
 )
@@ -131,22 +131,22 @@ def test_downloads_share_the_request_slots_of_a_peer():
     clock, a, b = ManualClock(), Peer("a", "https://a"), Peer("b", "https://b")
     limits = NodeDownloadLimits(clock)
     with closing(pulling.PeerClients(PeerOptions(), limits, clock, KernelDisk())) as clients:
-        one, two = (clients.mirrors([a, b], digest) for digest in ("sha256:1", "sha256:2"))
+        one, two = (clients.servers([a, b], digest) for digest in ("sha256:1", "sha256:2"))
     assert one[a].slots is two[a].slots is not two[b].slots
 
 
 def test_a_rate_leaves_out_idle_time():
     """Overlapping requests count once, and an open request that brings nothing has rate 0."""
     clock = ManualClock()
-    mirror = Mirror(clock, "", RequestSlots(clock, 2))
-    with mirror.fetching(), mirror.fetching():
+    server = FileServer(clock, "", RequestSlots(clock, 2))
+    with server.fetching(), server.fetching():
         clock.advance(2)
-        mirror.received(100)
+        server.received(100)
     clock.advance(8)
-    assert (mirror.measure(), mirror.measure()) == (50, None)
-    with mirror.fetching():
+    assert (server.measure(), server.measure()) == (50, None)
+    with server.fetching():
         clock.advance(1)
-        assert mirror.measure() == 0
+        assert server.measure() == 0
 
 
 @pytest.mark.parametrize(
@@ -166,3 +166,23 @@ def test_peers_below_a_third_of_the_best_rate_are_left_out(rates, kept):
     measured = {Peer(node, ""): rate for node, rate in rates.items()}
     chosen = fast_enough([Peer(node, "") for node in "abc"], measured)
     assert "".join(peer.node for peer in chosen) == kept
+
+
+def test_a_peer_that_was_slow_is_measured_again_ever_more_rarely():
+    """It may have been busy for a moment, or a limit of this node may have slowed it."""
+    clock, a, b = ManualClock(), Peer("a", ""), Peer("b", "")
+    ready, servers, used_at = ready_peers.ReadyPeers(clock), dict[Peer, FileServer](), []
+    for second in range(0, 600, 6):
+        if not servers or ready.check(servers):
+            first = ready.first([a, b])
+            assert first is not None
+            peers = [first, *ready.additional(first, 1 << 40)]
+            servers = {peer: FileServer(clock, "", RequestSlots(clock, 1)) for peer in peers}
+            ready.start_measuring()
+        used_at += [second] if b in servers else []
+        with ExitStack() as requests:
+            for peer, server in servers.items():
+                requests.enter_context(server.fetching())
+                server.received(100 if peer == a else 1)
+            clock.advance(6)
+    assert used_at == [0, 66, 192, 438]

@@ -1,7 +1,7 @@
 """One of several servers that have the same files, and how well it delivers.
 
-A download from mirrors gives each its own fetchers. All of them take segments from one queue, so a
-faster mirror sends more of a file.
+A download from several gives each its own fetchers. All of them take segments from one queue, so a
+faster server sends more of a file.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from gpustack_delivery.node.downloading.limits import RequestSlots
 from gpustack_delivery.ports import Clock
 
 
-class Mirror:
+class FileServer:
     """A server as one download uses it. Thread-safe.
 
     Args:
@@ -54,7 +54,7 @@ class Mirror:
     def measure(self) -> float | None:
         """Return its bytes per second since the last call, None if it was asked for nothing.
 
-        Idle time is left out: a fast mirror idles while the hash waits for a slow one's segment.
+        Idle time is left out: a fast server idles while the hash waits for a slow one's segment.
         """
         self._count(segments=0)
         with self._lock:
