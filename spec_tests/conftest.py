@@ -20,7 +20,6 @@ from spec_tests.stash import MANIFEST, RIGHTS, RUN_INFO, WORKER_RIGHTS
 from spec_tests.targets import Implementation, Unsupported
 from spec_tests.targets.in_process import InProcess
 from spec_tests.targets.manifest import ProgramManifest, features_of
-from spec_tests.targets.objects import CRDS
 from spec_tests.targets.processes import Processes
 from spec_tests.targets.real_cluster import RealCluster
 from spec_tests.worlds import WorldOptions
@@ -128,11 +127,3 @@ def worlds(request: pytest.FixtureRequest, target: Target) -> Iterator[WorldFact
 def world(worlds: WorldFactory) -> World:
     """Give a world of one node with a plugin, in which the suite stands in for the worker."""
     return worlds()
-
-
-@pytest.fixture
-def own_crds(pytestconfig: pytest.Config) -> None:
-    """Make a test of the CRDs unsupported if they are the suite's."""
-    manifest = pytestconfig.stash.get(MANIFEST, None)
-    if manifest and CRDS in manifest.objects and pytestconfig.getoption("--target") != "cluster":
-        raise Unsupported("the CRDs are the suite's own")

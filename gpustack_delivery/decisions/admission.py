@@ -44,7 +44,7 @@ PLUGIN_ONLY: Final = "only the model-manager plugin writes a NodeModelStore's st
 BOUND_TOKEN: Final = "the plugin's token must be bound to its Pod"  # noqa: S105 - a sentence
 OWN_NODE: Final = "the plugin writes only the status of the node its Pod runs on"
 
-_SOURCES: Final = ("huggingFace", "modelScope", "persistentVolumeClaim", "image")
+_SOURCES: Final = (*(hub.value for hub in HubKind), "persistentVolumeClaim", "image")
 _MAX_PATTERNS: Final = 32
 _MAX_PATTERN_LENGTH: Final = 256
 _MAX_REVISION_LENGTH: Final = 255

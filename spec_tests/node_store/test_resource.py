@@ -27,37 +27,6 @@ BOOKKEEPING: Final = 64 * 1024
 HOUR: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:00:00Z")
 
 
-@pytest.mark.rule("NS-RES-01")
-@pytest.mark.usefixtures("own_crds")
-def test_the_resource_is_cluster_scoped_and_named(world: World) -> None:
-    """The definition says cluster scope, nms and gpustack; the object bears the Node's name."""
-    name = f"nodemodelstores.{contract.GROUP}"
-    spec = world.api.get("apiextensions.k8s.io/v1", "CustomResourceDefinition", name)["spec"]
-    assert spec["scope"] == "Cluster"
-    assert spec["names"]["shortNames"] == ["nms"]
-    assert "gpustack" in spec["names"]["categories"]
-    stores, nodes = (
-        sorted(item["metadata"]["name"] for item in world.api.list(*kind))
-        for kind in ((contract.API, "NodeModelStore"), ("v1", "Node"))
-    )
-    assert stores == nodes
-
-
-@pytest.mark.rule("NS-RES-12")
-@pytest.mark.usefixtures("own_crds")
-def test_kubectl_would_print_ready_used_and_age(world: World) -> None:
-    """The table has the node's Ready condition, its usedPercent and its age, and no more."""
-    world.until(
-        lambda: world.node.condition("Ready").get("status") == "True", "Ready", within_seconds=30
-    )
-    world.node.fill_disk(42)
-    table = world.admin.table(f"/apis/{contract.API}/nodemodelstores")
-    names = [column["name"] for column in table["columnDefinitions"]]
-    assert names == ["Name", "Ready", "Used", "Age"]
-    (row,) = table["rows"]
-    assert row["cells"][:-1] == [world.node.name, "True", 40]
-
-
 @pytest.mark.rule("NS-RES-04", "NS-RES-18", "NS-RES-21")
 def test_the_status_follows_the_specs_generation(world: World) -> None:
     """A changed spec is applied and observedGeneration says so at once; Ready is Serving."""

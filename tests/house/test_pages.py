@@ -22,7 +22,13 @@ _LINK: Final = re.compile(r"\]\(([^)\s]+)\)")
 _METRIC: Final = re.compile(r"gpustack_(?:model_manager|worker)_\w+")
 _REASON: Final = re.compile(r"[A-Z][A-Za-z]+")
 # Calls by the name of what is called, and which argument is the reason.
-_REASON_ARGUMENT: Final = {"Condition": 2, "with_resolved": 2, "with_degraded": 2, "record": 3}
+_REASON_ARGUMENT: Final = {
+    "_warn": 1,
+    "Condition": 2,
+    "with_resolved": 2,
+    "with_degraded": 2,
+    "record": 3,
+}
 # The errors whose messages kubelet records as events.
 _REFUSALS: Final = frozenset({"Refused", "NotReady"})
 # The modules whose HostFaults reach a mount call unchanged.
