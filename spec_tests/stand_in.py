@@ -8,31 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import deepcopy
 from datetime import UTC, datetime
-from functools import partial
 from typing import Any
 
 from emulator.contracts import Json
-from emulator.errors import ApiError
 from spec_tests import contract
 from spec_tests.pods import Artifact
-from spec_tests.waiting import eventually
-
-
-def update_spec(api: Any, get: Callable[[], Json], change: Callable[[Json], None]) -> None:
-    """Read, change and update an object's spec, again after a conflict with a status write."""
-
-    def update() -> bool:
-        found = get()
-        change(found["spec"])
-        try:
-            api.update(found)
-        except ApiError as error:
-            if error.code != 409:
-                raise
-            return False
-        return True
-
-    eventually(update, "the spec is updated")
 
 
 class StandIn:
@@ -73,8 +53,7 @@ class StandIn:
 
     def reconfigure(self, node: str, change: Callable[[Json], None]) -> None:
         """Change a node's spec."""
-        get = partial(self._api.get, contract.API, "NodeModelStore", node)
-        update_spec(self._api, get, change)
+        self._api.modify(contract.API, "NodeModelStore", node, lambda store: change(store["spec"]))
 
     def resolve(self, artifact: Artifact, commit: str) -> None:
         """Write the status of a successful resolution."""

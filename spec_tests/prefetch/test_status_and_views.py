@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any, Final
 
 import pytest
@@ -10,7 +9,6 @@ import pytest
 from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
-from spec_tests.stand_in import update_spec
 from spec_tests.warming import PrefetchWorld, node_of, registered
 
 NODES: Final = ("node-a", "node-b", "node-c")
@@ -233,8 +231,14 @@ def test_a_prefetch_takes_every_verb_and_has_no_subresource_of_its_own(
 ) -> None:
     """Get, list, watch, create, update, patch, delete; beside status there is nothing below it."""
     warming.prefetch(artifact)
-    get = partial(warming.get, "ModelPrefetch", "warm")
-    update_spec(warming.api, get, lambda spec: spec.update(minReady=1))
+    namespace = warming.get("ModelPrefetch", "warm")["metadata"]["namespace"]
+    warming.api.modify(
+        contract.API,
+        "ModelPrefetch",
+        "warm",
+        lambda found: found["spec"].update(minReady=1),
+        namespace=namespace,
+    )
     warming.change("ModelPrefetch", "warm", minReady=2)
     assert [
         each["metadata"]["name"] for each in warming.api.list(contract.API, "ModelPrefetch")

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from emulator.client import APPLY, MERGE
+from emulator.client import APPLY, MERGE, Client
 from emulator.contracts import DeleteOptions, Json, Patch
 from emulator.errors import ApiError
 from emulator.state import HEARTBEAT_SECONDS
@@ -116,6 +116,8 @@ class KubernetesClient:
         if object_["kind"] in {"ModelArtifact", "NodeModelStore"}:
             raise Unsupported("only the worker and the plugins write this status on a real cluster")
         return self.update(object_, subresource="status")
+
+    modify = Client.modify  # needs only `get` and `update`
 
     def patch(
         self,

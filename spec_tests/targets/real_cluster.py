@@ -16,12 +16,11 @@ from typing import Any, Final
 from emulator.clock import SystemClock
 from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub
-from emulator.hubs.faults import Faults
-from emulator.hubs.request_log import RequestLog
 from spec_tests import contract, peers
 from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
+from spec_tests.targets.cluster_hub import ClusterHub
 from spec_tests.targets.cluster_node import Unavailable
 from spec_tests.targets.cluster_world import ClusterWorld
 from spec_tests.targets.kubectl import KubectlProxy, address_towards_server
@@ -58,7 +57,7 @@ class RealCluster:
         self._hub_address = hub_address or address_towards_server()
         self.client = KubernetesClient(self._proxy.url)
         self._version = self.client.version()
-        self._hub = ClusterHub(host=self._hub_address, content_host=self._hub_address)
+        self._hub = ClusterHub(self._hub_address, self.client.list(contract.API, "ModelArtifact"))
         self._restore = ExitStack()
         self._hub_configured = False
 
@@ -110,18 +109,6 @@ class RealCluster:
     def max_advance_seconds(self) -> float:
         """Return the longest step that a test may wait."""
         return self._real_seconds
-
-
-class ClusterHub(HuggingFaceHub):
-    """One hub for all worlds, so that its address is configured only once."""
-
-    @contextmanager
-    def empty(self) -> Iterator[None]:
-        """Serve without the previous world's repositories, faults and requests."""
-        self._repositories.clear()
-        self.faults, self.requests = Faults(SystemClock()), RequestLog(SystemClock())
-        with self:
-            yield
 
 
 class ClusterBackend:

@@ -1,0 +1,49 @@
+"""The emulated hub beside a real cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
+
+from emulator.clock import SystemClock
+from emulator.contracts import Json
+from emulator.hubs import HuggingFaceHub
+from emulator.hubs.faults import Faults
+from emulator.hubs.request_log import LoggedRequest, RequestLog
+
+
+class ClusterHub(HuggingFaceHub):
+    """One hub for all worlds, so that its address is configured only once.
+
+    Args:
+        artifacts: those that the cluster had before the tests. Its worker revalidates them at this
+            hub too, and no test may count those requests.
+    """
+
+    def __init__(self, address: str, artifacts: Iterable[Json]) -> None:
+        super().__init__(host=address, content_host=address)
+        sources = (artifact["spec"]["source"].get("huggingFace") for artifact in artifacts)
+        self._ignored = {source["repository"] for source in sources if source}
+
+    @contextmanager
+    def empty(self) -> Iterator[None]:
+        """Serve without the previous world's repositories, faults and requests."""
+        self._repositories.clear()
+        self.faults, self.requests = Faults(SystemClock()), _FilteredLog(self._ignored)
+        with self:
+            yield
+
+
+class _FilteredLog(RequestLog):
+    """A request log that leaves out some repositories."""
+
+    def __init__(self, ignored: Collection[str]) -> None:
+        super().__init__(SystemClock())
+        self._ignored = ignored
+
+    def entries(
+        self, path: str = "*", *, host: str = "*", method: str = "*"
+    ) -> list[LoggedRequest]:
+        """Return the matching requests for other repositories."""
+        found = super().entries(path, host=host, method=method)
+        return [e for e in found if not any(f"/{name}/" in f"{e.path}/" for name in self._ignored)]
