@@ -43,17 +43,18 @@ check: $(READY) ## formatting, lint and types
 	$(BIN)/mypy
 
 unit: $(READY) ## white-box tests of the implementation and of the house itself
-	$(PYTEST) tests/unit tests/house -n $(WORKERS) --dist loadfile
+	$(AS_USER) $(PYTEST) tests/unit tests/house -m 'not needs' -n $(WORKERS) --dist loadfile
+	$(PYTEST) tests/unit tests/house -m needs -n $(WORKERS) --dist loadfile
 
 emulator: $(READY) ## the emulator against recorded exchanges and real clients
-	$(PYTEST) tests/emulator -n $(WORKERS) --dist loadfile
+	$(AS_USER) $(PYTEST) tests/emulator -m 'not needs' -n $(WORKERS) --dist loadfile
+	$(PYTEST) tests/emulator -m needs -n $(WORKERS) --dist loadfile
 
 spec: $(READY) ## the executable specification against our own package, with its report
 	$(PYTEST) spec_tests -n $(WORKERS) --dist worksteal --idle-rights conformance/idle-rights.toml
 
-user: $(READY) ## the demo, and tests of files and connections, as an ordinary user even when root asks
+user: $(READY) ## the demo as an ordinary user, even when run by root
 	$(AS_USER) $(BIN)/gpustack-delivery demo
-	$(AS_USER) $(PYTEST) tests/unit/adapters -n $(WORKERS) --dist loadfile
 
 cluster-test: $(READY) ## the product on a real Kubernetes, the oldest and the newest, where this machine can run one
 	$(BIN)/python -m tests.cluster setup

@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
+from emulator.client import Client
 from emulator.clock import ManualClock
 from emulator.clock_service import ClockService
 from emulator.errors import ApiError
@@ -78,7 +80,11 @@ def test_a_long_wait_on_real_time_is_unsupported() -> None:
 def test_reconfiguring_a_node_survives_a_conflict() -> None:
     """A plugin may write its status between the suite's read and its update."""
     api = Mock()
+    api.modify = partial(Client.modify, api)
     api.get.side_effect = [{"spec": {}}, {"spec": {}, "status": {}}]
-    api.update.side_effect = [ApiError({"code": 409, "message": "modified"}), None]
+    api.update.side_effect = [
+        ApiError({"reason": "Conflict", "code": 409, "message": "modified"}),
+        None,
+    ]
     StandIn(api, "", ManualClock().now).reconfigure("node-a", lambda spec: spec.update(pinned=[]))
-    api.update.assert_called_with({"spec": {"pinned": []}, "status": {}})
+    api.update.assert_called_with({"spec": {"pinned": []}, "status": {}}, subresource="")

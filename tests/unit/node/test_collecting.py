@@ -99,6 +99,7 @@ def test_a_replaced_tree_gets_a_new_grace_period(
     mount_and_unmount(node, digest, "a")
     node.clock.advance(3 * DAY)
     monkeypatch.setattr(Attempts, "_record_outcome", lambda *_: None)
+    node.tree(digest).chmod(0o755)
     (node.tree(digest) / "weights").unlink()
     assert node.publish(digest, "b", name="a")[0] == "ABORTED"
     eventually(node.tree(digest).exists, "the publication")

@@ -117,6 +117,7 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
 }
 
 
+@pytest.mark.needs("root")  # to change a read-only tree without a chmod, which is damage itself
 @pytest.mark.parametrize("what", DAMAGE)
 def test_a_change_after_one_check_is_found_by_the_next(tree: Path, what: str) -> None:
     """Every kind of damage is found, even when the fast path was available."""

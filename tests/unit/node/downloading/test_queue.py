@@ -43,7 +43,7 @@ class IdleFetcher(Fetcher):
 
     def __init__(self) -> None:
         self._open = None
-        self._bytes_per_second = self._answer_seconds = 0.0
+        self._bytes_per_second = self._latency_seconds = 0.0
 
 
 class StreamingFetcher(IdleFetcher):
