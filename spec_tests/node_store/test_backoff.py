@@ -50,6 +50,7 @@ def test_backoff_doubles_from_a_minute_to_an_hour(world: World) -> None:
         with judging("NS-RES-10"):
             assert entry["reason"]
             assert entry["message"]
+            assert retry_at(entry) > began, "retryTime is not in the future"
         before = retry_at(entry)
         assert before > began, "retryTime is not in the future"
         waits.append(round((before - began) / 60))

@@ -83,7 +83,8 @@ def test_two_that_fit_singly_are_not_both_admitted(small: World, path: str, offs
     small.node.publish(small.node.call(first))
     stalled(small)
     small.until(lambda: stored(small) >= there, "the rest of it is there", within_seconds=5)
-    assert failure(small, second) == "InsufficientCapacity"
+    with judging("NS-DL-06", "NS-DL-08", "NS-DL-09"):
+        assert failure(small, second) == "InsufficientCapacity"
     with judging("NS-DL-09"):
         small.hub.faults.clear()
         small.hub.faults.release()

@@ -56,9 +56,11 @@ def test_mount_calls_are_counted_by_their_result(world: World) -> None:
     """A first mount is materialized, a second one a hit, a waiting one pending, or denied."""
     artifact = world.artifact()
     world.hub.faults.add(Stall(offset=1000), path="model.safetensors")
-    world.node.publish(world.node.call(artifact))
+    first = world.pod(artifact)
+    world.until(first.failed_mounts, "the first call is answered", within_seconds=30)
+    stalled(world)
     world.hub.faults.clear()
-    world.node.mount(artifact)
+    first.wait_until_running()
     world.node.mount(artifact, pod="second")
     world.node.publish(world.node.call(artifact, namespace="stranger"))
     metrics = world.node.metrics()
@@ -66,8 +68,8 @@ def test_mount_calls_are_counted_by_their_result(world: World) -> None:
         result: metrics.value(f"{PREFIX}_mounts_total", result=result)
         for result in ("hit", "materialized", "denied", "pending")
     }
-    assert (counted["hit"], counted["materialized"], counted["denied"]) == (1, 1, 1)
-    assert counted["pending"] >= 1
+    assert (counted["hit"], counted["materialized"]) == (1, 1)
+    assert min(counted["pending"], counted["denied"]) >= 1, counted  # a real kubelet retries both
 
 
 @pytest.mark.rule("NS-MET-04")

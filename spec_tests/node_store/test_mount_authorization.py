@@ -69,6 +69,7 @@ def test_a_target_outside_kubelets_directory_is_refused(world: World, name: str)
     target = OUTSIDE[name](node.kubelet_dir, elsewhere)
     call = replace(node.call(world.artifact()), target=target)
     assert_refused(node.csi.publish(call))
+    world.stay_idle(1)
     assert list(elsewhere.iterdir()) == []
     assert world.hub_requests() == []
 
@@ -203,6 +204,7 @@ def test_held_content_is_no_permission(world: World) -> None:
     asked = len(world.hub_requests())
     call = world.node.call(artifact, namespace="team-b", pod="thief")
     assert_refused(world.node.publish(call))
+    world.stay_idle(1)
     assert world.node.mounted(call) == []
     assert len(world.hub_requests()) == asked
 

@@ -25,12 +25,13 @@ def test_referenced_follows_mount_and_unmount(world: World) -> None:
     artifact = world.artifact()
     first = world.node.mount(artifact, pod="first")
     second = world.node.mount(artifact, pod="second")
-    world.until(lambda: referenced(world, artifact.digest), "the mounted digest is referenced")
-    assert world.node.unpublish(first).ok
-    world.stay_idle(5)
-    assert referenced(world, artifact.digest), "unreferenced while a Pod mounts it"
-    assert world.node.unpublish(second).ok
-    world.until(lambda: not referenced(world, artifact.digest), "nothing mounts it any more")
+    with judging("NS-REF-01", "NS-RES-07"):
+        world.until(lambda: referenced(world, artifact.digest), "the mounted digest is referenced")
+        assert world.node.unpublish(first).ok
+        world.stay_idle(5)
+        assert referenced(world, artifact.digest), "unreferenced while a Pod mounts it"
+        assert world.node.unpublish(second).ok
+        world.until(lambda: not referenced(world, artifact.digest), "nothing mounts it any more")
     with judging("NS-RES-07"):
         assert world.node.entry(artifact.digest)["state"] == "Ready", "the tree is gone"
 
@@ -112,14 +113,16 @@ def test_references_are_rebuilt_from_the_mounts(world: World) -> None:
     store["status"]["capacity"] = lie
     world.api.update_status(store)
     world.node.start_plugin()
-    world.until(
-        lambda: referenced(world, kept.digest), "the live mount is found", within_seconds=30
-    )
+    with judging("NS-REF-05", "NS-RES-15"):
+        world.until(
+            lambda: referenced(world, kept.digest), "the live mount is found", within_seconds=30
+        )
     with judging("NS-RES-15"):
         entry = world.node.entry(kept.digest)
         assert (entry["state"], entry.get("reason", "")) == ("Ready", "")
         assert world.node.store()["status"].get("capacity") != lie
-    assert world.node.read_all(held) == TINY.contents()
+    with judging("NS-REF-05"):
+        assert world.node.read_all(held) == TINY.contents()
 
 
 @pytest.mark.rule("NS-REF-05")

@@ -185,7 +185,9 @@ def test_nothing_names_a_tenant(world: World) -> None:
     world.hub.faults.add(Status(503), path="other-file.bin")
     world.node.publish(world.node.call(bad))
     with judging("NS-RES-14"):
-        assert "503" in failed(world, bad)["message"], "the message lacks the HTTP status"
+        message = failed(world, bad)["message"]
+        assert "503" in message, "the message lacks the HTTP status"
+        assert "other-file" not in message, "the message names the file"
         assert "other-file.bin" in world.log.text, "the log does not name the file"
     store = world.node.store()
     tenants = ("tenant-x", "quiet", "loud", "shy-pod", "secretive", "hidden", "other-file")
@@ -305,6 +307,7 @@ def test_an_invalid_spec_stops_downloads_and_collection(world: World) -> None:
         asked = len(world.hub_requests())
         answer = world.node.publish(world.node.call(new))
         assert not answer.ok
+        world.stay_idle(2)
         assert len(world.hub_requests()) == asked, "a download started"
     with judging("NS-RES-23"):
         require_invalid(world)

@@ -62,7 +62,7 @@ def looks_for_the_secret(patch: Patch) -> None:
         source = review.new["spec"]["source"].get("huggingFace", {})
         try:
             if named := source.get("secretRef", {}).get("name"):
-                lookups.ask(lambda kube: kube.get(SECRETS, named, review.namespace))()
+                lookups.submit(lambda kube: kube.get(SECRETS, named, review.namespace))()
         except NotFound:
             return (Denial("spec.source.huggingFace.secretRef.name", "there is no such Secret"),)
         return original(self, review, lookups)
