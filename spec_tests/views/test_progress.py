@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -104,8 +105,7 @@ def test_it_stores_nothing(world: World) -> None:
 def test_nothing_to_count_is_zeros_and_a_reason(world: World) -> None:
     """An artifact that is not resolved, and one of a claim, say why; nothing downloads."""
     repository = world.repository("acme/hidden", private=True)
-    hidden = world.unresolved("hidden", repository, spec={})
-    world.secret("hidden-token", "hf_nobody", namespace="team-a")
+    hidden = world.unresolved("hidden", replace(repository, token="hf_nobody"), spec={})
     claim = {"source": {"persistentVolumeClaim": {"claimName": "weights"}}}
     world.api.create(
         {
