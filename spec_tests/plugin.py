@@ -304,7 +304,7 @@ def _by_rule(
             found[rule] = (
                 (kind.value, first_line(failure)) if failure else (TestOutcome.PASSED.value, "")
             )
-        elif rule in named and error is not None:
+        elif rule in named and error is not None and not isinstance(error, Unsupported):
             found[rule] = (TestOutcome.NOT_RUN.value, f"the test ended before: {first_line(error)}")
         else:
             found[rule] = outside_blocks
