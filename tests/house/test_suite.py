@@ -142,6 +142,17 @@ def test_a_rule_of_an_unclaimed_level_does_not_fail(
     assert (found["XX-ONE-01"], found["XX-ONE-02"]) == ("passed", "unsupported")
 
 
+def test_an_unsupported_set_up_makes_later_blocks_unsupported(suite: pytest.Pytester) -> None:
+    """Their rules are not reported as untested."""
+    suite.makepyfile(
+        "from spec_tests.judging import Unsupported, judging\n" + ALL + "def test_all():\n"
+        "    def set_up(): raise Unsupported('no disk')\n"
+        "    set_up()\n    with judging('XX-TWO-01'):\n        pass\n"
+    )
+    run(suite)
+    assert report(suite)["XX-TWO-01"] == "unsupported"
+
+
 def test_a_test_that_ends_early_says_nothing_of_the_rest(suite: pytest.Pytester) -> None:
     """A rule whose block was not reached is untested, and not failed for what came before."""
     suite.makepyfile(
