@@ -191,7 +191,9 @@ def _send_file(connection: socket.socket, part: FileSlice) -> Iterator[int]:
         return
     # SSLSocket.sendfile would send records of 8 KiB, half the size that real servers use.
     buffer = memoryview(bytearray(min(part.length, _TLS_BYTES)))
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)  # full packets, as with sendfile
     for offset in range(part.offset, end, _TLS_BYTES):
         size = os.preadv(part.file.fileno(), [buffer[: end - offset]], offset)
         connection.sendall(buffer[:size])
         yield size
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)

@@ -124,8 +124,11 @@ def transmit(
         _send_bytes(sock, framed.head, body, begun)
     elif isinstance(body, FileSlice):
         if isinstance(sock, ssl.SSLSocket):
+            # Otherwise TCP_NODELAY passes every TLS record through the network stack on its own.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
             sock.sendall(framed.head)
             _copy_file(sock, body)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
         else:
             # MSG_MORE sends the head together with the file's first bytes.
             sock.sendall(framed.head, socket.MSG_MORE if body.length else 0)
