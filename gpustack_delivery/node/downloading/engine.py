@@ -227,7 +227,9 @@ class _AttemptThreads:
         except (AttemptFault, OSError) as error:
             fault = error if isinstance(error, AttemptFault) else disk_fault(error)
             fault.detail = f"{_log_detail(file)} {fault.detail}".rstrip()
-            file.wrong = file.wrong or fault.reason is FailureReason.INTEGRITY_MISMATCH
+            # A peer's wrong size says nothing about the bytes that other sources have sent.
+            if fault.reason is FailureReason.INTEGRITY_MISMATCH and not fetcher.server:
+                file.wrong = True
             self._fail(fault)  # before the segment is given back: no other fetcher goes on
         finally:
             if not handed_on:

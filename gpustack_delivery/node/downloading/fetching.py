@@ -125,7 +125,7 @@ class Fetcher:
     """Fetches segments one after another on one thread; another thread may look at `activity`."""
 
     def __init__(self, context: FetchContext, server: FileServer | None = None) -> None:
-        self._server = server
+        self.server = server
         self._context = context
         self._random = random.Random()  # noqa: S311 - spreads retries, guards nothing
         self._open: _OpenResponse | None = None
@@ -160,15 +160,15 @@ class Fetcher:
             AttemptFault: the source refuses, fails for good, or has another file.
             DownloadEnded: the attempt is over; what came until then is in the segment.
         """
-        with self._server.fetching() if self._server else nullcontext():
+        with self.server.fetching() if self.server else nullcontext():
             self._retry(segment, accepted)
 
     def abort(self) -> None:
         """End the running request, or the wait for a server's slot, from another thread."""
         if (activity := self.activity) is not None:
             activity.open_request.abort()
-        if self._server:
-            self._server.slots.wake()
+        if self.server:
+            self.server.slots.wake()
 
     def _retry(self, segment: Segment, accepted: Callable[[ContentRange], None]) -> None:
         failures = 0
@@ -240,9 +240,9 @@ class Fetcher:
         byte_range = {"Range": f"bytes={wanted}-{last}"} if source.takes_ranges else {}
         url = source.url
         with ExitStack() as held:
-            if self._server:  # first, so that waiting for a busy server holds no slot of the node
-                held.enter_context(self._server.slots.hold(self._context.over))
-                url = self._server.base_url + url
+            if self.server:  # first, so that waiting for a busy server holds no slot of the node
+                held.enter_context(self.server.slots.hold(self._context.over))
+                url = self.server.base_url + url
             held.enter_context(self._context.limits.slot(self._context.over))
             asked_at = clock.monotonic()
             stream = self._send_signed(source, byte_range)
@@ -253,7 +253,7 @@ class Fetcher:
             request = RangeRequest(wanted, source.size, redirected, clock.now())
             body = check_response(stream.status, stream.headers, request)
             self._latency_seconds = clock.monotonic() - asked_at
-            if redirected and not self._server:  # no server may steer the others' requests
+            if redirected and not self.server:  # no server may steer the others' requests
                 source.signed_url = stream.url
             assert self.activity is not None  # noqa: S101 - `_send` has set it
             return _OpenResponse(stream, source, body, body.start, held.pop_all(), self.activity)
@@ -293,8 +293,8 @@ class Fetcher:
             if not gap:
                 segment.received += count
                 self._context.received(count)
-                if self._server:
-                    self._server.received(count)
+                if self.server:
+                    self.server.received(count)
 
     def _read(self, response: _OpenResponse, view: memoryview) -> int:
         limits, activity = self._context.limits, response.activity

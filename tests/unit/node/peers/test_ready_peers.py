@@ -98,11 +98,16 @@ def test_three_peers_send_one_file_at_once(download):
     assert download(3, a=serve, b=serve, c=serve) == ([], len(CONTENT))
 
 
-@pytest.mark.parametrize("dead", "ab")
-def test_a_peer_that_dies_costs_the_last_ranges(download, dead):
+@pytest.mark.parametrize("node", "ab")
+@pytest.mark.parametrize(
+    "fail",
+    [lambda *_: HANG_UP, lambda seen, wire: wire.respond_range(seen, CONTENT + b"!")],
+    ids=["dies", "names another size"],
+)
+def test_a_peer_that_fails_costs_the_last_ranges(download, node, fail):
     """It alone is blamed, whether it was the first choice or not."""
-    blamed, received = download(3, **dict.fromkeys("abc", serve) | {dead: lambda *_: HANG_UP})
-    assert blamed == [dead]
+    blamed, received = download(3, **dict.fromkeys("abc", serve) | {node: fail})
+    assert blamed == [node]
     assert received <= len(CONTENT) + WINDOW_SEGMENTS * SEGMENT
 
 
