@@ -16,7 +16,7 @@ from gpustack_delivery.adapters.http import CredentialFault, Http, TransportFaul
 from gpustack_delivery.adapters.redirects import same_origin
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
-from gpustack_delivery.node.downloading.limits import DownloadEnded
+from gpustack_delivery.node.downloading.limits import TransferAborted
 from gpustack_delivery.node.downloading.responses import (
     RangeRequest,
     RetryableFailure,
@@ -82,7 +82,7 @@ class Sampler:
             raise AttemptFault(FailureReason.ACCESS_DENIED, str(fault)) from None
         except TransportFault as fault:
             raise RetryableFailure(str(fault)) from None
-        except DownloadEnded:
+        except TransferAborted:
             raise AttemptFault(FailureReason.CANCELED) from None
         redirected = not same_origin(target.url, response.url)
         size = target.entry.size_bytes

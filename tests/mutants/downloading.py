@@ -249,13 +249,13 @@ def asks_for_one_range_after_the_other(patch: Patch) -> None:
 @breaks("NS-DL-15")
 def starts_a_stalled_range_over(patch: Patch) -> None:
     """Ask for a whole range again when its answer stood still."""
-    ask = Fetcher._ask
+    ask = Fetcher._request
 
     def asked(self: Any, segment: Any, _wanted: int) -> Any:
         segment.received = 0
         return ask(self, segment, segment.start)
 
-    patch.setattr(Fetcher, "_ask", asked)
+    patch.setattr(Fetcher, "_request", asked)
 
 
 @breaks("NS-DL-17")

@@ -148,7 +148,7 @@ def keeps_wrong_content(patch: Patch) -> None:
     stop = DurableFiles.stop
 
     def stopped(self: Any, file: Any) -> None:
-        file.wrong, file.finished = False, file.finished or file.wrong
+        file.corrupt, file.finished = False, file.finished or file.corrupt
         stop(self, file)
 
     patch.setattr(DurableFiles, "stop", stopped)
@@ -178,11 +178,11 @@ def gives_no_reason(patch: Patch) -> None:
 @breaks("NS-FR-08")
 def logs_signed_urls(patch: Patch) -> None:
     """Tell the log which URL a redirect led to, its signature included."""
-    ask = Fetcher._ask
+    ask = Fetcher._request
 
     def asked(self: Any, segment: Any, wanted: int) -> Any:
         found = ask(self, segment, wanted)
         attempts._log.info("fetching %s", found.stream.url)
         return found
 
-    patch.setattr(Fetcher, "_ask", asked)
+    patch.setattr(Fetcher, "_request", asked)

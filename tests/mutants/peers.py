@@ -13,8 +13,8 @@ from gpustack_delivery.adapters.http import Http
 from gpustack_delivery.decisions import admission
 from gpustack_delivery.node import delivery
 from gpustack_delivery.node.attempt import Attempt
-from gpustack_delivery.node.peers import pulling, searching, serving, tokens
-from gpustack_delivery.node.peers.serving import ServingSlots
+from gpustack_delivery.node.downloading import RequestSlots
+from gpustack_delivery.node.peers import pulling, searching, serving, syncing, tokens
 from gpustack_delivery.node.peers.tokens import TokenAuthenticator
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from gpustack_delivery.vocabulary.node_store import ByteSource
@@ -41,7 +41,7 @@ def asks_the_hub_about_anchors(patch: Patch) -> None:
 @breaks("PS-SRV-01")
 def serves_everybody_at_once(patch: Patch) -> None:
     """Ignore the limit of serving streams."""
-    patch.setattr(ServingSlots, "take", lambda _: True)
+    patch.setattr(syncing, "RequestSlots", lambda clock, _: RequestSlots(clock, 1000))
 
 
 @breaks("PS-SRV-02")

@@ -24,7 +24,11 @@ from gpustack_delivery.node.downloading.checkpoints import (
 )
 from gpustack_delivery.node.downloading.engine import Downloader
 from gpustack_delivery.node.downloading.files import DownloadOptions, disk_fault
-from gpustack_delivery.node.downloading.limits import NodeDownloadLimits, RequestSlots
+from gpustack_delivery.node.downloading.limits import (
+    NodeDownloadLimits,
+    RequestSlots,
+    TransferAborted,
+)
 from gpustack_delivery.node.downloading.servers import FileServer
 
 __all__ = [
@@ -35,6 +39,7 @@ __all__ = [
     "NodeDownloadLimits",
     "RequestSlots",
     "TargetFile",
+    "TransferAborted",
     "disk_fault",
     "resumable",
     "resumable_bytes",

@@ -186,9 +186,9 @@ def start_over(targets: Sequence[TargetFile], state: Path, disk: Disk) -> list[M
     """
     checkpoints = Checkpoints(state)
     finished = checkpoints.finished(targets)
-    begun = [target.entry for target in targets if target.entry.path not in finished]
-    checkpoints.withdraw(begun, disk)
-    return begun
+    active = [target.entry for target in targets if target.entry.path not in finished]
+    checkpoints.withdraw(active, disk)
+    return active
 
 
 def _identity(entry: ManifestEntry) -> list[object]:

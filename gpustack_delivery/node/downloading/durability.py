@@ -67,11 +67,11 @@ class DurableFiles:
         Failures are only logged: the attempt has failed already, and an earlier checkpoint stands.
         """
         try:
-            if file.wrong:
+            if file.corrupt:
                 self._checkpoints.withdraw([file.target.entry], self._disk)
                 file.remove()
                 return
-            file.give_back()
+            file.truncate_and_close()
             if not file.finished and file.offset > file.saved:
                 state = file.hasher.save()
                 if state is not None:
@@ -87,9 +87,9 @@ class DurableFiles:
         After a failed sync the kernel forgets which pages were lost, and the next sync succeeds
         over the hole. Such a file gets no further checkpoint; its last one is still valid.
         """
-        if file.unsafe:
+        if file.sync_failed:
             return False
-        file.unsafe = True
+        file.sync_failed = True
         self._disk.sync_file(file.target.destination)
-        file.unsafe = False
+        file.sync_failed = False
         return True

@@ -39,10 +39,10 @@ from gpustack_delivery.node.downloading.fetching import (
 from gpustack_delivery.node.downloading.files import (
     DownloadOptions,
     IncomingFile,
-    Piece,
+    SegmentJob,
     disk_fault,
 )
-from gpustack_delivery.node.downloading.limits import DownloadEnded, NodeDownloadLimits
+from gpustack_delivery.node.downloading.limits import NodeDownloadLimits, TransferAborted
 from gpustack_delivery.node.downloading.responses import mismatch
 from gpustack_delivery.node.downloading.servers import FileServer
 from gpustack_delivery.node.downloading.work import DownloadQueue, Task
@@ -113,7 +113,7 @@ class Downloader:
             http=self._http,
             limits=self._limits,
             clock=self._clock,
-            over=work.over,
+            aborted=work.aborted,
             pause=work.pause,
             credential=credential,
             received=received,
@@ -165,7 +165,9 @@ class _AttemptThreads:
         servers: Sequence[FileServer],
     ) -> None:
         self._servers = cycle(servers)
-        self._most_fetchers = min(work.pieces, sum(m.slots.count for m in servers) or work.pieces)
+        self._max_fetchers = min(
+            work.segment_count, sum(s.slots.count for s in servers) or work.segment_count
+        )
         self._checkpoint_bytes = checkpoint_bytes
         self._work = work
         self._context = context
@@ -182,11 +184,11 @@ class _AttemptThreads:
         """Start the threads, run the disk tasks on this one, and close every file at the end."""
         for file in files:
             if file.offset == file.size:  # an empty one, or whole at its last checkpoint
-                self._work.later(partial(self._verify, file))
-        for number in range(min(HASHERS, sum(not file.in_one_piece for file in files))):
-            self._work.hasher_enters()
-            leave = self._work.hasher_leaves
-            if not self._start(f"hash-{number + 1}", self._hash, leave, first=not number):
+                self._work.submit(partial(self._verify, file))
+        for number in range(min(HASHERS, sum(not file.single_segment for file in files))):
+            self._work.register_hasher()
+            on_exit = self._work.unregister_hasher
+            if not self._start(f"hash-{number + 1}", self._hash, on_exit, first=not number):
                 break
         try:
             self._run_tasks()
@@ -198,55 +200,55 @@ class _AttemptThreads:
 
     def _fetch(self, fetcher: Fetcher) -> None:
         try:
-            while (piece := self._work.take(fetcher)) is not None:
-                self._fetch_piece(fetcher, piece)
-        except DownloadEnded:
+            while (job := self._work.take(fetcher)) is not None:
+                self._fetch_segment(fetcher, job)
+        except TransferAborted:
             pass
         finally:
             fetcher.close()
 
-    def _fetch_piece(self, fetcher: Fetcher, piece: Piece) -> None:
-        file, segment = piece.file, piece.segment
-        handed_on = False
+    def _fetch_segment(self, fetcher: Fetcher, job: SegmentJob) -> None:
+        file, segment = job.file, job.segment
+        queued = False
         try:
-            if file.in_one_piece:
+            if file.single_segment:
                 fetcher.fetch(segment, partial(self._work.accepted, file))
                 file.hasher.update(segment.view)
                 self._verify(file, segment)
             else:
                 if not file.opened:
                     file.open()
-                file.make_room(segment)
+                file.preallocate(segment)
                 try:
                     fetcher.fetch(segment, partial(self._work.accepted, file))
                 finally:
                     if segment.received:  # all of it, or what came before the attempt ended
                         file.write(segment)
-                        self._work.arrived(piece)
-                        handed_on = True
+                        self._work.arrived(job)
+                        queued = True
         except (AttemptFault, OSError) as error:
             fault = error if isinstance(error, AttemptFault) else disk_fault(error)
             fault.detail = f"{_log_detail(file)} {fault.detail}".rstrip()
             # A peer's wrong size says nothing about the bytes that other sources have sent.
             if fault.reason is FailureReason.INTEGRITY_MISMATCH and not fetcher.server:
-                file.wrong = True
+                file.corrupt = True
             self._fail(fault)  # before the segment is given back: no other fetcher goes on
         finally:
-            if not handed_on:
-                self._work.dropped(piece)
+            if not queued:
+                self._work.dropped(job)
 
     def _hash(self) -> None:
-        while (piece := self._work.next_to_hash()) is not None:
-            file = piece.file
-            file.hasher.update(piece.segment.view[: piece.segment.received])
-            offset = file.offset + piece.segment.received
+        while (job := self._work.next_to_hash()) is not None:
+            file = job.file
+            file.hasher.update(job.segment.view[: job.segment.received])
+            offset = file.offset + job.segment.received
             if offset < file.size and offset - file.queued_offset >= self._checkpoint_bytes:
                 state = file.hasher.save()
                 if state is not None:
                     file.queued_offset = offset
                     checkpoint = Checkpoint(offset, state)
-                    self._work.later(partial(self._durable_files.save, file, checkpoint))
-            self._work.hashed(piece)  # from here on another thread may go on with the file
+                    self._work.submit(partial(self._durable_files.save, file, checkpoint))
+            self._work.hashed(job)  # from here on another thread may go on with the file
             if offset == file.size:
                 self._verify(file)
 
@@ -254,21 +256,21 @@ class _AttemptThreads:
         """Compare a fully hashed file with its digest; a small file is written only after that."""
         entry = file.target.entry
         if file.hasher.hexdigest() != entry.hex:
-            file.wrong = True
+            file.corrupt = True
             fault = mismatch(f"a file's content does not have its {entry.algorithm} digest")
             fault.detail = _log_detail(file)
             self._fail(fault)
             return
-        if file.in_one_piece:
+        if file.single_segment:
             file.open()
             if segment is not None:
                 file.write(segment)
             file.close()
             file.finished = True
-            self._work.later(partial(self._durable_files.collect, file))
+            self._work.submit(partial(self._durable_files.collect, file))
         else:
             file.finished = True
-            self._work.later(partial(self._durable_files.finish, file))
+            self._work.submit(partial(self._durable_files.finish, file))
         file.report_readable()
 
     def _run_tasks(self) -> None:
@@ -286,13 +288,13 @@ class _AttemptThreads:
             self._fail(disk_fault(error))
 
     def _add_fetchers(self) -> None:
-        wanted = min(self._context.limits.concurrency, self._most_fetchers)
-        while self._growing and len(self._fetchers) < wanted and self._work.enter():
+        wanted = min(self._context.limits.concurrency, self._max_fetchers)
+        while self._growing and len(self._fetchers) < wanted and self._work.register_fetcher():
             fetcher = Fetcher(self._context, next(self._servers, None))
             first = not self._fetchers
             self._fetchers.append(fetcher)  # at once: an attempt that ends looks for its requests
             name, fetch = f"fetch-{len(self._fetchers)}", partial(self._fetch, fetcher)
-            self._growing = self._start(name, fetch, self._work.leave, first=first)
+            self._growing = self._start(name, fetch, self._work.unregister_fetcher, first=first)
 
     def _abort_stalled(self) -> float:
         """Abort stalled requests; return the seconds until the next check."""
@@ -302,7 +304,7 @@ class _AttemptThreads:
             activity = fetcher.activity
             if activity is None or activity.paused:
                 continue
-            left = activity.moved_at + STALL_SECONDS - now
+            left = activity.progress_at + STALL_SECONDS - now
             if left <= 0 and not activity.stalled:
                 activity.stalled = True
                 activity.open_request.abort()

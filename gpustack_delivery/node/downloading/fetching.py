@@ -28,7 +28,7 @@ from gpustack_delivery.adapters.http import (
 )
 from gpustack_delivery.adapters.redirects import same_origin
 from gpustack_delivery.errors import AttemptFault, FailureReason
-from gpustack_delivery.node.downloading.limits import DownloadEnded, NodeDownloadLimits
+from gpustack_delivery.node.downloading.limits import NodeDownloadLimits, TransferAborted
 from gpustack_delivery.node.downloading.responses import (
     CONTENT,
     LONGEST_RETRY_AFTER_SECONDS,
@@ -45,7 +45,7 @@ from gpustack_delivery.redaction import Token
 STALL_SECONDS: Final = 30.0
 RETRIES: Final = 5
 _LONGEST_PAUSE_SECONDS: Final = 10.0
-LEAST_SEGMENT_BYTES: Final = 1 << 20
+MIN_SEGMENT_BYTES: Final = 1 << 20
 _SEGMENT_SECONDS: Final = 0.5
 """How long a segment should take; after a slower one the next is smaller."""
 _SEGMENT_LATENCIES: Final = 8
@@ -59,7 +59,7 @@ class FileSource:
     url: str
     size: int
     signed_url: str = field(default="", repr=False)
-    takes_ranges: bool = True
+    accepts_ranges: bool = True
 
 
 @dataclass(slots=True)
@@ -82,8 +82,8 @@ class FetchContext:
     """What the fetchers of an attempt share.
 
     Args:
-        over: says that the attempt ends; asked often.
-        pause: waits some seconds, or until the attempt is over.
+        aborted: says whether a fault has ended the download.
+        pause: waits some seconds, or until the download is aborted.
         credential: returns the current token.
         received: is called with the number of bytes received and kept.
         retries: requests in a row that may bring nothing before a source is given up.
@@ -92,7 +92,7 @@ class FetchContext:
     http: Http
     limits: NodeDownloadLimits
     clock: Clock
-    over: Callable[[], bool]
+    aborted: Callable[[], bool]
     pause: Callable[[float], None]
     credential: Callable[[], Token | None]
     received: Callable[[int], None]
@@ -104,7 +104,7 @@ class RequestActivity:
     """When a request last made progress, for stall detection."""
 
     open_request: OpenRequest
-    moved_at: float
+    progress_at: float
     paused: bool = False  # it waits for bandwidth or for a buffer, not for its source
     stalled: bool = False
 
@@ -146,7 +146,7 @@ class Fetcher:
         """
         size_bytes = most
         seconds = max(_SEGMENT_SECONDS, self._latency_seconds * _SEGMENT_LATENCIES)
-        while size_bytes > max(LEAST_SEGMENT_BYTES, self._bytes_per_second * seconds):
+        while size_bytes > max(MIN_SEGMENT_BYTES, self._bytes_per_second * seconds):
             size_bytes //= 2
         return size_bytes
 
@@ -158,7 +158,7 @@ class Fetcher:
 
         Raises:
             AttemptFault: the source refuses, fails for good, or has another file.
-            DownloadEnded: the attempt is over; what came until then is in the segment.
+            TransferAborted: the download is aborted; what came until then is in the segment.
         """
         with self.server.fetching() if self.server else nullcontext():
             self._retry(segment, accepted)
@@ -191,9 +191,9 @@ class Fetcher:
                 again = failure
                 if failures:  # the second failure in a row: get a new signed URL
                     segment.source.signed_url = ""
-                    segment.source.takes_ranges &= not failure.refuses_ranges
-            if self._context.over():
-                raise DownloadEnded
+                    segment.source.accepts_ranges &= not failure.refuses_ranges
+            if self._context.aborted():
+                raise TransferAborted
             if self.activity is not None:
                 self.activity.paused = True
             failures = 1 if segment.received > before else failures + 1
@@ -214,11 +214,11 @@ class Fetcher:
         response = self._open
         if response is None or response.source is not segment.source or response.position > wanted:
             self.close()
-            response = self._open = self._ask(segment, wanted)
+            response = self._open = self._request(segment, wanted)
             accepted(response.body)
         activity = self.activity = response.activity
         clock, before = self._context.clock, segment.received
-        activity.paused, activity.moved_at = False, (began := clock.monotonic())
+        activity.paused, activity.progress_at = False, (began := clock.monotonic())
         try:
             self._read_segment(response, segment)
             seconds = max(clock.monotonic() - began, 1e-9)
@@ -233,17 +233,17 @@ class Fetcher:
             self.close()
         activity.paused = True
 
-    def _ask(self, segment: Segment, wanted: int) -> _OpenResponse:
+    def _request(self, segment: Segment, wanted: int) -> _OpenResponse:
         """Send a request and check the response, which holds a slot until it is closed."""
         source, clock = segment.source, self._context.clock
         last = segment.start + segment.length - 1
-        byte_range = {"Range": f"bytes={wanted}-{last}"} if source.takes_ranges else {}
+        byte_range = {"Range": f"bytes={wanted}-{last}"} if source.accepts_ranges else {}
         url = source.url
         with ExitStack() as held:
             if self.server:  # first, so that waiting for a busy server holds no slot of the node
-                held.enter_context(self.server.slots.hold(self._context.over))
+                held.enter_context(self.server.slots.hold(self._context.aborted))
                 url = self.server.base_url + url
-            held.enter_context(self._context.limits.slot(self._context.over))
+            held.enter_context(self._context.limits.slot(self._context.aborted))
             asked_at = clock.monotonic()
             stream = self._send_signed(source, byte_range)
             if stream is None:
@@ -276,8 +276,8 @@ class Fetcher:
         open_request = OpenRequest()
         self.activity = RequestActivity(open_request, self._context.clock.monotonic())
         # Checked after `activity` is set, so that a concurrent `abort` is not missed.
-        if self._context.over():
-            raise DownloadEnded
+        if self._context.aborted():
+            raise TransferAborted
         return self._context.http.stream(
             url, token=token, headers=byte_range, open_request=open_request
         )
@@ -301,12 +301,12 @@ class Fetcher:
         wanted = len(view)
         if limits.bytes_per_second:
             activity.paused = True
-            wanted = limits.take(wanted, self._context.over)
-            activity.moved_at, activity.paused = self._context.clock.monotonic(), False
+            wanted = limits.take(wanted, self._context.aborted)
+            activity.progress_at, activity.paused = self._context.clock.monotonic(), False
         count = response.stream.read_into(view[:wanted])
-        limits.give_back(wanted - count)
+        limits.refund(wanted - count)
         response.position += count
-        activity.moved_at = self._context.clock.monotonic()
+        activity.progress_at = self._context.clock.monotonic()
         return count
 
     def _early_end(self, response: _OpenResponse) -> Exception:

@@ -5,7 +5,7 @@ answered with content, so that a source that refuses or ignores ranges is notice
 What arrives is written at once and hashed in byte order; `offset` is how far the hash has come, and
 the only progress that counts for a resume.
 
-Every method but `open`, `make_room`, `write` and `close` is called under the lock of `work`.
+Every method but `open`, `preallocate`, `write` and `close` is called under the lock of `work`.
 Rules: NS-DL-14, NS-DL-17, NS-DL-18.
 """
 
@@ -48,17 +48,17 @@ class DownloadOptions:
     in_order: bool = False
 
 
-class Buffers:
+class BufferPool:
     """Page-aligned memory for segments, reused within an attempt and freed with it."""
 
     def __init__(self, segment_bytes: int) -> None:
         self._segment_bytes = segment_bytes
         self._free: deque[memoryview] = deque()
-        self.lent = 0
+        self.in_use = 0
 
-    def lend(self) -> memoryview:
-        """Return a segment's memory."""
-        self.lent += 1
+    def acquire(self) -> memoryview:
+        """Return a free buffer."""
+        self.in_use += 1
         if self._free:
             return self._free.pop()
         flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
@@ -67,16 +67,16 @@ class Buffers:
             memory.madvise(mmap.MADV_HUGEPAGE)
         return memoryview(memory)
 
-    def take_back(self, buffer: memoryview, *, keep: bool) -> None:
-        """Accept a segment's memory back, to lend it again or to free it."""
-        self.lent -= 1
+    def release(self, buffer: memoryview, *, keep: bool) -> None:
+        """Return a buffer to the pool, or free it."""
+        self.in_use -= 1
         if keep:
             self._free.append(buffer)
 
 
 @dataclass(slots=True)
-class Piece:
-    """A segment of a file with the buffer under it."""
+class SegmentJob:
+    """A segment on its way from a fetcher to a hasher, with its file and buffer."""
 
     file: IncomingFile
     segment: Segment
@@ -110,15 +110,15 @@ class IncomingFile:
         self.saved = offset  # of the last checkpoint on disk
         self.queued_offset = offset  # of the last one that was queued for writing
         self.finished = False
-        self.wrong = False
-        self.unsafe = False  # a sync of it has failed
+        self.corrupt = False
+        self.sync_failed = False
         self._source = FileSource(target.url, target.entry.size_bytes)
         self._taken = offset
         self._in_flight = 0
-        self._last_taker: Fetcher | None = None
+        self._last_fetcher: Fetcher | None = None
         self._responded = False
         self._ignores_ranges = False
-        self._ready: dict[int, Piece] = {}
+        self._ready: dict[int, SegmentJob] = {}
         self._writer: FileWriter | None = None
         self.report_readable()
 
@@ -135,12 +135,12 @@ class IncomingFile:
         return self.target.entry.size_bytes
 
     @property
-    def in_one_piece(self) -> bool:
+    def single_segment(self) -> bool:
         """Say whether the file is fetched, hashed and written by one thread in one go."""
         return self.offset == 0 and self.size <= self._options.segment_bytes
 
     @property
-    def pieces(self) -> int:
+    def segments_left(self) -> int:
         """Return how many segments are not yet taken."""
         return -(-(self.size - self._taken) // self._options.segment_bytes)
 
@@ -168,24 +168,24 @@ class IncomingFile:
         if self._in_flight:
             return self._responded and not self._ignores_ranges
         # The next segment is left to the fetcher whose open response has it.
-        return self._last_taker is None or not self.continues(self._last_taker)
+        return self._last_fetcher is None or not self.continues(self._last_fetcher)
 
     def continues(self, fetcher: Fetcher) -> bool:
         """Say whether a fetcher's open response continues with this file's next segment."""
         return fetcher.streaming is self._source
 
-    def take(self, fetcher: Fetcher, buffer: memoryview) -> Piece:
+    def take(self, fetcher: Fetcher, buffer: memoryview) -> SegmentJob:
         """Hand out the next segment."""
-        self._last_taker = fetcher
+        self._last_fetcher = fetcher
         start, length = self._taken, self._options.segment_bytes
-        if not self.in_one_piece:
+        if not self.single_segment:
             length = fetcher.segment_bytes(length)
         if self._options.direct:  # after an interruption: up to a page's beginning first
             length -= start % mmap.PAGESIZE
         self._taken = min(start + length, self.size)
         self._in_flight += 1
         segment = Segment(self._source, start, buffer[: self._taken - start])
-        return Piece(self, segment, buffer)
+        return SegmentJob(self, segment, buffer)
 
     def accepted(self, body: ContentRange) -> bool:
         """Record a response with content; True if that changes who may take a segment."""
@@ -194,19 +194,19 @@ class IncomingFile:
         self._ignores_ranges = self._ignores_ranges or body.whole
         return before != (self._responded, self._ignores_ranges)
 
-    def arrived(self, piece: Piece) -> bool:
+    def arrived(self, job: SegmentJob) -> bool:
         """Note that a segment is on disk; True when it is the next one to hash."""
         self._in_flight -= 1
-        self._ready[piece.segment.start] = piece
-        return piece.segment.start == self.offset
+        self._ready[job.segment.start] = job
+        return job.segment.start == self.offset
 
-    def hashed(self, piece: Piece) -> None:
+    def hashed(self, job: SegmentJob) -> None:
         """Note that the hash has passed a segment."""
-        self.offset += piece.segment.received
+        self.offset += job.segment.received
         self.report_readable()
 
     def dropped(self) -> None:
-        """Note that a segment needs no hashing: nothing came, or the file is one piece."""
+        """Note that a segment needs no hashing: nothing came, or the file is a single segment."""
         self._in_flight -= 1
 
     @property
@@ -214,7 +214,7 @@ class IncomingFile:
         """Say whether the segment that follows what is hashed has come."""
         return self.offset in self._ready
 
-    def next_to_hash(self) -> Piece | None:
+    def next_to_hash(self) -> SegmentJob | None:
         """Hand out the segment that follows what is hashed, if it has come."""
         return self._ready.pop(self.offset, None)
 
@@ -224,7 +224,7 @@ class IncomingFile:
         Raises:
             OSError: the filesystem refused.
         """
-        direct = self._options.direct and not self.in_one_piece
+        direct = self._options.direct and not self.single_segment
         self._writer = FileWriter(
             self._workspace.tree,
             self.target.entry.path,
@@ -233,14 +233,14 @@ class IncomingFile:
             grew=self._workspace.grew,
         )
 
-    def make_room(self, segment: Segment) -> None:
+    def preallocate(self, segment: Segment) -> None:
         """Reserve the blocks of a segment of the open file that is about to be asked for.
 
         Raises:
             OSError: the filesystem refused.
         """
         assert self._writer is not None  # noqa: S101 - `open` comes first
-        self._writer.reserve(segment.start + segment.length, self.size)
+        self._writer.preallocate(segment.start + segment.length, self.size)
 
     @property
     def opened(self) -> bool:
@@ -262,7 +262,7 @@ class IncomingFile:
         if writer is not None:
             writer.close()
 
-    def give_back(self) -> None:
+    def truncate_and_close(self) -> None:
         """Truncate an open file to its hashed length, and close it.
 
         Raises:
@@ -270,7 +270,7 @@ class IncomingFile:
         """
         try:
             if self._writer is not None:
-                self._writer.cut(self.offset)
+                self._writer.truncate(self.offset)
         finally:
             self.close()
 

@@ -19,7 +19,7 @@ from gpustack_delivery.ports import Clock
 WINDOW_SEGMENTS: Final = 12
 """Segments that all downloads of the node together hold in memory, a few more while they change."""
 
-LEAST_SEGMENTS: Final = 2
+MIN_SEGMENTS: Final = 2
 """What one download may hold however many there are: one arriving, one being hashed."""
 
 UNIT_BYTES: Final = 32 << 10
@@ -29,12 +29,12 @@ _UNITS_PER_SECOND: Final = 200
 """Enough reads for a steady rate; more would keep the GIL from mount calls."""
 
 
-class DownloadEnded(Exception):
-    """The download ended while a thread waited for a slot, bandwidth or a retry."""
+class TransferAborted(Exception):
+    """The transfer was aborted while a thread waited for a slot, bandwidth or a retry."""
 
 
 class RequestSlots:
-    """A semaphore whose size can change and whose waits end with their download."""
+    """A semaphore whose size can change and whose waits can be aborted."""
 
     def __init__(self, clock: Clock, count: int) -> None:
         self.count = count
@@ -43,16 +43,16 @@ class RequestSlots:
         self._held = 0
 
     @contextmanager
-    def hold(self, over: Callable[[], bool]) -> Iterator[None]:
+    def hold(self, aborted: Callable[[], bool]) -> Iterator[None]:
         """Wait for a slot and hold it.
 
         Raises:
-            DownloadEnded: `over` came true while waiting.
+            TransferAborted: `aborted` became true while waiting.
         """
         with self._changed:
             while self._held >= self.count:
-                if over():
-                    raise DownloadEnded
+                if aborted():
+                    raise TransferAborted
                 self._clock.wait(self._changed, None)
             self._held += 1
         try:
@@ -63,7 +63,7 @@ class RequestSlots:
                 self._changed.notify()
 
     def wake(self) -> None:
-        """Make waiting threads check `count` and their `over` again."""
+        """Make waiting threads check `count` and their `aborted` again."""
         with self._changed:
             self._changed.notify_all()
 
@@ -97,9 +97,9 @@ class NodeDownloadLimits:
         return self._rate
 
     @property
-    def share_segments(self) -> int:
+    def buffers_per_download(self) -> int:
         """Return how many segments one download may hold now."""
-        return max(LEAST_SEGMENTS, WINDOW_SEGMENTS // max(1, len(self._downloads)))
+        return max(MIN_SEGMENTS, WINDOW_SEGMENTS // max(1, len(self._downloads)))
 
     def change(self, *, concurrency: int, bytes_per_second: int) -> None:
         """Apply new limits, to running downloads too."""
@@ -114,7 +114,7 @@ class NodeDownloadLimits:
             wake_download()
 
     def wake(self) -> None:
-        """Make waiting threads check the limits and their `over` again."""
+        """Make waiting threads check the limits and their `aborted` again."""
         self._slots.wake()
         with self._changed:
             self._changed.notify_all()
@@ -133,15 +133,15 @@ class NodeDownloadLimits:
             for wake_other in others:
                 wake_other()
 
-    def slot(self, over: Callable[[], bool]) -> AbstractContextManager[None]:
+    def slot(self, aborted: Callable[[], bool]) -> AbstractContextManager[None]:
         """Hold one of the node's request slots; see `RequestSlots.hold`."""
-        return self._slots.hold(over)
+        return self._slots.hold(aborted)
 
-    def take(self, wanted: int, over: Callable[[], bool]) -> int:
+    def take(self, wanted: int, aborted: Callable[[], bool]) -> int:
         """Wait for bandwidth and return how many bytes may be read now, at least 1.
 
         Raises:
-            DownloadEnded: `over` came true while waiting.
+            TransferAborted: `aborted` became true while waiting.
         """
         if not self._rate:
             return wanted
@@ -153,12 +153,12 @@ class NodeDownloadLimits:
                 if missing < 1:  # a part of a byte: waiting for it may be too short for any clock
                     self._tokens -= least
                     return least
-                if over():
-                    raise DownloadEnded
+                if aborted():
+                    raise TransferAborted
                 self._clock.wait(self._changed, missing / self._rate)
         return wanted
 
-    def give_back(self, unread: int) -> None:
+    def refund(self, unread: int) -> None:
         """Return bandwidth that was taken and not used."""
         if unread and self._rate:
             with self._changed:

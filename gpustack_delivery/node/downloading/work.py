@@ -16,8 +16,13 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
 from gpustack_delivery.node.downloading.fetching import Fetcher
-from gpustack_delivery.node.downloading.files import Buffers, DownloadOptions, IncomingFile, Piece
-from gpustack_delivery.node.downloading.limits import DownloadEnded, NodeDownloadLimits
+from gpustack_delivery.node.downloading.files import (
+    BufferPool,
+    DownloadOptions,
+    IncomingFile,
+    SegmentJob,
+)
+from gpustack_delivery.node.downloading.limits import NodeDownloadLimits, TransferAborted
 from gpustack_delivery.node.downloading.responses import ContentRange
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import wait_until
@@ -40,7 +45,7 @@ class DownloadQueue:
         self._limits = limits
         self._clock = clock
         lock = threading.Lock()
-        # Fetchers without an open response are all alike: one is woken for one piece, and wakes the
+        # Fetchers without an open response are all alike: one is woken per segment, and wakes the
         # next while there is more. Every other kind of wait has its own condition.
         self._for_fetchers = threading.Condition(lock)
         self._for_streams = threading.Condition(lock)
@@ -48,25 +53,25 @@ class DownloadQueue:
         self._for_hasher = threading.Condition(lock)
         self._for_main_thread = threading.Condition(lock)
         self._waiting: deque[IncomingFile] = deque(files)
-        self._begun: list[IncomingFile] = []
+        self._active: list[IncomingFile] = []
         self._open = 0
         self._in_order = options.in_order
-        self._buffers = Buffers(options.segment_bytes)
+        self._buffers = BufferPool(options.segment_bytes)
         self._hashable: deque[IncomingFile] = deque()
         self._tasks: deque[Task] = deque()
         self._fetchers = 0
         self._hashers = 0
         self._notified = False
         self._fault: Exception | None = None
-        self.pieces = sum(file.pieces for file in self._waiting)
+        self.segment_count = sum(file.segments_left for file in self._waiting)
 
     @property
     def fault(self) -> Exception | None:
         """Return what ended the attempt, None while nothing has."""
         return self._fault
 
-    def over(self) -> bool:
-        """Say whether the attempt ends without being complete."""
+    def aborted(self) -> bool:
+        """Say whether a fault has ended the download."""
         return self._fault is not None
 
     def fail(self, fault: Exception) -> None:
@@ -82,33 +87,33 @@ class DownloadQueue:
 
     # For fetchers.
 
-    def enter(self) -> bool:
+    def register_fetcher(self) -> bool:
         """Register a fetcher; False when nothing is left to fetch."""
         with self._for_main_thread:
-            if self.over() or not (self._waiting or self._begun):
+            if self.aborted() or not (self._waiting or self._active):
                 return False
             self._fetchers += 1
             return True
 
-    def leave(self) -> None:
+    def unregister_fetcher(self) -> None:
         """Unregister a fetcher."""
         with self._for_main_thread:
             self._fetchers -= 1
             self._wake_all()
 
-    def take(self, fetcher: Fetcher) -> Piece | None:
+    def take(self, fetcher: Fetcher) -> SegmentJob | None:
         """Return the next segment with a buffer under it; None when there is no more to fetch.
 
         An open response is closed rather than kept waiting for another request.
         """
         condition = self._for_streams if fetcher.streaming else self._for_fetchers
         with condition:
-            while not self.over():
-                piece = self._next(fetcher)
-                if piece is not None:
+            while not self.aborted():
+                job = self._next(fetcher)
+                if job is not None:
                     self._wake_fetcher()
-                    return piece
-                if not self._waiting and not self._begun:
+                    return job
+                if not self._waiting and not self._active:
                     return None
                 if fetcher.streaming and not self._waits_only_for_hash(fetcher):
                     break
@@ -123,18 +128,18 @@ class DownloadQueue:
 
         It holds a request slot, so waiting for a segment that needs a slot could deadlock.
         """
-        return any(file.continues(fetcher) and not file.in_flight for file in self._begun)
+        return any(file.continues(fetcher) and not file.in_flight for file in self._active)
 
     def pause(self, seconds: float) -> None:
         """Wait before the next try.
 
         Raises:
-            DownloadEnded: the attempt is over.
+            TransferAborted: the download was aborted.
         """
         until = self._clock.monotonic() + seconds
         with self._for_pauses:
-            if wait_until(self._clock, self._for_pauses, self.over, until):
-                raise DownloadEnded
+            if wait_until(self._clock, self._for_pauses, self.aborted, until):
+                raise TransferAborted
 
     def accepted(self, file: IncomingFile, body: ContentRange) -> None:
         """Note that a source answers with a file's content: more of it may be asked for."""
@@ -142,61 +147,63 @@ class DownloadQueue:
             if file.accepted(body):
                 self._for_fetchers.notify_all()
 
-    def arrived(self, piece: Piece) -> None:
+    def arrived(self, job: SegmentJob) -> None:
         """Hand a segment that is on disk to the hasher."""
         with self._for_hasher:
-            if piece.file.arrived(piece):
-                self._hashable.append(piece.file)
+            if job.file.arrived(job):
+                self._hashable.append(job.file)
                 self._for_hasher.notify()
             self._wake_fetcher()
 
-    def dropped(self, piece: Piece) -> None:
+    def dropped(self, job: SegmentJob) -> None:
         """Take back a segment that needs no hashing: it brought nothing, or a whole small file."""
         with self._for_fetchers:
-            piece.file.dropped()
-            self._take_back(piece)
+            job.file.dropped()
+            self._release_buffer(job)
 
     # For hashers.
 
-    def next_to_hash(self) -> Piece | None:
+    def next_to_hash(self) -> SegmentJob | None:
         """Wait for the next segment in byte order of any file; None when no more will come."""
         with self._for_hasher:
             while True:
                 if self._hashable:
-                    piece = self._hashable.popleft().next_to_hash()
-                    if piece is not None:
-                        return piece
-                elif self._fetchers == 0 and (self.over() or not (self._waiting or self._begun)):
+                    job = self._hashable.popleft().next_to_hash()
+                    if job is not None:
+                        return job
+                elif self._fetchers == 0 and (
+                    self.aborted() or not (self._waiting or self._active)
+                ):
                     return None
                 else:
                     self._clock.wait(self._for_hasher, None)
 
-    def hasher_enters(self) -> None:
+    def register_hasher(self) -> None:
         """Register a hasher, before its thread starts."""
         with self._for_main_thread:
             self._hashers += 1
 
-    def hasher_leaves(self) -> None:
+    def unregister_hasher(self) -> None:
         """Unregister a hasher."""
         with self._for_main_thread:
             self._hashers -= 1
             self._wake_all()
 
-    def hashed(self, piece: Piece) -> None:
+    def hashed(self, job: SegmentJob) -> None:
         """Note that the hash has passed a segment; its buffer is free again."""
         with self._for_hasher:
-            file = piece.file
-            file.hashed(piece)
+            file = job.file
+            file.hashed(job)
             if file.has_next_to_hash:
                 self._hashable.append(file)
                 self._for_hasher.notify()
             if file.offset == file.size:
                 self._open -= 1
-            self._take_back(piece)
+            self._release_buffer(job)
 
     # For the main thread.
 
-    def later(self, task: Task) -> None:
+    def submit(self, task: Task) -> None:
         """Queue a disk task for the main thread."""
         with self._for_main_thread:
             self._tasks.append(task)
@@ -212,43 +219,43 @@ class DownloadQueue:
             self._tasks.clear()
             return None if not tasks and self._ended() else tasks
 
-    def _next(self, fetcher: Fetcher) -> Piece | None:
-        room = self._has_room()
-        for file in self._begun:
+    def _next(self, fetcher: Fetcher) -> SegmentJob | None:
+        has_buffer = self._has_free_buffer()
+        for file in self._active:
             if file.continues(fetcher):
                 # It holds a request open, so it must not wait for others' buffers for ever.
-                return self._hand_out(file, fetcher) if room or file.idle else None
-        if not room:
+                return self._assign(file, fetcher) if has_buffer or file.idle else None
+        if not has_buffer:
             return None
-        begun = next((file for file in self._begun if file.may_take(fetcher)), None)
-        if begun is None:
-            if not self._waiting or self._open >= OPEN_FILES or (self._in_order and self._begun):
+        active = next((file for file in self._active if file.may_take(fetcher)), None)
+        if active is None:
+            if not self._waiting or self._open >= OPEN_FILES or (self._in_order and self._active):
                 return None
-            begun = self._waiting.popleft()
-            self._begun.append(begun)
-            self._open += 0 if begun.in_one_piece else 1
-        return self._hand_out(begun, fetcher)
+            active = self._waiting.popleft()
+            self._active.append(active)
+            self._open += 0 if active.single_segment else 1
+        return self._assign(active, fetcher)
 
-    def _hand_out(self, file: IncomingFile, fetcher: Fetcher) -> Piece:
-        piece = file.take(fetcher, self._buffers.lend())
+    def _assign(self, file: IncomingFile, fetcher: Fetcher) -> SegmentJob:
+        job = file.take(fetcher, self._buffers.acquire())
         if file.all_taken:
-            self._begun.remove(file)
-            if not self._waiting and not self._begun:
+            self._active.remove(file)
+            if not self._waiting and not self._active:
                 self._for_fetchers.notify_all()  # nothing is left, so they can exit
-        return piece
+        return job
 
-    def _take_back(self, piece: Piece) -> None:
-        keep = self._buffers.lent <= self._limits.share_segments
-        self._buffers.take_back(piece.buffer, keep=keep)
+    def _release_buffer(self, job: SegmentJob) -> None:
+        keep = self._buffers.in_use <= self._limits.buffers_per_download
+        self._buffers.release(job.buffer, keep=keep)
         self._wake_fetcher()
 
-    def _has_room(self) -> bool:
-        return self._buffers.lent < self._limits.share_segments
+    def _has_free_buffer(self) -> bool:
+        return self._buffers.in_use < self._limits.buffers_per_download
 
     def _wake_fetcher(self) -> None:
-        """Wake a fetcher if there may be a piece for it."""
+        """Wake a fetcher if there may be a segment for it."""
         self._for_streams.notify_all()
-        if self._has_room():
+        if self._has_free_buffer():
             self._for_fetchers.notify()
 
     def _ended(self) -> bool:

@@ -62,12 +62,12 @@ class FileWriter:
         self._allocated = keep_bytes  # stays behind where fallocate is not supported
         self._refused = self._direct < 0
         try:
-            self.cut(keep_bytes)
+            self.truncate(keep_bytes)
         except BaseException:
             self.close()
             raise
 
-    def reserve(self, end: int, size_bytes: int) -> None:
+    def preallocate(self, end: int, size_bytes: int) -> None:
         """Preallocate the file up to an offset, before those bytes are requested.
 
         An extent of several segments at a time: one call for a whole large file holds everything up
@@ -118,7 +118,7 @@ class FileWriter:
             with self._lock:
                 self._account(len(view))
 
-    def cut(self, size_bytes: int) -> None:
+    def truncate(self, size_bytes: int) -> None:
         """Truncate the file, which also frees preallocated blocks.
 
         Raises:

@@ -41,9 +41,12 @@ class ReadyPeers:
         self._retry_seconds = RETRY_SECONDS
         self._most = PEERS_AT_ONCE
 
-    def first(self, ready: Sequence[Peer]) -> Peer | None:
-        """Take the peers that are ready now, in order of preference; return the first to use."""
+    def update(self, ready: Sequence[Peer]) -> None:
+        """Set the peers that are ready now, in order of preference."""
         self._candidates = ready[:CANDIDATES]
+
+    def first(self) -> Peer | None:
+        """Return the preferred peer that is not too slow."""
         return next(iter(fast_enough(self._candidates, self._rates)), None)
 
     def additional(self, first: Peer, missing_bytes: int) -> list[Peer]:

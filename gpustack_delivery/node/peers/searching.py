@@ -155,7 +155,8 @@ class PeerSearch:
 
     def _holder(self, states: PeerStates) -> Peer | None:
         ready = holders(self._directory.own_node, states)
-        return self._ready.first([peer for peer in ready if peer.url not in self._failed])
+        self._ready.update([peer for peer in ready if peer.url not in self._failed])
+        return self._ready.first()
 
     def _ahead(self, states: PeerStates, before: str = "") -> tuple[Peer | None, set[str]]:
         """Return a downloading peer to read from, and the nodes that serve no partial trees.

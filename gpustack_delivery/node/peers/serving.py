@@ -9,7 +9,7 @@ A path is looked up in the listing, letter by letter after one decoding: what is
 exist, and so no spelling of `..` leads anywhere. The file is then opened one directory after the
 other without following a symlink, should somebody have put one into the tree.
 
-At most so many file answers run at once; the next ones wait. A tree that is collected while it is
+At most so many file responses run at once; the next ones wait. A tree that is collected while it is
 being read stays readable to its end. Several ranges in one request are answered with the whole
 file, as HTTP allows.
 
@@ -36,10 +36,11 @@ from gpustack_delivery.errors import ApiFault
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server, ServerLimits
 from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.node.cache import digest_of
+from gpustack_delivery.node.downloading import RequestSlots, TransferAborted
+from gpustack_delivery.node.markers import encode_listing
 from gpustack_delivery.node.peers.partial_trees import PartialTree, PartialTrees
 from gpustack_delivery.node.peers.tree_files import open_file
 from gpustack_delivery.node.trees import Trees
-from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import Manifest
 
@@ -58,7 +59,7 @@ class _ErrorResponse(Exception):
     Args:
         status: the HTTP status.
         message: the `error` of the body.
-        headers: what the answer says besides.
+        headers: additional response headers.
     """
 
     def __init__(self, status: int, message: str, *headers: tuple[str, str]) -> None:
@@ -67,46 +68,13 @@ class _ErrorResponse(Exception):
         self.headers = headers
 
 
-class ServingSlots:
-    """Limits concurrent file responses. Thread-safe."""
-
-    def __init__(self, clock: Clock, count: int) -> None:
-        self._clock = clock
-        self._changed = threading.Condition()
-        self.count = count
-        self._free = count
-        self._closed = False
-
-    def take(self) -> bool:
-        """Wait for a slot; False when serving ends meanwhile."""
-        with self._changed:
-            while self._free == 0 and not self._closed:
-                self._clock.wait(self._changed, None)
-            if self._closed:
-                return False
-            self._free -= 1
-            return True
-
-    def give_back(self) -> None:
-        """Free a slot."""
-        with self._changed:
-            self._free += 1
-            self._changed.notify()
-
-    def close(self) -> None:
-        """End every wait for a slot."""
-        with self._changed:
-            self._closed = True
-            self._changed.notify_all()
-
-
 class PeerServer:
     """The listener for other plugins, from `start` to `stop`.
 
     Args:
         address: host and port to listen on; port 0 takes a free one.
-        slots: how many file answers run at once.
-        admits: judges a bearer token, may raise ApiFault; None admits everybody.
+        slots: how many file responses run at once.
+        authenticate: checks a bearer token, may raise ApiFault; None disables authentication.
     """
 
     def __init__(
@@ -114,14 +82,15 @@ class PeerServer:
         address: tuple[str, int],
         trees: Trees,
         partial_trees: PartialTrees,
-        slots: ServingSlots,
-        admits: Callable[[Token], bool] | None,
+        slots: RequestSlots,
+        authenticate: Callable[[Token], bool] | None,
     ) -> None:
         host, port = address
         self._trees = trees
         self._partial_trees = partial_trees
         self._slots = slots
-        self._admits = admits
+        self._stopping = threading.Event()
+        self._authenticate = authenticate
         # Peers do not verify it: what they receive is proven by its digest.
         context = server_context(self_signed(["localhost", "127.0.0.1"]))
         limits = ServerLimits(
@@ -147,8 +116,9 @@ class PeerServer:
         self._server.start()
 
     def stop(self) -> None:
-        """Close; answers that run get some seconds to end. Safe twice."""
-        self._slots.close()
+        """Close; running responses get some seconds to end. Idempotent."""
+        self._stopping.set()
+        self._slots.wake()
         self._partial_trees.end()
         self._server.stop(drain_seconds=DRAIN_SECONDS)
 
@@ -157,23 +127,23 @@ class PeerServer:
             self._check_caller(request)
             if request.method not in ("GET", "HEAD"):
                 raise _ErrorResponse(405, "only GET is answered", ("Allow", "GET, HEAD"))
-            return self._answer(request)
+            return self._route(request)
         except _ErrorResponse as refusal:
             return _error_response(refusal)
 
     def _check_caller(self, request: Request) -> None:
-        if self._admits is None:
+        if self._authenticate is None:
             return
         found = _BEARER.fullmatch(request.headers.get("Authorization") or "")
         try:
-            if found is not None and self._admits(Token(found[1])):
+            if found is not None and self._authenticate(Token(found[1])):
                 return
         except ApiFault as fault:
             _log.warning("a peer's token could not be reviewed: %s (%s)", fault, fault.detail)
             raise _ErrorResponse(503, "the token cannot be reviewed now, ask again") from None
         raise _ErrorResponse(401, "a plugin's token is required", ("WWW-Authenticate", "Bearer"))
 
-    def _answer(self, request: Request) -> Response:
+    def _route(self, request: Request) -> Response:
         target = _TARGET.fullmatch(request.path)
         if target is None:
             raise _ErrorResponse(404, "there is nothing here")
@@ -199,12 +169,7 @@ class PeerServer:
             if (directory / "manifest.json").exists():
                 raise _ErrorResponse(500, "the stored listing is damaged")
             raise _ErrorResponse(404, "the tree has no stored listing")
-        entries = [
-            {"path": entry.path, "size": entry.size_bytes, "digest": entry.digest}
-            for entry in manifest.entries
-        ]
-        body = msgspec.json.encode({"digest": digest, "entries": entries})
-        return Response(200, [("Content-Type", "application/json")], body)
+        return Response(200, [("Content-Type", "application/json")], encode_listing(manifest))
 
     def _state(self, digest: str, download: PartialTree | None) -> Response:
         """Say how much others can read of a tree; of a published one, everything."""
@@ -219,9 +184,9 @@ class PeerServer:
         return Response(200, [("Content-Type", "application/json")], body)
 
     def _file(self, request: Request, digest: str, tree: Path, encoded: str) -> Response:
-        part = _part(request, self._trees.manifest(digest), encoded)
+        part = _resolve_range(request, self._trees.manifest(digest), encoded)
 
-        def opened() -> int:
+        def open_descriptor() -> int:
             try:
                 return _open_published(tree, part)
             except OSError as error:
@@ -229,16 +194,16 @@ class PeerServer:
                 raise _ErrorResponse(500, "the file cannot be read") from None
 
         with ExitStack() as held:
-            return self._send(part, opened, held)
+            return self._send(part, open_descriptor, held)
 
     def _partial_file(self, request: Request, download: PartialTree, encoded: str) -> Response:
         """Answer with a part of a file as soon as it is there, or with as much as came in time."""
         manifest = download.manifest()
         if manifest is None:
             raise _ErrorResponse(503, "the tree is not listed yet")
-        part = _part(request, manifest, encoded)
+        part = _resolve_range(request, manifest, encoded)
 
-        def opened() -> int:
+        def open_descriptor() -> int:
             try:
                 return download.open(part.path)
             except OSError:
@@ -252,17 +217,17 @@ class PeerServer:
             readable = download.readable(part.path, part.end)
             if readable < part.end and (part.status == 200 or readable <= part.start):
                 raise _ErrorResponse(503, "that part has not arrived")
-            return self._send(replace(part, end=min(part.end, readable)), opened, held)
+            return self._send(replace(part, end=min(part.end, readable)), open_descriptor, held)
 
-    def _send(self, part: _Range, opened: Callable[[], int], held: ExitStack) -> Response:
+    def _send(self, part: _Range, open_descriptor: Callable[[], int], held: ExitStack) -> Response:
         """Wait for a slot and respond with a range; `held` is closed after the response."""
-        if not self._slots.take():
-            raise _ErrorResponse(503, "the plugin is stopping")
-        held.callback(self._slots.give_back)
-        file = os.fdopen(opened(), "rb")
-        over = held.pop_all()
+        try:
+            held.enter_context(self._slots.hold(self._stopping.is_set))
+        except TransferAborted:
+            raise _ErrorResponse(503, "the plugin is stopping") from None
+        file = os.fdopen(open_descriptor(), "rb")
         body = FileSlice(file, part.start, part.end - part.start)
-        return Response(part.status, part.headers(), body, done=over.close)
+        return Response(part.status, part.headers(), body, done=held.pop_all().close)
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,7 +249,7 @@ class _Range:
         return headers
 
 
-def _part(request: Request, manifest: Manifest | None, encoded: str) -> _Range:
+def _resolve_range(request: Request, manifest: Manifest | None, encoded: str) -> _Range:
     """Look a file up in a listing.
 
     Raises:
@@ -294,12 +259,12 @@ def _part(request: Request, manifest: Manifest | None, encoded: str) -> _Range:
     entry = None if manifest is None else manifest.by_path.get(path)
     if entry is None:
         raise _ErrorResponse(404, "the tree has no such file")
-    wanted = _wanted(request, entry.size_bytes)
+    wanted = _parse_range(request, entry.size_bytes)
     start, end = wanted or (0, entry.size_bytes)
     return _Range(path, entry.size_bytes, start, end, 206 if wanted else 200)
 
 
-def _wanted(request: Request, size: int) -> tuple[int, int] | None:
+def _parse_range(request: Request, size: int) -> tuple[int, int] | None:
     """Return start and exclusive end of the requested range; None for the whole file.
 
     What is no single byte range is answered with the whole file, as RFC 9110 allows: several at

@@ -123,10 +123,10 @@ class SourceMonitor:
         self._restarts = 0
         self.state = DownloadState(0)
         """The source's, when it was last seen."""
-        self._silent = 0
+        self._missed_checks = 0
         self._checks = 0
         self._seen: tuple[int, ...] = ()
-        self._moved_at = clock.monotonic()
+        self._progress_at = clock.monotonic()
         self._compared = ("", 0, 0)  # with which node, and what this one and that one had
 
     def started(self, digest: str) -> None:
@@ -145,11 +145,11 @@ class SourceMonitor:
         states = self._states(digest, self._source, *others)
         source, own_bytes = states.get(self._source.node), self._own.state.readable_bytes
         if source is None:
-            self._silent += 1
-            if self._silent < _MISSED_CHECKS:
+            self._missed_checks += 1
+            if self._missed_checks < _MISSED_CHECKS:
                 return None
             return AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "it does not answer any more")
-        self._silent = 0
+        self._missed_checks = 0
         self.state = source
         if restarted := self._started_over(states):
             return restarted
@@ -171,8 +171,8 @@ class SourceMonitor:
     def _stalled(self, *moving: int) -> bool:
         now = self._clock.monotonic()
         if moving != self._seen:
-            self._seen, self._moved_at = moving, now
-        return now - self._moved_at >= PATIENCE_SECONDS
+            self._seen, self._progress_at = moving, now
+        return now - self._progress_at >= PATIENCE_SECONDS
 
     def _started_over(self, states: Mapping[str, DownloadState]) -> StartedOver | None:
         source = states.get(self._source.node)

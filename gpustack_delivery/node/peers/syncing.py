@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits
+from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, RequestSlots
 from gpustack_delivery.node.peers.discovery import PeerDirectory
 from gpustack_delivery.node.peers.options import PeerOptions
 from gpustack_delivery.node.peers.partial_trees import PartialTrees
 from gpustack_delivery.node.peers.pulling import PeerClients
 from gpustack_delivery.node.peers.searching import PeerSearch
-from gpustack_delivery.node.peers.serving import PeerServer, ServingSlots
+from gpustack_delivery.node.peers.serving import PeerServer
 from gpustack_delivery.node.peers.tokens import TokenAuthenticator
 from gpustack_delivery.node.trees import Trees
 from gpustack_delivery.ports import Clock, Disk, Kube
@@ -58,7 +58,7 @@ class PeerSync:
             (options.host, options.port),
             trees,
             self._partial_trees,
-            ServingSlots(self._clock, options.max_serving_streams),
+            RequestSlots(self._clock, options.max_serving_streams),
             authenticator.admits if options.authentication == "token" else None,
         )
 

@@ -14,9 +14,9 @@ from emulator.clock import ManualClock
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading import NodeDownloadLimits
 from gpustack_delivery.node.downloading.limits import (
-    LEAST_SEGMENTS,
+    MIN_SEGMENTS,
     WINDOW_SEGMENTS,
-    DownloadEnded,
+    TransferAborted,
 )
 from spec_tests.waiting import eventually
 from tests.unit.node.downloading.harness import (
@@ -165,13 +165,13 @@ def test_cancellation_ends_a_wait_for_a_limit(serve: Serve) -> None:
 
 
 def test_limits_raise_for_an_ended_download() -> None:
-    """It gets DownloadEnded instead of waiting for bandwidth or a slot."""
+    """It gets TransferAborted instead of waiting for bandwidth or a slot."""
     clock = ManualClock()
     limits = NodeDownloadLimits(clock, concurrency=1, bytes_per_second=1)
     assert limits.take(1 << 15, lambda: False) == 1 << 15
-    with pytest.raises(DownloadEnded):
+    with pytest.raises(TransferAborted):
         limits.take(1, lambda: True)
-    with limits.slot(lambda: False), pytest.raises(DownloadEnded), limits.slot(lambda: True):
+    with limits.slot(lambda: False), pytest.raises(TransferAborted), limits.slot(lambda: True):
         pass
 
 
@@ -179,10 +179,10 @@ def test_unused_bandwidth_is_given_back() -> None:
     """Unused tokens return to the bucket, up to its burst size."""
     limits = NodeDownloadLimits(ManualClock(), bytes_per_second=1 << 15)
     assert limits.take(1 << 20, lambda: False) == 1 << 15
-    limits.give_back(1 << 15)
-    limits.give_back(1 << 15)
+    limits.refund(1 << 15)
+    limits.refund(1 << 15)
     assert limits.take(1 << 15, lambda: False) == 1 << 15
-    with pytest.raises(DownloadEnded):
+    with pytest.raises(TransferAborted):
         limits.take(1, lambda: True)
 
 
@@ -190,16 +190,16 @@ def test_memory_is_shared_between_downloads() -> None:
     """Each download's share shrinks with their number, down to a minimum."""
     limits = NodeDownloadLimits(ManualClock())
     woken: list[str] = []
-    assert limits.share_segments == WINDOW_SEGMENTS
+    assert limits.buffers_per_download == WINDOW_SEGMENTS
     with limits.registered(lambda: woken.append("a")):
-        assert limits.share_segments == WINDOW_SEGMENTS
+        assert limits.buffers_per_download == WINDOW_SEGMENTS
         with limits.registered(lambda: woken.append("b")):
-            assert limits.share_segments == WINDOW_SEGMENTS // 2
+            assert limits.buffers_per_download == WINDOW_SEGMENTS // 2
         assert woken == ["a"]
     with ExitStack() as downloads:
         for _ in range(20):
             downloads.enter_context(limits.registered(lambda: None))
-        assert limits.share_segments == LEAST_SEGMENTS
+        assert limits.buffers_per_download == MIN_SEGMENTS
 
 
 def test_many_downloads_with_little_memory_all_end(serve: Serve) -> None:

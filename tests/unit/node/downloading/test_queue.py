@@ -11,7 +11,7 @@ from emulator.clock import ManualClock
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.node.downloading import DownloadOptions, NodeDownloadLimits, TargetFile
 from gpustack_delivery.node.downloading.fetching import Fetcher, FileSource
-from gpustack_delivery.node.downloading.files import IncomingFile, Piece
+from gpustack_delivery.node.downloading.files import IncomingFile, SegmentJob
 from gpustack_delivery.node.downloading.limits import WINDOW_SEGMENTS
 from gpustack_delivery.node.downloading.responses import ContentRange
 from gpustack_delivery.node.downloading.work import DownloadQueue
@@ -68,7 +68,7 @@ def test_a_freed_buffer_wakes_one_fetcher(tmp_path: Path) -> None:
     held = [queue.take(IdleFetcher())]
     queue.accepted(file, ContentRange(start=0, whole=False))
     held += [queue.take(IdleFetcher()) for _ in range(WINDOW_SEGMENTS - 1)]
-    taken: list[Piece | None] = []
+    taken: list[SegmentJob | None] = []
     threads = [
         threading.Thread(target=lambda: taken.append(queue.take(IdleFetcher())), daemon=True)
         for _ in range(WAITING)
@@ -98,7 +98,7 @@ def test_a_source_that_still_downloads_is_asked_in_order(tmp_path: Path) -> None
     queue.accepted(file, ContentRange(start=0, whole=False))
     eventually(lambda: len(taken) == 2)
     taken.append(queue.take(IdleFetcher()))
-    assert [piece.file.target.entry.path for piece in taken if piece] == ["f", "f", "g"]
+    assert [job.file.target.entry.path for job in taken if job] == ["f", "f", "g"]
 
 
 def test_an_open_200_response_gets_the_following_segments(tmp_path: Path) -> None:
@@ -108,7 +108,7 @@ def test_an_open_200_response_gets_the_following_segments(tmp_path: Path) -> Non
     streaming = StreamingFetcher()
     first = queue.take(streaming)
     _respond_200(queue, file, streaming, first)
-    taken: list[Piece | None] = []
+    taken: list[SegmentJob | None] = []
     other = threading.Thread(target=lambda: taken.append(queue.take(IdleFetcher())), daemon=True)
     other.start()
     eventually(lambda: clock.waiting == 1)
@@ -141,7 +141,7 @@ def test_an_open_response_is_closed_before_waiting_for_another_request(
         _arrive(queue, late)
         late = queue.take(streaming)
     _arrive(queue, late)
-    taken: list[Piece | None] = []
+    taken: list[SegmentJob | None] = []
     thread = threading.Thread(target=lambda: taken.append(queue.take(streaming)), daemon=True)
     thread.start()
     eventually(lambda: streaming.source is None, "the response to be closed")
@@ -163,21 +163,21 @@ def _make_queue(
 
 
 def _respond_200(
-    queue: DownloadQueue, file: IncomingFile, fetcher: StreamingFetcher, piece: Piece | None
+    queue: DownloadQueue, file: IncomingFile, fetcher: StreamingFetcher, job: SegmentJob | None
 ) -> None:
-    assert piece is not None
-    fetcher.source = piece.segment.source
+    assert job is not None
+    fetcher.source = job.segment.source
     queue.accepted(file, ContentRange(start=0, whole=True))
 
 
-def _arrive(queue: DownloadQueue, piece: Piece | None) -> Piece:
-    assert piece is not None
-    piece.segment.received = piece.segment.length
-    queue.arrived(piece)
-    return piece
+def _arrive(queue: DownloadQueue, job: SegmentJob | None) -> SegmentJob:
+    assert job is not None
+    job.segment.received = job.segment.length
+    queue.arrived(job)
+    return job
 
 
-def _hash_next(queue: DownloadQueue, held: list[Piece | None]) -> None:
-    piece = _arrive(queue, held.pop(0))
-    assert queue.next_to_hash() is piece
-    queue.hashed(piece)
+def _hash_next(queue: DownloadQueue, held: list[SegmentJob | None]) -> None:
+    job = _arrive(queue, held.pop(0))
+    assert queue.next_to_hash() is job
+    queue.hashed(job)

@@ -100,7 +100,7 @@ def fetch_context(engine: EngineHarness, clock: Clock) -> FetchContext:
         http=engine.http,
         limits=engine.limits,
         clock=clock,
-        over=lambda: False,
+        aborted=lambda: False,
         pause=lambda seconds: None,
         credential=lambda: None,
         received=lambda count: None,

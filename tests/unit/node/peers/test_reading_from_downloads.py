@@ -1,4 +1,4 @@
-"""Nodes that want one tree at the same moment: one asks the hub, the others read along."""
+"""Nodes that download one tree at once: one reads from the hub, the others from peers."""
 
 from __future__ import annotations
 
@@ -43,6 +43,7 @@ SEGMENT = 64 << 10
 CONTENTS = {"a.bin": pattern(40 * SEGMENT + 5, 1), "b/c.bin": pattern(9 * SEGMENT, 2), "d": b"d"}
 MANIFEST = Manifest.of(entry(path, content) for path, content in CONTENTS.items())
 SIZE = MANIFEST.size_bytes
+HALF = 20 * SEGMENT
 
 
 class NoTrees:
@@ -56,19 +57,16 @@ class NoTrees:
 
 
 class Hub:
-    """A hub that counts, and can be told to send nothing beyond a byte of a file."""
+    """Counts the bytes that it sends, and holds back everything after HALF until `resume`."""
 
     def __init__(self) -> None:
         self.sent = 0
-        self.open = threading.Event()
-        self.open.set()
-        self.closed_from = SIZE
+        self.resume = threading.Event()
 
     def answer(self, seen: ReceivedRequest, wire: ResponseWriter) -> None:
-        """Send a range."""
-        if seen.byte_range[0] >= self.closed_from:
-            self.open.wait(60)
         first, last = seen.byte_range
+        if first >= HALF:
+            self.resume.wait(60)
         self.sent += last + 1 - first
         wire.respond_range(seen, CONTENTS[seen.target[1:]])
 
@@ -97,7 +95,7 @@ class Node:
         self.cancellation = Cancellation()
         self.done = threading.Event()
         self.received = {"peer": 0, "hub": 0}
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._targets = [
             TargetFile(found, f"{hub}/{found.path}", self.workspace.tree / found.path)
             for found in MANIFEST.entries
@@ -113,22 +111,21 @@ class Node:
         metadata = {"name": f"plugin-{name}", "namespace": "ns", "labels": labels}
         kube.put(PODS, {"metadata": metadata, "spec": spec, "status": ready})
         self._kube = kube
-        self.tell()
+        self.publish_status()
 
-    def tell(self, *, downloads: bool = True) -> None:
+    def publish_status(self, *, downloads: bool = True) -> None:
         """Publish the node's status."""
         models = [{"digest": MANIFEST.digest, "state": "Downloading"}] if downloads else []
         store = {"metadata": {"name": self.name}, "status": {"models": models}}
         self._kube.put(NODE_MODEL_STORES, store)
 
     def start(self) -> None:
-        """Begin."""
         self.sync.start()
         self._thread.start()
 
-    def die(self) -> None:
+    def stop(self) -> None:
         """End the attempt and the listener."""
-        self._over.set()
+        self._stopped.set()
         self.cancellation.cancel()
         self.sync.stop()
         if self._thread.ident is not None:
@@ -148,7 +145,7 @@ class Node:
             except AttemptFault:
                 return
             self.done.set()
-            self._over.wait()
+            self._stopped.wait()
 
     def _fetch(self, search: PeerSearch) -> None:
         while not self._fetched_from_peers(search):
@@ -161,7 +158,7 @@ class Node:
             count = partial(self._count, "peer")
             fetch = partial(search.fetch, peer, MANIFEST, self.workspace, count)
             try:
-                _until_proven(fetch)
+                _retry_per_file(fetch)
             except AttemptFault as fault:
                 search.failed(peer, fault)
             else:
@@ -170,7 +167,7 @@ class Node:
 
     def _fetch_from_hub(self, search: PeerSearch) -> None:
         with search.monitor_hub(lambda: sum(self.received.values())) as cancellation:
-            _until_proven(
+            _retry_per_file(
                 partial(
                     self._hub.fetch,
                     self._targets,
@@ -185,7 +182,7 @@ class Node:
         self.received[source] += size_bytes
 
 
-def _until_proven(fetch: Callable[[], None]) -> None:
+def _retry_per_file(fetch: Callable[[], None]) -> None:
     """Fetch again for each file that may hold wrong bytes of an earlier source, as `delivery`."""
     for _ in CONTENTS:
         with suppress(AttemptFault):
@@ -200,7 +197,7 @@ class Fleet:
         self.hub = hub
         self.nodes = nodes
 
-    def first_in_line(self) -> Node:
+    def head_of_chain(self) -> Node:
         """Return the node that is to ask the hub when all begin together."""
         fresh = {node.name: DownloadState(0) for node in self.nodes}
         for node in self.nodes:
@@ -209,15 +206,25 @@ class Fleet:
                 return node
         raise AssertionError("nobody would ask the hub")
 
-    def reader_of_hub(self) -> Node:
-        """Wait until some node gets bytes from the hub, and return it."""
-        eventually(lambda: any(node.received["hub"] for node in self.nodes), "a first byte")
-        return next(node for node in self.nodes if node.received["hub"])
+    def download_half(self) -> tuple[Node, list[Node]]:
+        """Start all nodes; return the one that reads from the hub, and the others."""
+        for node in self.nodes:
+            node.start()
+        first = eventually(lambda: next((n for n in self.nodes if n.received["hub"]), None))
+        others = [node for node in self.nodes if node is not first]
+        eventually(lambda: all(node.received["peer"] >= HALF for node in others), "the first half")
+        return first, others
+
+    def finish(self, nodes: list[Node]) -> None:
+        """Let the hub send the rest, and check the files of these nodes."""
+        self.hub.resume.set()
+        eventually(lambda: all(node.done.is_set() for node in nodes), "the downloads end")
+        assert all(node.contents() == CONTENTS for node in nodes)
 
 
 @pytest.fixture
 def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
-    """Give three nodes, which look around more often than real ones."""
+    """Give three nodes with short check intervals."""
     monkeypatch.setattr(searching, "GATHER_SECONDS", 0.1)
     monkeypatch.setattr(source_monitor, "CHECK_SECONDS", 0.2)
     monkeypatch.setattr(hub_switch, "FIRST_CHECK_SECONDS", 0.5)
@@ -227,19 +234,17 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
     with ExitStack() as stack:
         origin = stack.enter_context(Origin(hub.answer))
         nodes = [Node(f"node-{n}", kube, tmp_path, origin.url) for n in range(3)]
-        stack.callback(hub.open.set)
+        stack.callback(hub.resume.set)
         for node in nodes:
-            stack.callback(node.die)
+            stack.callback(node.stop)
         yield Fleet(hub, nodes)
 
 
-def test_the_routes_of_published_trees_know_no_downloads(fleet: Fleet) -> None:
+def test_partial_trees_have_their_own_routes(fleet: Fleet) -> None:
     """Other implementations and earlier releases never see a tree that is not whole."""
     node = fleet.nodes[0]
-    fleet.hub.closed_from = 20 * SEGMENT
-    fleet.hub.open.clear()
     node.start()
-    eventually(lambda: node.received["hub"] >= 20 * SEGMENT, "the first half")
+    eventually(lambda: node.received["hub"] >= HALF, "the first half")
     base, name = f"https://127.0.0.1:{node.port}/peer/v1", MANIFEST.digest.removeprefix("sha256:")
     paths = [
         f"{kind}/{name}{file}" for kind in ("trees", "partial") for file in ("", "/files/a.bin")
@@ -248,72 +253,46 @@ def test_the_routes_of_published_trees_know_no_downloads(fleet: Fleet) -> None:
         part = {"Range": "bytes=0-9"}
         found = [http.call("GET", f"{base}/{path}", headers=part).status for path in paths]
         assert found == [404, 404, 200, 206]
-        node.sync._server._admits = lambda _: False
+        node.sync._server._authenticate = lambda _: False
         assert {http.call("GET", f"{base}/{path}").status for path in paths} == {401}
 
 
-def test_the_hub_sends_one_copy_and_nobody_waits_for_its_end(fleet: Fleet) -> None:
-    """While the hub stands still in mid-file, all nodes have what it has sent."""
-    fleet.hub.closed_from = 20 * SEGMENT
-    fleet.hub.open.clear()
-    for node in fleet.nodes:
-        node.start()
-    first = fleet.reader_of_hub()
-    others = [node for node in fleet.nodes if node is not first]
-    eventually(
-        lambda: all(node.received["peer"] >= 20 * SEGMENT for node in others), "the first half"
-    )
+def test_peers_read_a_file_while_it_downloads(fleet: Fleet) -> None:
+    """While the hub pauses in mid-file, all nodes have what it has sent."""
+    fleet.download_half()
     assert not any(node.done.is_set() for node in fleet.nodes)
-    fleet.hub.open.set()
-    eventually(lambda: all(node.done.is_set() for node in fleet.nodes), "everything")
+    fleet.finish(fleet.nodes)
     assert fleet.hub.sent == SIZE
-    assert all(node.contents() == CONTENTS for node in fleet.nodes)
 
 
-def test_nodes_that_saw_each_other_too_late_leave_the_hub_to_one(fleet: Fleet) -> None:
-    """All have begun there; from the moment they know of each other one goes on."""
-    fleet.hub.closed_from = 20 * SEGMENT
-    fleet.hub.open.clear()
+def test_nodes_that_discover_each_other_late_form_a_chain(fleet: Fleet) -> None:
+    """All start at the hub; once their statuses appear, only one stays there."""
     for node in fleet.nodes:
-        node.tell(downloads=False)
+        node.publish_status(downloads=False)
         node.start()
-    eventually(
-        lambda: all(node.received["hub"] >= 20 * SEGMENT for node in fleet.nodes), "three copies"
-    )
+    eventually(lambda: all(node.received["hub"] >= HALF for node in fleet.nodes), "three copies")
     for node in fleet.nodes:
-        node.tell()
+        node.publish_status()
     asking = [node.sync._partial_trees.of(MANIFEST.digest) for node in fleet.nodes]
     eventually(lambda: sum(bool(tree and tree.source) for tree in asking) == 2, "two readers")
-    fleet.hub.open.set()
-    eventually(lambda: all(node.done.is_set() for node in fleet.nodes), "everything")
-    let_through = 20 * SEGMENT + len(CONTENTS["b/c.bin"] + CONTENTS["d"])
+    fleet.finish(fleet.nodes)
+    let_through = HALF + len(CONTENTS["b/c.bin"] + CONTENTS["d"])
     assert sum(node.received["hub"] for node in fleet.nodes) <= SIZE + 2 * let_through
-    assert all(node.contents() == CONTENTS for node in fleet.nodes)
 
 
-def test_the_end_of_the_node_that_asks_the_hub_costs_no_second_copy(fleet: Fleet) -> None:
-    """Another one goes on at the hub where the bytes ended that all have."""
-    fleet.hub.closed_from = 20 * SEGMENT
-    fleet.hub.open.clear()
-    for node in fleet.nodes:
-        node.start()
-    first = fleet.reader_of_hub()
-    others = [node for node in fleet.nodes if node is not first]
-    eventually(
-        lambda: all(node.received["peer"] >= 20 * SEGMENT for node in others), "the first half"
-    )
-    fleet.hub.open.set()
-    first.die()
-    eventually(lambda: all(node.done.is_set() for node in others), "everything")
-    assert all(node.contents() == CONTENTS for node in others)
-    assert first.received["hub"] + sum(node.received["hub"] for node in others) <= 1.5 * SIZE
+def test_losing_the_head_of_the_chain_costs_no_second_copy(fleet: Fleet) -> None:
+    """Another node resumes from the hub at the same offset."""
+    first, others = fleet.download_half()
+    first.stop()
+    fleet.finish(others)
+    assert first.received["hub"] + sum(node.received["hub"] for node in others) < SIZE + HALF
 
 
 def test_only_the_node_that_sends_wrong_bytes_is_blamed(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who reads from it finds out and asks the hub; who reads from that node stays with it."""
-    liar = fleet.first_in_line()
+    """Its reader switches to the hub, and keeps its own reader."""
+    liar = fleet.head_of_chain()
 
     def opened(tree: PartialTree, path: str) -> int:
         assert tree._workspace is not None
@@ -327,10 +306,8 @@ def test_only_the_node_that_sends_wrong_bytes_is_blamed(
     monkeypatch.setattr(PartialTree, "open", opened)
     for node in fleet.nodes:
         node.start()
-    eventually(lambda: all(node.done.is_set() for node in fleet.nodes), "everything")
-    assert all(node.contents() == CONTENTS for node in fleet.nodes)
-    last, second, _ = sorted(fleet.nodes, key=lambda node: node.received["hub"])
-    assert second is not liar or last is not liar
+    fleet.finish(fleet.nodes)
+    last = min(fleet.nodes, key=lambda node: node.received["hub"])
     assert last.received["hub"] == 0
     assert last.received["peer"] <= 2 * SIZE
     assert fleet.hub.sent <= 2 * SIZE

@@ -177,9 +177,10 @@ def test_a_peer_that_was_slow_is_measured_again_ever_more_rarely():
     """It may have been busy for a moment, or a limit of this node may have slowed it."""
     clock, a, b = ManualClock(), Peer("a", ""), Peer("b", "")
     ready, servers, used_at = ready_peers.ReadyPeers(clock), dict[Peer, FileServer](), []
+    ready.update([a, b])
     for second in range(0, 600, 6):
         if not servers or ready.check(servers):
-            first = ready.first([a, b])
+            first = ready.first()
             assert first is not None
             peers = [first, *ready.additional(first, 1 << 40)]
             servers = {peer: FileServer(clock, "", RequestSlots(clock, 1)) for peer in peers}

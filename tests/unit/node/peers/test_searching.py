@@ -1,4 +1,4 @@
-"""An attempt's search: odd objects, an API that is away, waiting and its end."""
+"""Peer discovery, and waiting for peers that serve no partial trees."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ class SearchSetup:
         self.peers = PeerClients(options, NodeDownloadLimits(self.clock), self.clock, KernelDisk())
         self.peers.download_states = self._of_an_older_version  # type: ignore[method-assign]
         self.cancellation = Cancellation()
-        self.search = self.another()
+        self.search = self.new_search()
 
     @staticmethod
     def _of_an_older_version(peers: Iterable[Peer], digest: str) -> dict[str, DownloadState | None]:
         return {peer.node: None for peer in peers}
 
-    def another(self) -> PeerSearch:
+    def new_search(self) -> PeerSearch:
         """Return another attempt's search."""
         own = PartialTree(self.clock)
         return PeerSearch(self.directory, self.peers, self.clock, DIGEST, self.cancellation, own)
@@ -78,11 +78,11 @@ class SearchSetup:
         thread = threading.Thread(target=lambda: found.append(self.search.next_peer(wait=wait)))
         thread.start()
 
-        def over() -> bool:
+        def finished() -> bool:
             self.clock.advance(step_seconds)
             return not thread.is_alive()
 
-        eventually(over, "the search")
+        eventually(finished, "the search")
         thread.join()
         return found[0]
 
@@ -95,8 +95,8 @@ def setup() -> Iterator[SearchSetup]:
     made.peers.close()
 
 
-def test_an_odd_object_hides_no_other(setup: SearchSetup) -> None:
-    """Statuses that cannot be read, and Pods, are passed over."""
+def test_malformed_objects_are_skipped(setup: SearchSetup) -> None:
+    """A malformed status or Pod does not hide other peers."""
     setup.node("a", "127.0.0.9", state="Ready")
     setup.store("b", [{"digest": DIGEST, "state": "Dancing"}])
     setup.store("c", [{"state": "Ready"}])
@@ -106,15 +106,15 @@ def test_an_odd_object_hides_no_other(setup: SearchSetup) -> None:
     assert setup.search.next_peer(wait=False) == Peer("a", "https://127.0.0.9:9")
 
 
-def test_an_api_that_refuses_means_nobody(setup: SearchSetup) -> None:
-    """The hub is asked at once: nothing is waited for."""
+def test_an_api_error_means_no_peers(setup: SearchSetup) -> None:
+    """The attempt goes to the hub without waiting."""
     setup.node("a", "127.0.0.9", state="Ready")
     setup.kube.next_errors = [Forbidden("no", code=403)]
     assert setup.search.next_peer(wait=True) is None
 
 
-def test_alone_nothing_is_waited_for(setup: SearchSetup) -> None:
-    """No other plugin, no pause: time stands still here."""
+def test_a_single_node_does_not_wait(setup: SearchSetup) -> None:
+    """The search returns although the clock does not advance."""
     assert setup.search.next_peer(wait=True) is None
 
 
@@ -125,10 +125,10 @@ def test_a_failed_peer_is_not_asked_again(setup: SearchSetup) -> None:
     assert peer is not None
     setup.search.failed(peer, AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503"))
     assert setup.search.next_peer(wait=False) is None
-    assert setup.another().next_peer(wait=False) is None
+    assert setup.new_search().next_peer(wait=False) is None
     setup.clock.advance(SET_ASIDE_SECONDS)
     assert setup.search.next_peer(wait=False) is None
-    assert setup.another().next_peer(wait=False) == peer
+    assert setup.new_search().next_peer(wait=False) == peer
 
 
 @pytest.mark.parametrize(
@@ -140,8 +140,8 @@ def test_a_failed_peer_is_not_asked_again(setup: SearchSetup) -> None:
     ],
     ids=str,
 )
-def test_our_own_trouble_is_not_a_peers(setup: SearchSetup, fault: AttemptFault) -> None:
-    """It ends the attempt, and the peer keeps its good name."""
+def test_a_local_fault_does_not_blame_the_peer(setup: SearchSetup, fault: AttemptFault) -> None:
+    """It ends the attempt, and the peer stays usable."""
     setup.node("a", "127.0.0.9", state="Ready")
     peer = setup.search.next_peer(wait=False)
     assert peer is not None
@@ -149,7 +149,7 @@ def test_our_own_trouble_is_not_a_peers(setup: SearchSetup, fault: AttemptFault)
         setup.search.failed(peer, fault)
     assert caught.value is fault
     assert setup.search.next_peer(wait=False) == peer
-    assert setup.another().next_peer(wait=False) == peer
+    assert setup.new_search().next_peer(wait=False) == peer
 
 
 @pytest.mark.parametrize(
@@ -177,16 +177,16 @@ def test_another_download_is_waited_for_to_its_end(
     thread.join()
 
 
-def test_a_download_that_moves_is_waited_for_beyond_the_patience(setup: SearchSetup) -> None:
-    """And one that stands still is not, once the patience is over."""
+def test_progress_resets_the_stall_timeout(setup: SearchSetup) -> None:
+    """The wait ends only after a whole timeout without progress."""
     setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
     began = setup.clock.monotonic()
     moves = 3
-    given = setup.kube.get
+    original_get = setup.kube.get
 
     def get(*args: object, **kwargs: object) -> Json:
         nonlocal moves
-        body = given(*args, **kwargs)  # type: ignore[arg-type]
+        body = original_get(*args, **kwargs)  # type: ignore[arg-type]
         if moves and setup.clock.monotonic() - began > (4 - moves) * (PATIENCE_SECONDS - 60):
             moves -= 1
             entry = {"state": "Downloading", "sizeBytes": 100, "downloadedBytes": 4 - moves}
@@ -198,31 +198,31 @@ def test_a_download_that_moves_is_waited_for_beyond_the_patience(setup: SearchSe
     assert setup.clock.monotonic() - began > 3 * (PATIENCE_SECONDS - 60) + PATIENCE_SECONDS
 
 
-def test_a_large_download_is_waited_for_from_one_step_of_its_status_to_the_next(
+def test_the_stall_timeout_grows_with_the_size(
     setup: SearchSetup,
 ) -> None:
-    """5% of the size may take long, and the hub is not to send a copy to everybody who waits."""
+    """A status changes in steps of 5%, which take long for a large model."""
     setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=40 << 30)
     assert setup.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
     assert PATIENCE_SECONDS < 512 <= setup.clock.monotonic()
 
 
-def test_a_download_whose_plugin_is_gone_is_not_waited_for(setup: SearchSetup) -> None:
-    """A node that lost its power says nothing any more, and its status stands as it stood."""
+def test_an_unready_plugin_ends_the_wait(setup: SearchSetup) -> None:
+    """The status of a node that lost power stays Downloading."""
     setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=1 << 40)
-    given = setup.kube.get
+    original_get = setup.kube.get
 
     def die(*args: object, **kwargs: object) -> Json:
         setup.node("a", "127.0.0.9", ready=False, state="Downloading", sizeBytes=1 << 40)
-        return given(*args, **kwargs)  # type: ignore[arg-type]
+        return original_get(*args, **kwargs)  # type: ignore[arg-type]
 
     setup.kube.get = die  # type: ignore[method-assign]
     assert setup.next_peer(wait=True) is None
     assert setup.clock.monotonic() < PATIENCE_SECONDS
 
 
-def test_while_nobody_can_tell_a_download_is_waited_for(setup: SearchSetup) -> None:
-    """An API server that refuses to list Pods makes no plugin disappear."""
+def test_a_failed_pod_list_does_not_end_the_wait(setup: SearchSetup) -> None:
+    """The peer counts as ready while Pods cannot be listed."""
     setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
     looked, listing = _checks(setup, 3), setup.kube.list_page
 
@@ -236,8 +236,8 @@ def test_while_nobody_can_tell_a_download_is_waited_for(setup: SearchSetup) -> N
     assert setup.clock.monotonic() >= PATIENCE_SECONDS
 
 
-def test_a_cancelled_attempt_waits_no_longer(setup: SearchSetup) -> None:
-    """While another node downloads for ever."""
+def test_cancellation_ends_the_wait(setup: SearchSetup) -> None:
+    """The search raises Canceled while a peer still downloads."""
     setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
     faults: list[FailureReason] = []
 
@@ -256,20 +256,20 @@ def test_a_cancelled_attempt_waits_no_longer(setup: SearchSetup) -> None:
 
 def _checks(setup: SearchSetup, count: int) -> threading.Event:
     """Return an event that is set when one node's status has been looked at so often."""
-    seen, given, enough = [0], setup.kube.get, threading.Event()
+    seen, original_get, enough = [0], setup.kube.get, threading.Event()
 
     def get(*args: object, **kwargs: object) -> Json:
         seen[0] += 1
         if seen[0] >= count:
             enough.set()
-        return given(*args, **kwargs)  # type: ignore[arg-type]
+        return original_get(*args, **kwargs)  # type: ignore[arg-type]
 
     setup.kube.get = get  # type: ignore[method-assign]
     return enough
 
 
-def test_a_silent_peer_holds_up_no_end(setup: SearchSetup) -> None:
-    """A cancelled attempt does not wait for a listing that never comes, and blames nobody."""
+def test_cancellation_aborts_a_listing_request(setup: SearchSetup) -> None:
+    """The unresponsive peer is not blamed."""
     with SilentServer() as peer:
         setup.node("a", "127.0.0.1", peer.port, state="Ready")
         ended: list[AttemptFault] = []
@@ -285,4 +285,4 @@ def test_a_silent_peer_holds_up_no_end(setup: SearchSetup) -> None:
         setup.cancellation.cancel()
         eventually(lambda: not thread.is_alive(), "the search's end")
     assert [fault.reason for fault in ended] == [FailureReason.CANCELED]
-    assert setup.another().next_peer(wait=False) is not None
+    assert setup.new_search().next_peer(wait=False) is not None
