@@ -6,6 +6,8 @@ READY  := $(VENV)/.ready
 PYTEST := $(BIN)/python -m pytest
 # The tests share two workers; one process reports.
 WORKERS ?= 2
+# Tests start hundreds of processes; without cached bytecode each compiles the sources again.
+unexport PYTHONDONTWRITEBYTECODE
 # A user namespace takes root's rights away and needs no account; where there can be none, the words are run as they are.
 UNPRIVILEGED := unshare --user --map-user=1000 --map-group=1000
 AS_USER = $(shell [ "$$(id -u)" != 0 ] || ! $(UNPRIVILEGED) true 2>/dev/null || echo $(UNPRIVILEGED))
