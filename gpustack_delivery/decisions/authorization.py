@@ -139,8 +139,9 @@ def _too_long(target: str) -> bool:
 def is_under(target: str, directory: PurePosixPath) -> bool:
     """Return whether an absolute path lies below a directory, `.` and `..` resolved lexically."""
     # normpath keeps two leading slashes apart from one; for a target they mean the same.
-    plain = PurePosixPath("/" + os.path.normpath(target).lstrip("/"))
-    return target.startswith("/") and "\0" not in target and directory in plain.parents
+    plain, prefix = "/" + os.path.normpath(target).lstrip("/"), str(directory).rstrip("/") + "/"
+    below = plain.startswith(prefix) and plain != prefix
+    return target.startswith("/") and "\0" not in target and below
 
 
 def _check_volume(request: MountRequest, kubelet: KubeletDirectory) -> None:

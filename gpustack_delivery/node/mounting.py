@@ -292,7 +292,8 @@ class Mounter:
                 cache.digest_records.update(digest, used_at=now)
 
     def _mounts_at(self, target: Path) -> list[Mount]:
-        return [mount for mount in self.mounts.table() if mount.target == target]
+        text = str(target)  # comparing paths is several times slower, and tables are long
+        return [mount for mount in self.mounts.table() if str(mount.target) == text]
 
     def _is_mounted(self, target: Path, digest: str) -> bool:
         """Say whether the topmost mount of a target is a digest's tree, read-only."""

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final, Self
 
-from gpustack_delivery.decisions.authorization import KubeletDirectory
+from gpustack_delivery.decisions.authorization import KubeletDirectory, is_under
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
 from gpustack_delivery.node.records import (
     log_host_fault,
@@ -91,7 +91,7 @@ class References:
     def __init__(self, root: CacheRoot, disk: Disk, kubelet: KubeletDirectory) -> None:
         self._root = root
         self._disk = disk
-        self._kubelet = (Path(kubelet.path), Path(kubelet.resolved))
+        self._kubelet = (kubelet.path, kubelet.resolved)
         self._lock = threading.Lock()
         self._by_target: dict[str, Reference] = {}
         self._dropped_early: set[str] = set()  # dropped before the references were known
@@ -151,8 +151,10 @@ class References:
         The device is not compared: some filesystems have several numbers, and it is better to keep
         a tree too long than to delete one that a Pod uses.
         """
-        below = any(directory in mount.target.parents for directory in self._kubelet)
-        return digest_of_mount(mount) if below else None
+        digest = digest_of_mount(mount)
+        if digest and any(is_under(str(mount.target), path) for path in self._kubelet):
+            return digest
+        return None
 
     def is_own_mount(self, mount: Mount, digest: str) -> bool:
         """Say whether a mount is this cache's tree of a digest, read-only."""
