@@ -11,51 +11,37 @@ from gpustack_delivery.errors import NotFound
 from gpustack_delivery.vocabulary.resources import SECRETS
 from gpustack_delivery.worker import webhooks
 from gpustack_delivery.worker.webhooks import Webhooks
-from tests.mutants.seams import Patch, breaks
+from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
 
 @breaks("AR-RES-01")
-def takes_the_first_source(patch: Patch) -> None:
-    """Overlook every member of a source but one."""
-
-    def patched(spec: Any, **facts: Any) -> Any:
-        source = spec.get("source") or {}
-        first = [name for name in admission._SOURCES if name in source][:1]
-        return validate_artifact(
-            {**spec, "source": {name: source[name] for name in first}}, **facts
-        )
-
-    patch.setattr(webhooks, "validate_artifact", patched)
+@replacing(webhooks, "validate_artifact")
+def accepts_several_sources(spec: Any, **facts: Any) -> Any:
+    source = spec.get("source") or {}
+    first = [name for name in admission._SOURCES if name in source][:1]
+    return validate_artifact({**spec, "source": {name: source[name] for name in first}}, **facts)
 
 
 @breaks("AR-RES-02")
-def lets_specs_change(patch: Patch) -> None:
-    """Judge no update."""
+def accepts_spec_updates(patch: Patch) -> None:
     patch.setattr(webhooks, "validate_artifact_update", lambda *_: ())
 
 
 @breaks("AR-RES-03")
-def defaults_only_on_create(patch: Patch) -> None:
-    """Give a revision to what is created, and not to what is applied again."""
-    mutate = Webhooks._mutate
-
-    def mutated(self: Any, review: Any, lookups: Any) -> Any:
-        if review.operation != "CREATE":
-            return {"allowed": True}
-        return mutate(self, review, lookups)
-
-    patch.setattr(Webhooks, "_mutate", mutated)
+@wrapping(Webhooks, "_mutate")
+def defaults_only_on_create(original: Any, self: Any, review: Any, lookups: Any) -> Any:
+    if review.operation != "CREATE":
+        return {"allowed": True}
+    return original(self, review, lookups)
 
 
 @breaks("AR-RES-04")
-def overlooks_a_final_newline(patch: Patch) -> None:
-    """Let `$` end a repository's name."""
+def accepts_a_repository_with_a_trailing_newline(patch: Patch) -> None:
     patch.setattr(admission, "is_repository", lambda name: is_repository(name.removesuffix("\n")))
 
 
 @breaks("AR-RES-04")
-def looks_for_the_secret(patch: Patch) -> None:
-    """Refuse an artifact whose Secret is not there yet."""
+def requires_the_secret_at_admission(patch: Patch) -> None:
     original = Webhooks._validate_artifact
 
     def patched(self: Any, review: Any, lookups: Any) -> Any:
@@ -71,8 +57,7 @@ def looks_for_the_secret(patch: Patch) -> None:
 
 
 @breaks("AR-RES-06")
-def expects_digests_of_claims(patch: Patch) -> None:
-    """Take an expected digest whatever the source is."""
+def accepts_an_expected_digest_for_a_claim(patch: Patch) -> None:
     original = admission._validate_hub_only
 
     def patched(spec: Any) -> Any:

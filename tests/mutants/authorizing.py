@@ -14,12 +14,11 @@ from gpustack_delivery.errors import Refused
 from gpustack_delivery.node import csi, mounting
 from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.vocabulary.artifact import ArtifactStatus
-from tests.mutants.seams import Overridden, Patch, breaks, never
+from tests.mutants.seams import Overridden, Patch, breaks, never, wrapping
 
 
 @breaks("NS-AUT-05")
 def ignores_the_uid(patch: Patch) -> None:
-    """Take an artifact by its name."""
     _authorize_changed(
         patch,
         lambda request, _, artifact: replace(
@@ -30,7 +29,6 @@ def ignores_the_uid(patch: Patch) -> None:
 
 @breaks("NS-AUT-07")
 def ignores_revocations(patch: Patch) -> None:
-    """Mount whatever was resolved once."""
     patch.setattr(
         ArtifactStatus, "is_resolved", property(lambda status: status.resolved is not None)
     )
@@ -60,59 +58,44 @@ def believes_the_pods_attributes(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-10")
-def takes_content_for_permission(patch: Patch) -> None:
-    """Mount a published digest without authorization."""
-    authorize_and_mount = mounting.Mounter._authorize_and_mount
-
-    def mounted(self: Any, request: Any, token: Any) -> None:
-        with self.cache.trees.hold(request.manifest_digest) as tree:
-            if tree is not None:
-                self._mount(request, request.manifest_digest, tree)
-                return
-        authorize_and_mount(self, request, token)
-
-    patch.setattr(mounting.Mounter, "_authorize_and_mount", mounted)
+@wrapping(mounting.Mounter, "_authorize_and_mount")
+def skips_authorization_on_a_cache_hit(original: Any, self: Any, request: Any, token: Any) -> None:
+    with self.cache.trees.hold(request.manifest_digest) as tree:
+        if tree is not None:
+            self._mount(request, request.manifest_digest, tree)
+            return
+    original(self, request, token)
 
 
 @breaks("NS-AUT-11")
-def makes_the_target_first(patch: Patch) -> None:
-    """Make the target directory before anybody is judged."""
-    authorize_and_mount = mounting.Mounter._authorize_and_mount
-
-    def mounted(self: Any, request: Any, token: Any) -> None:
-        Path(request.resolved_target).mkdir(parents=True, exist_ok=True)
-        authorize_and_mount(self, request, token)
-
-    patch.setattr(mounting.Mounter, "_authorize_and_mount", mounted)
+@wrapping(mounting.Mounter, "_authorize_and_mount")
+def creates_the_target_before_authorization(
+    original: Any, self: Any, request: Any, token: Any
+) -> None:
+    Path(request.resolved_target).mkdir(parents=True, exist_ok=True)
+    original(self, request, token)
 
 
 @breaks("NS-AUT-01")
-def assumes_ephemeral(patch: Patch) -> None:
+@wrapping(csi, "_read")
+def assumes_ephemeral(original: Any, request: Any) -> Any:
     """Refuse only volumes that say they are not ephemeral."""
-    read = csi._read
-
-    def patched(request: Any) -> Any:
-        value = request.volume_context.get("csi.storage.k8s.io/ephemeral", "")
-        return replace(read(request), ephemeral=value != "false")
-
-    patch.setattr(csi, "_read", patched)
+    value = request.volume_context.get("csi.storage.k8s.io/ephemeral", "")
+    return replace(original(request), ephemeral=value != "false")
 
 
 @breaks("NS-AUT-02")
-def takes_a_block_volume_for_a_mount(patch: Patch) -> None:
-    """Mount a directory where a block device was asked for."""
+def accepts_block_volumes(patch: Patch) -> None:
     patch.setitem(csi._ACCESS, "block", AccessType.MOUNT)
 
 
 @breaks("NS-AUT-02")
-def takes_an_unstated_access_for_a_mount(patch: Patch) -> None:
-    """Mount for a capability that names no access at all."""
+def accepts_a_missing_access_type(patch: Patch) -> None:
     patch.setitem(csi._ACCESS, None, AccessType.MOUNT)
 
 
 @breaks("NS-AUT-02")
-def needs_no_capability(patch: Patch) -> None:
-    """Mount for a request without a capability."""
+def accepts_a_missing_capability(patch: Patch) -> None:
 
     def mounting_one(request: Any, *_: Any) -> Any:
         absent = request.access is AccessType.ABSENT
@@ -128,8 +111,7 @@ def needs_no_capability(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-03")
-def follows_no_symlinks(patch: Patch) -> None:
-    """Judge a target by its letters, dots worked out."""
+def ignores_symlinks_in_the_target(patch: Patch) -> None:
     _authorize_changed(
         patch,
         lambda request, kubelet, _: replace(
@@ -139,8 +121,7 @@ def follows_no_symlinks(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-03")
-def ignores_dot_dot(patch: Patch) -> None:
-    """Judge a target by how it begins."""
+def ignores_dot_dot_in_the_target(patch: Patch) -> None:
 
     def is_under(target: str, directory: PurePosixPath) -> bool:
         return target.startswith(f"{directory}/")
@@ -151,28 +132,18 @@ def ignores_dot_dot(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-03")
-def accepts_sibling_directories(patch: Patch) -> None:
-    """Forget where the name of kubelet's directory ends."""
-    is_under = authorization.is_under
-
-    def near(target: str, directory: PurePosixPath) -> bool:
-        return is_under(target, directory) or target.startswith(str(directory))
-
-    patch.setattr(authorization, "is_under", near)
+@wrapping(authorization, "is_under")
+def accepts_sibling_directories(original: Any, target: str, directory: PurePosixPath) -> bool:
+    return original(target, directory) or target.startswith(str(directory))
 
 
 @breaks("NS-AUT-04")
-def looks_in_every_namespace(patch: Patch) -> None:
-    """Find an artifact by its UID, wherever it lives."""
-    authorize_and_mount = Mounter._authorize_and_mount
-
-    def mounted(self: Any, request: Any, token: Any) -> None:
-        for (namespace, _), found in self.artifacts.items().items():
-            if found.metadata.uid == request.artifact_uid:
-                request = replace(request, pod_namespace=namespace)
-        authorize_and_mount(self, request, token)
-
-    patch.setattr(Mounter, "_authorize_and_mount", mounted)
+@wrapping(Mounter, "_authorize_and_mount")
+def finds_artifacts_in_any_namespace(original: Any, self: Any, request: Any, token: Any) -> None:
+    for (namespace, _), found in self.artifacts.items().items():
+        if found.metadata.uid == request.artifact_uid:
+            request = replace(request, pod_namespace=namespace)
+    original(self, request, token)
 
 
 @breaks("NS-AUT-06")
@@ -195,7 +166,6 @@ def ignores_the_volumes_digest(patch: Patch) -> None:
 
 @breaks("NS-AUT-12")
 def refuses_without_a_reason(patch: Patch) -> None:
-    """Refuse without a reason."""
     original = authorization.authorize
 
     def patched(*given: Any) -> Any:
@@ -208,33 +178,27 @@ def refuses_without_a_reason(patch: Patch) -> None:
 
 
 @breaks("NS-AUT-13")
-def judges_running_mounts_again(patch: Patch) -> None:
-    """Treat every publish as a new mount."""
+def reauthorizes_existing_mounts(patch: Patch) -> None:
     patch.setattr(Mounter, "_is_mounted", never)
 
 
 @breaks("NS-AUT-13")
-def unmounts_what_is_revoked(patch: Patch) -> None:
+@wrapping(Mounter, "publish")
+def unmounts_what_is_revoked(original: Any, self: Any, request: Any, *rest: Any) -> None:
     """Unmount the volumes of revoked artifacts at the next publish."""
-    publish = Mounter.publish
-
-    def published(self: Any, request: Any, *rest: Any) -> None:
-        for reference in list(self.cache.references._by_target.values()):
-            resolved = (
-                found.status.resolved.manifest_digest
-                for found in self.artifacts.items().values()
-                if found.status.is_resolved and found.status.resolved
-            )
-            if reference.digest not in set(resolved):
-                self.unpublish(reference.volume_id, reference.target)
-        publish(self, request, *rest)
-
-    patch.setattr(Mounter, "publish", published)
+    for reference in list(self.cache.references._by_target.values()):
+        resolved = (
+            found.status.resolved.manifest_digest
+            for found in self.artifacts.items().values()
+            if found.status.is_resolved and found.status.resolved
+        )
+        if reference.digest not in set(resolved):
+            self.unpublish(reference.volume_id, reference.target)
+    original(self, request, *rest)
 
 
 @breaks("NS-AUT-14")
 def serves_before_informer_sync(patch: Patch) -> None:
-    """Take artifacts that were not read yet for missing ones."""
     made: Any = Mounter.__init__
 
     def started(self: Any, *, artifacts: Any, **rest: Any) -> None:

@@ -11,12 +11,11 @@ from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.node.digest_records import DigestRecords
 from gpustack_delivery.node.reporter import Reporter
-from tests.mutants.seams import Overridden, Patch, breaks, change_ports, never
+from tests.mutants.seams import Overridden, Patch, breaks, change_ports, never, wrapping
 
 
 @breaks("NS-GC-03")
-def evicts_what_is_mounted(patch: Patch) -> None:
-    """Collect without asking who uses a tree."""
+def evicts_mounted_trees(patch: Patch) -> None:
     remove = trees.Trees.remove
     _choose(patch, referenced=frozenset())
     patch.setattr(
@@ -25,21 +24,18 @@ def evicts_what_is_mounted(patch: Patch) -> None:
 
 
 @breaks("NS-GC-07")
-def evicts_what_is_pinned(patch: Patch) -> None:
-    """Collect without looking at the pins."""
+def evicts_pinned_trees(patch: Patch) -> None:
     _choose(patch, pinned=frozenset())
 
 
 @breaks("NS-GC-02")
 def evicts_the_newest(patch: Patch) -> None:
-    """Collect what was used last."""
     choose = collection.choose_trees
     patch.setattr(collector, "choose_trees", lambda *a, **k: tuple(reversed(choose(*a, **k))))
 
 
 @breaks("NS-GC-06")
-def knows_no_grace(patch: Patch) -> None:
-    """Collect a tree the moment nobody uses it."""
+def evicts_without_a_grace_period(patch: Patch) -> None:
     patch.setattr(collection, "GRACE_SECONDS", 0.0)
 
 
@@ -52,14 +48,12 @@ def _choose(patch: Patch, **value: Any) -> None:
 
 
 @breaks("NS-GC-01")
-def looks_once_an_hour(patch: Patch) -> None:
-    """Check the disk only once an hour."""
+def checks_the_disk_only_hourly(patch: Patch) -> None:
     patch.setattr(reporter, "RESYNC_SECONDS", 3600.0)
 
 
 @breaks("NS-GC-04")
-def ages_partials_from_the_first_ask(patch: Patch) -> None:
-    """Note when a digest was first asked for, and no later mount."""
+def ages_partials_from_the_first_request(patch: Patch) -> None:
     asked = DigestRecords.mark_requested
     patch.setattr(
         DigestRecords,
@@ -69,33 +63,24 @@ def ages_partials_from_the_first_ask(patch: Patch) -> None:
 
 
 @breaks("NS-GC-05")
-def ages_failures_from_the_first(patch: Patch) -> None:
+@wrapping(DigestRecords, "update")
+def ages_failures_from_the_first(original: Any, self: Any, digest: str, **changes: Any) -> Any:
     """Note when a digest first failed, and no later failure."""
-    remember = DigestRecords.update
-
-    def remembered(self: Any, digest: str, **changes: Any) -> Any:
-        if changes.get("failed_at"):
-            changes["failed_at"] = self.get(digest).failed_at or changes["failed_at"]
-        return remember(self, digest, **changes)
-
-    patch.setattr(DigestRecords, "update", remembered)
+    if changes.get("failed_at"):
+        changes["failed_at"] = self.get(digest).failed_at or changes["failed_at"]
+    return original(self, digest, **changes)
 
 
 @breaks("NS-GC-08")
-def collects_under_an_invalid_spec(patch: Patch) -> None:
+@wrapping(Collector, "_collect")
+def collects_under_an_invalid_spec(original: Any, self: Any, need_bytes: int) -> Any:
     """Clear old partial downloads whatever the configuration is."""
-    collect = Collector._collect
-
-    def collected(self: Any, need_bytes: int) -> Any:
-        self._remove_aged()
-        return collect(self, need_bytes)
-
-    patch.setattr(Collector, "_collect", collected)
+    self._remove_aged()
+    return original(self, need_bytes)
 
 
 @breaks("NS-GC-09", "NS-RES-22")
-def goes_on_by_the_earlier_spec(patch: Patch) -> None:
-    """Say that a spec fails its check, and keep the last good one in force."""
+def keeps_the_previous_spec_when_invalid(patch: Patch) -> None:
     apply, facts = Configuration.apply, Reporter._facts
     faults: dict[int, str] = {}
 
@@ -114,32 +99,21 @@ def goes_on_by_the_earlier_spec(patch: Patch) -> None:
 
 
 @breaks("NS-GC-10")
-def keeps_the_low_watermark(patch: Patch) -> None:
-    """Cap the high watermark alone."""
-    effective = capacity.effective
-
-    def capped(configured: Any, *rest: Any) -> Any:
-        found = effective(configured, *rest)
-        low = configured.low_percent
-        return replace(found, watermarks=replace(found.watermarks, low_percent=low))
-
-    patch.setattr(capacity, "effective", capped)
+@wrapping(capacity, "effective")
+def caps_only_the_high_watermark(original: Any, configured: Any, *rest: Any) -> Any:
+    found = original(configured, *rest)
+    low = configured.low_percent
+    return replace(found, watermarks=replace(found.watermarks, low_percent=low))
 
 
 @breaks("NS-GC-10")
-def forgets_the_filesystem_of_images(patch: Patch) -> None:
-    """Leave imagefs.available out of the cap."""
-    share = capacity._share
-
-    def shared(name: str, *rest: Any) -> Any:
-        return (0, "") if name == "imagefs.available" else share(name, *rest)
-
-    patch.setattr(capacity, "_share", shared)
+@wrapping(capacity, "_share")
+def ignores_imagefs_in_the_cap(original: Any, name: str, *rest: Any) -> Any:
+    return (0, "") if name == "imagefs.available" else original(name, *rest)
 
 
 @breaks("OP-CAP-01")
-def counts_what_it_stored_alone(patch: Patch) -> None:
-    """Take the cache's own files for the usage of its filesystem."""
+def ignores_foreign_disk_usage(patch: Patch) -> None:
 
     def changed(disk: Any) -> Any:
         def usage(path: Any) -> Any:
@@ -176,29 +150,20 @@ def hides_assumed_thresholds(patch: Patch) -> None:
 
 
 @breaks("NS-RES-24")
-def hides_a_full_disk(patch: Patch) -> None:
+@wrapping(Collector, "_collect")
+def hides_a_full_disk(original: Any, self: Any, need_bytes: int) -> Any:
     """Say nothing of a full disk as long as the cache holds a tree."""
-    collect = Collector._collect
-
-    def collected(self: Any, need_bytes: int) -> Any:
-        found = collect(self, need_bytes)
-        full = found.nothing_to_remove and not self._cache.trees.markers()
-        return replace(found, nothing_to_remove=full)
-
-    patch.setattr(Collector, "_collect", collected)
+    found = original(self, need_bytes)
+    full = found.nothing_to_remove and not self._cache.trees.markers()
+    return replace(found, nothing_to_remove=full)
 
 
 @breaks("NS-RES-25")
-def complains_above_the_low_watermark(patch: Patch) -> None:
-    """Take usage between the watermarks for too much."""
-    collect = Collector._collect
-
-    def collected(self: Any, need_bytes: int) -> Any:
-        found = collect(self, need_bytes)
-        if found.skipped:
-            return found
-        usage = self._usage()
-        low = self._configuration.watermarks(usage).watermarks.low_percent
-        return replace(found, nothing_to_remove=not capacity.fits(usage, 0, low))
-
-    patch.setattr(Collector, "_collect", collected)
+@wrapping(Collector, "_collect")
+def reports_capacity_low_between_the_watermarks(original: Any, self: Any, need_bytes: int) -> Any:
+    found = original(self, need_bytes)
+    if found.skipped:
+        return found
+    usage = self._usage()
+    low = self._configuration.watermarks(usage).watermarks.low_percent
+    return replace(found, nothing_to_remove=not capacity.fits(usage, 0, low))

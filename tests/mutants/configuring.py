@@ -13,24 +13,21 @@ from gpustack_delivery.vocabulary.node_store import KubeletThresholds
 from gpustack_delivery.worker import kubelets, options
 from gpustack_delivery.worker.kubelets import Kubelets, ThresholdReading
 from gpustack_delivery.worker.settings import Settings
-from tests.mutants.seams import Patch, breaks, do_nothing
+from tests.mutants.seams import Patch, breaks, do_nothing, replacing, wrapping
 
 
 @breaks("MP-RES-01")
-def takes_zero_for_unstated(patch: Patch) -> None:
-    """Keep the cluster's limit where a pool says that there is none."""
+def treats_a_zero_pool_limit_as_unset(patch: Patch) -> None:
     _limit(patch, lambda spec: replace(spec, bytes_per_second=spec.bytes_per_second or None))
 
 
 @breaks("MP-RES-01")
-def takes_unstated_for_zero(patch: Patch) -> None:
-    """Free a pool of the cluster's limit that states another one alone."""
+def treats_an_unset_pool_limit_as_zero(patch: Patch) -> None:
     _limit(patch, lambda spec: replace(spec, bytes_per_second=spec.bytes_per_second or 0))
 
 
 @breaks("MP-RES-02")
-def knows_no_pool(patch: Patch) -> None:
-    """Configure every node by the Settings alone."""
+def ignores_pools(patch: Patch) -> None:
     patch.setattr(configuration, "winner", lambda *_: None)
 
 
@@ -75,32 +72,24 @@ def reads_kubelets_once(patch: Patch) -> None:
 
 
 @breaks("NS-OWN-06")
-def reads_kubelets_by_the_clock_alone(patch: Patch) -> None:
-    """Write a node's object without looking at its kubelet."""
-    read = Kubelets.read
-
-    def unread(self: Any, node: str) -> None:
-        if self.reading(node) is None:
-            read(self, node)
-
-    patch.setattr(Kubelets, "read", unread)
+@wrapping(Kubelets, "read")
+def skips_the_kubelet_read_before_a_write(original: Any, self: Any, node: str) -> None:
+    if self.reading(node) is None:
+        original(self, node)
 
 
 @breaks("NS-OWN-07")
-def drops_thresholds_on_failure(patch: Patch) -> None:
+@wrapping(Kubelets, "_fetch")
+def drops_thresholds_on_failure(
+    original: Any, self: Any, node: str, _last: Any
+) -> tuple[ThresholdReading, float]:
     """Believe that a kubelet which does not answer is set to nothing."""
-    ask = Kubelets._fetch
-
-    def asked(self: Any, node: str, _last: Any) -> tuple[ThresholdReading, float]:
-        reading, again = ask(self, node, None)
-        return ThresholdReading(reading.thresholds or KubeletThresholds()), again
-
-    patch.setattr(Kubelets, "_fetch", asked)
+    reading, again = original(self, node, None)
+    return ThresholdReading(reading.thresholds or KubeletThresholds()), again
 
 
 @breaks("NS-RES-03")
-def knows_one_filesystem(patch: Patch) -> None:
-    """Leave out kubelet's threshold of the filesystem for images."""
+def omits_the_imagefs_threshold(patch: Patch) -> None:
     patch.setattr(
         kubelets,
         "read_thresholds",
@@ -115,16 +104,12 @@ def starts_on_a_bad_seed(patch: Patch) -> None:
 
 
 @breaks("OP-SET-02")
-def names_no_variable(patch: Patch) -> None:
-    """Say what is wrong with a seed, and not with which."""
-
-    def patched(environment: Any) -> None:
-        try:
-            check_seeds(environment)
-        except ConfigurationFault:
-            raise ConfigurationFault("the worker's environment holds a bad seed") from None
-
-    patch.setattr(options, "check_seeds", patched)
+@replacing(options, "check_seeds")
+def omits_the_variable_from_seed_errors(environment: Any) -> None:
+    try:
+        check_seeds(environment)
+    except ConfigurationFault:
+        raise ConfigurationFault("the worker's environment holds a bad seed") from None
 
 
 def _limit(patch: Patch, change: Any) -> None:

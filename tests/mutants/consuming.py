@@ -7,8 +7,7 @@ from tests.mutants.seams import Patch, breaks
 
 
 @breaks("SC-PRF-01")
-def names_every_holder(patch: Patch) -> None:
-    """Prefer as many nodes as there are."""
+def prefers_unlimited_nodes(patch: Patch) -> None:
     patch.setattr(preference, "MAX_NODES", 1000)
 
 
@@ -19,8 +18,7 @@ def prefers_unready_nodes(patch: Patch) -> None:
 
 
 @breaks("NS-REQ-04")
-def prefers_nothing(patch: Patch) -> None:
-    """Leave placement to chance."""
+def sets_no_node_preference(patch: Patch) -> None:
     patch.setattr(consuming, "_prefer", lambda *_: None)
 
 
@@ -32,7 +30,6 @@ def mounts_claims_by_the_plugin(patch: Patch) -> None:
 
 @breaks("NS-MNT-02")
 def omits_the_secret_ref(patch: Patch) -> None:
-    """Hand no Secret over."""
     patch.setattr(pods, "_secret_name", lambda _: "")
 
 

@@ -11,31 +11,24 @@ from gpustack_delivery.node.attempt import Attempt
 from gpustack_delivery.node.endpoints import Endpoints
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.mounting import Mounter
-from tests.mutants.seams import Patch, breaks
+from tests.mutants.seams import Patch, breaks, wrapping
 
 
 @breaks("NS-MET-01")
-def names_liveness_otherwise(patch: Patch) -> None:
-    """Serve health under another path."""
-    made = Endpoints.__init__
-
-    def renamed(self: Any, *given: Any) -> None:
-        made(self, *given)
-        self._handlers["/healthz"] = self._handlers.pop("/livez")
-
-    patch.setattr(Endpoints, "__init__", renamed)
+@wrapping(Endpoints, "__init__")
+def serves_liveness_at_another_path(original: Any, self: Any, *given: Any) -> None:
+    original(self, *given)
+    self._handlers["/healthz"] = self._handlers.pop("/livez")
 
 
 @breaks("NS-MET-02")
 def counts_downloads_twice(patch: Patch) -> None:
-    """Count every received byte twice."""
     received = Metrics.received
     patch.setattr(Metrics, "received", lambda self, source, size: received(self, source, 2 * size))
 
 
 @breaks("NS-MET-03")
-def takes_every_mount_for_a_hit(patch: Patch) -> None:
-    """Forget that a mount was told to wait."""
+def counts_every_mount_as_a_hit(patch: Patch) -> None:
     mount_call = Metrics.mount_call
     patch.setattr(
         Metrics,
@@ -45,8 +38,7 @@ def takes_every_mount_for_a_hit(patch: Patch) -> None:
 
 
 @breaks("NS-MET-04")
-def lumps_failures_together(patch: Patch) -> None:
-    """Count every failure under one reason."""
+def counts_all_failures_under_one_reason(patch: Patch) -> None:
     failed = Metrics.failed
     patch.setattr(
         Metrics, "failed", lambda self, _reason: failed(self, FailureReason.SOURCE_UNAVAILABLE)
@@ -54,15 +46,12 @@ def lumps_failures_together(patch: Patch) -> None:
 
 
 @breaks("NS-MET-05")
-def times_from_the_last_mount(patch: Patch) -> None:
-    """Measure from the latest question to the publication."""
-    join = Attempt.join
-
-    def joined(self: Any, grant: Any, token: Any, now: float) -> None:
-        join(self, grant, token, now)
-        self.started = now
-
-    patch.setattr(Attempt, "join", joined)
+@wrapping(Attempt, "join")
+def times_publication_from_the_last_mount_call(
+    original: Any, self: Any, grant: Any, token: Any, now: float
+) -> None:
+    original(self, grant, token, now)
+    self.started = now
 
 
 @breaks("NS-MET-06")
@@ -73,8 +62,7 @@ def counts_removals_and_not_bytes(patch: Patch) -> None:
 
 
 @breaks("NS-MET-07")
-def measures_once(patch: Patch) -> None:
-    """Keep the figures of the start."""
+def never_updates_capacity_metrics(patch: Patch) -> None:
     measured = Metrics.measured
     done: set[int] = set()
 
@@ -87,8 +75,7 @@ def measures_once(patch: Patch) -> None:
 
 
 @breaks("NS-MET-08")
-def counts_by_pod(patch: Patch) -> None:
-    """Break mount calls down by who made them."""
+def labels_metrics_by_pod(patch: Patch) -> None:
     publish = Mounter.publish
     counters: dict[int, Counter] = {}
 

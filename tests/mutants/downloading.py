@@ -11,7 +11,7 @@ from gpustack_delivery.adapters import huggingface, redirects
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.adapters.huggingface import HuggingFace
 from gpustack_delivery.adapters.proxies import ProxyRule
-from gpustack_delivery.decisions import capacity, reporting
+from gpustack_delivery.decisions import reporting
 from gpustack_delivery.errors import AttemptFault, FailureReason, Pending
 from gpustack_delivery.node import attempts, collector, delivery, markers, trees
 from gpustack_delivery.node.attempt import Attempt
@@ -22,19 +22,22 @@ from gpustack_delivery.node.downloading.fetching import Fetcher
 from gpustack_delivery.node.downloading.files import IncomingFile
 from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.vocabulary.manifest import Manifest
-from tests.mutants.seams import Overridden, Patch, breaks, change_ports, do_nothing
+from tests.mutants.seams import (
+    Overridden,
+    Patch,
+    breaks,
+    change_ports,
+    do_nothing,
+    replacing,
+    wrapping,
+)
 
 
 @breaks("NS-DL-16")
-def skips_the_hash(patch: Patch) -> None:
-    """Take every file for what its listing says."""
-    settle = engine._AttemptThreads._verify
-
-    def settled(threads: Any, file: Any, segment: Any = None) -> None:
-        file.hasher = _FixedHash(file.target.entry.hex)
-        settle(threads, file, segment)
-
-    patch.setattr(engine._AttemptThreads, "_verify", settled)
+@wrapping(engine._AttemptThreads, "_verify")
+def skips_the_hash(original: Any, threads: Any, file: Any, segment: Any = None) -> None:
+    file.hasher = _FixedHash(file.target.entry.hex)
+    original(threads, file, segment)
 
 
 class _FixedHash:
@@ -49,7 +52,6 @@ class _FixedHash:
 
 @breaks("NS-DL-23")
 def token_follows_redirects(patch: Patch) -> None:
-    """Take the credential along to wherever a redirect leads."""
     patch.setattr(redirects, "same_origin", lambda before, after: True)
 
 
@@ -66,7 +68,6 @@ def lists_the_branch(patch: Patch) -> None:
 
 @breaks("NS-DL-19")
 def never_syncs(patch: Patch) -> None:
-    """Trust the page cache."""
     change_ports(
         patch, disk=lambda disk: Overridden(disk, sync_file=do_nothing, sync_directory=do_nothing)
     )
@@ -74,7 +75,6 @@ def never_syncs(patch: Patch) -> None:
 
 @breaks("NS-DL-20")
 def ignores_markers(patch: Patch) -> None:
-    """Take every directory among the published trees for one, and look no closer."""
     read_marker = markers.read_marker
 
     def read(directory: Path, digest: str) -> markers.Marker:
@@ -85,17 +85,14 @@ def ignores_markers(patch: Patch) -> None:
 
 
 @breaks("NS-DL-01")
-def counts_in_thousands(patch: Patch) -> None:
+@replacing(reporting, "amount")
+def counts_in_thousands(size_bytes: int) -> str:
     """Show progress in decimal units under binary names."""
-
-    def amount(size_bytes: int) -> str:
-        power = min((len(str(size_bytes)) - 1) // 3, len(reporting._UNITS))
-        if not power:
-            return f"{size_bytes} B"
-        tenths = size_bytes * 10 // 1000**power
-        return f"{tenths // 10}.{tenths % 10} {reporting._UNITS[power - 1]}"
-
-    patch.setattr(reporting, "amount", amount)
+    power = min((len(str(size_bytes)) - 1) // 3, len(reporting._UNITS))
+    if not power:
+        return f"{size_bytes} B"
+    tenths = size_bytes * 10 // 1000**power
+    return f"{tenths // 10}.{tenths % 10} {reporting._UNITS[power - 1]}"
 
 
 @breaks("NS-DL-02")
@@ -115,8 +112,7 @@ def needs_one_call_more(patch: Patch) -> None:
 
 
 @breaks("NS-DL-04")
-def checks_the_digest_last(patch: Patch) -> None:
-    """Hold a listing against its digest when its files are there."""
+def checks_the_listing_after_the_download(patch: Patch) -> None:
 
     def listed(self: Any, hub: Any) -> Manifest:
         repository, commit = self.grant.source.repository, self.grant.resolved.revision
@@ -135,8 +131,7 @@ def checks_the_digest_last(patch: Patch) -> None:
 
 
 @breaks("NS-DL-06")
-def reserves_what_is_there_already(patch: Patch) -> None:
-    """Reserve a resumed download's whole size."""
+def reserves_the_full_size_on_resume(patch: Patch) -> None:
     reserve = Collector.reserve
     patch.setattr(
         Collector, "reserve", lambda self, digest, size, _: reserve(self, digest, size, lambda: 0)
@@ -156,75 +151,53 @@ def refuses_before_it_collects(patch: Patch) -> None:
 
 @breaks("NS-DL-06", "NS-DL-08")
 def ignores_other_reservations(patch: Patch) -> None:
-    """Look at the disk as it is, and not as running downloads will leave it."""
     patch.setattr(Collector, "_reserved", lambda _: 0)
 
 
 @breaks("NS-DL-09")
-def gives_room_back_after_the_first_half(patch: Patch) -> None:
-    """Take a download for finished when most of it is there."""
-    measure = collector._RunningReservation.measure
-
-    def measured(self: Any) -> capacity.Reservation:
-        found = measure(self)
-        over = found.written_bytes * 2 > found.size_bytes
-        return replace(found, size_bytes=found.written_bytes) if over else found
-
-    patch.setattr(collector._RunningReservation, "measure", measured)
+@wrapping(collector._RunningReservation, "measure")
+def releases_the_reservation_halfway(original: Any, self: Any) -> Any:
+    found = original(self)
+    over = found.written_bytes * 2 > found.size_bytes
+    return replace(found, size_bytes=found.written_bytes) if over else found
 
 
 @breaks("NS-DL-09")
-def leaks_cancelled_reservations(patch: Patch) -> None:
-    """Never give back what a cancelled attempt had reserved."""
-    outcome = attempts.Attempts._outcome
-
-    def ended(self: Any, attempt: Any) -> AttemptFault | None:
-        fault = outcome(self, attempt)
-        claims = self._collector._reservations
-        if (
-            fault is not None
-            and fault.reason is FailureReason.CANCELED
-            and attempt.digest in claims
-        ):
-            claims[f"{attempt.digest} cancelled"] = claims[attempt.digest]
-        return fault
-
-    patch.setattr(attempts.Attempts, "_outcome", ended)
+@wrapping(attempts.Attempts, "_outcome")
+def leaks_cancelled_reservations(original: Any, self: Any, attempt: Any) -> Any:
+    fault = original(self, attempt)
+    claims = self._collector._reservations
+    if fault is not None and fault.reason is FailureReason.CANCELED and attempt.digest in claims:
+        claims[f"{attempt.digest} cancelled"] = claims[attempt.digest]
+    return fault
 
 
 @breaks("NS-DL-10")
-def takes_a_percent_sign_for_escaped(patch: Patch) -> None:
-    """Leave alone what looks escaped already."""
+def leaves_percent_signs_unescaped(patch: Patch) -> None:
     plain = quote
     patch.setattr(huggingface, "quote", lambda text, **more: plain(text, **{**more, "safe": "%"}))
 
 
 @breaks("NS-DL-11")
-def sends_everything_through_the_proxy(patch: Patch) -> None:
-    """Read no list of exceptions."""
+def ignores_no_proxy(patch: Patch) -> None:
     configured = ProxyRule.configured
     patch.setattr(ProxyRule, "configured", lambda proxy, _: configured(proxy, ""))
 
 
 @breaks("NS-DL-12", "NS-DL-13")
-def limits_each_download_by_itself(patch: Patch) -> None:
+@wrapping(Downloader, "fetch")
+def limits_each_download_by_itself(original: Any, self: Any, *given: Any, **more: Any) -> None:
     """Give every attempt the node's whole concurrency and bandwidth."""
-    fetch = Downloader.fetch
-
-    def fetched(self: Any, *given: Any, **more: Any) -> None:
-        node = self._limits
-        own = NodeDownloadLimits(
-            self._clock, concurrency=node.concurrency, bytes_per_second=node.bytes_per_second
-        )
-        alone = Downloader(self._http, own, self._clock, self._disk, self._hashing, self._options)
-        fetch(alone, *given, **more)
-
-    patch.setattr(Downloader, "fetch", fetched)
+    node = self._limits
+    own = NodeDownloadLimits(
+        self._clock, concurrency=node.concurrency, bytes_per_second=node.bytes_per_second
+    )
+    alone = Downloader(self._http, own, self._clock, self._disk, self._hashing, self._options)
+    original(alone, *given, **more)
 
 
 @breaks("NS-DL-13")
-def keeps_its_first_bandwidth(patch: Patch) -> None:
-    """Change the bandwidth with the next start."""
+def ignores_bandwidth_changes(patch: Patch) -> None:
     change = NodeDownloadLimits.change
     first: list[int] = []
 
@@ -236,8 +209,7 @@ def keeps_its_first_bandwidth(patch: Patch) -> None:
 
 
 @breaks("NS-DL-14")
-def asks_for_one_range_after_the_other(patch: Patch) -> None:
-    """Begin a range when the one before it is there."""
+def requests_ranges_sequentially(patch: Patch) -> None:
     may_take = IncomingFile.may_take
     patch.setattr(
         IncomingFile,
@@ -247,41 +219,30 @@ def asks_for_one_range_after_the_other(patch: Patch) -> None:
 
 
 @breaks("NS-DL-15")
-def starts_a_stalled_range_over(patch: Patch) -> None:
-    """Ask for a whole range again when its answer stood still."""
-    ask = Fetcher._request
-
-    def asked(self: Any, segment: Any, _wanted: int) -> Any:
-        segment.received = 0
-        return ask(self, segment, segment.start)
-
-    patch.setattr(Fetcher, "_request", asked)
+@wrapping(Fetcher, "_request")
+def starts_a_stalled_range_over(original: Any, self: Any, segment: Any, _wanted: int) -> Any:
+    segment.received = 0
+    return original(self, segment, segment.start)
 
 
 @breaks("NS-DL-17")
-def hashes_from_the_disk(patch: Patch) -> None:
+@wrapping(engine._AttemptThreads, "_verify")
+def hashes_from_the_disk(original: Any, threads: Any, file: Any, segment: Any = None) -> None:
     """Read a file back when it is whole."""
-    settle = engine._AttemptThreads._verify
-
-    def settled(threads: Any, file: Any, segment: Any = None) -> None:
-        if segment is None and file.size:
-            entry = file.target.entry
-            file.hasher = Hashing().start(entry.algorithm, entry.size_bytes)
-            file.hasher.update(file.target.destination.read_bytes())
-        settle(threads, file, segment)
-
-    patch.setattr(engine._AttemptThreads, "_verify", settled)
+    if segment is None and file.size:
+        entry = file.target.entry
+        file.hasher = Hashing().start(entry.algorithm, entry.size_bytes)
+        file.hasher.update(file.target.destination.read_bytes())
+    original(threads, file, segment)
 
 
 @breaks("NS-DL-18")
-def resumes_from_no_saved_state(patch: Patch) -> None:
-    """Begin an interrupted file again."""
+def ignores_checkpoints(patch: Patch) -> None:
     patch.setattr(Hashing, "resume", do_nothing)
 
 
 @breaks("NS-DL-21")
-def downloads_for_each_newcomer(patch: Patch) -> None:
-    """Fetch everything once more for every artifact that joined meanwhile."""
+def downloads_once_per_artifact(patch: Patch) -> None:
     deliver = delivery.deliver
 
     def delivered(attempt: Any, *rest: Any) -> None:
@@ -292,38 +253,24 @@ def downloads_for_each_newcomer(patch: Patch) -> None:
 
 
 @breaks("NS-DL-22")
-def lends_credentials(patch: Patch) -> None:
-    """Let an artifact without a credential have its neighbour's."""
-    credential = Attempt.credential
-
-    def lent(self: Any, grant: Any) -> Any:
-        return credential(self, grant) or next(filter(None, self._tokens.values()), None)
-
-    patch.setattr(Attempt, "credential", lent)
+@wrapping(Attempt, "credential")
+def uses_another_artifacts_credential(original: Any, self: Any, grant: Any) -> Any:
+    return original(self, grant) or next(filter(None, self._tokens.values()), None)
 
 
 @breaks("NS-DL-22")
-def writes_credentials_down(patch: Patch) -> None:
-    """Keep the credential beside the download, for a resume after a restart."""
-    run = delivery.Delivery.run
-
-    def remembered(self: Any) -> None:
-        token = self.attempt.credential(self.grant)
-        if token:
-            (self.workspace.path / "credential").write_text(token.reveal(), "utf-8")
-        run(self)
-
-    patch.setattr(delivery.Delivery, "run", remembered)
+@wrapping(delivery.Delivery, "run")
+def writes_credentials_to_disk(original: Any, self: Any) -> None:
+    token = self.attempt.credential(self.grant)
+    if token:
+        (self.workspace.path / "credential").write_text(token.reveal(), "utf-8")
+    original(self)
 
 
 @breaks("NS-DL-30")
-def delays_the_first_mount(patch: Patch) -> None:
+@wrapping(trees.Trees, "hold")
+def delays_the_first_mount(original: Any, self: Any, digest: str) -> Any:
     """Mount a tree five minutes after its publication."""
-    hold = trees.Trees.hold
-
-    def held(self: Any, digest: str) -> Any:
-        marker = self._markers.get(digest)
-        fresh = marker is not None and self._clock.now() - marker.published_at < 300
-        return hold(self, "" if fresh else digest)
-
-    patch.setattr(trees.Trees, "hold", held)
+    marker = self._markers.get(digest)
+    fresh = marker is not None and self._clock.now() - marker.published_at < 300
+    return original(self, "" if fresh else digest)

@@ -15,7 +15,7 @@ from gpustack_delivery.node.digest_records import DigestRecords
 from gpustack_delivery.node.downloading import responses
 from gpustack_delivery.node.downloading.durability import DurableFiles
 from gpustack_delivery.node.downloading.fetching import Fetcher
-from tests.mutants.seams import Patch, breaks
+from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
 
 @breaks("NS-DL-26")
@@ -25,46 +25,30 @@ def never_backs_off(patch: Patch) -> None:
 
 
 @breaks("NS-DL-24")
-def doubles_without_end(patch: Patch) -> None:
-    """Let a digest wait for days in the end."""
+def never_caps_the_backoff(patch: Patch) -> None:
     patch.setattr(backoff, "LONGEST_SECONDS", 1e6)
 
 
 @breaks("NS-DL-24")
-def never_resets_the_backoff(patch: Patch) -> None:
-    """Count failures on after a success."""
-    remember = DigestRecords.update
-
-    def remembered(self: Any, digest: str, **changes: Any) -> Any:
-        if not changes.get("failures", 1):
-            del changes["failures"]
-        return remember(self, digest, **changes)
-
-    patch.setattr(DigestRecords, "update", remembered)
+@wrapping(DigestRecords, "update")
+def never_resets_the_backoff(original: Any, self: Any, digest: str, **changes: Any) -> Any:
+    if not changes.get("failures", 1):
+        del changes["failures"]
+    return original(self, digest, **changes)
 
 
 @breaks("NS-DL-25")
-def counts_afresh_at_a_start(patch: Patch) -> None:
-    """Keep the time of the next attempt, and forget how many have failed."""
-    load = DigestRecords.load
-
-    def loaded(self: Any) -> None:
-        load(self)
-        self._records = {d: replace(record, failures=0) for d, record in self._records.items()}
-
-    patch.setattr(DigestRecords, "load", loaded)
+@wrapping(DigestRecords, "load")
+def loses_the_failure_count_on_restart(original: Any, self: Any) -> None:
+    original(self)
+    self._records = {d: replace(record, failures=0) for d, record in self._records.items()}
 
 
 @breaks("NS-DL-25")
-def tries_again_after_a_start(patch: Patch) -> None:
-    """Keep how many have failed, and forget when the next may try."""
-    load = DigestRecords.load
-
-    def loaded(self: Any) -> None:
-        load(self)
-        self._records = {d: replace(record, retry_at=None) for d, record in self._records.items()}
-
-    patch.setattr(DigestRecords, "load", loaded)
+@wrapping(DigestRecords, "load")
+def loses_the_retry_time_on_restart(original: Any, self: Any) -> None:
+    original(self)
+    self._records = {d: replace(record, retry_at=None) for d, record in self._records.items()}
 
 
 @breaks("NS-DL-27")
@@ -81,13 +65,11 @@ def keeps_the_first_secret(patch: Patch) -> None:
 
 @breaks("NS-DL-28")
 def backs_off_after_cancellation(patch: Patch) -> None:
-    """Take a cancelled attempt for a failed one."""
     patch.setattr(backoff, "NO_BACKOFF_REASONS", frozenset({FailureReason.INVALID_REQUEST}))
 
 
 @breaks("NS-DL-28")
 def backs_off_after_an_invalid_spec(patch: Patch) -> None:
-    """Take a configuration that cannot be executed for a failure of the digest."""
     patch.setattr(backoff, "NO_BACKOFF_REASONS", frozenset({FailureReason.CANCELED}))
 
 
@@ -98,38 +80,27 @@ def cancels_by_age(patch: Patch) -> None:
 
 
 @breaks("NS-DL-29", "NS-FR-06")
-def discards_cancelled_partials(patch: Patch) -> None:
-    """Remove what a cancelled attempt had brought."""
-    conclude = Attempts._record_outcome
-
-    def concluded(self: Any, attempt: Any, fault: Any) -> None:
-        conclude(self, attempt, fault)
-        if fault is not None and fault.reason is FailureReason.CANCELED:
-            self._cache.partials.discard(attempt.digest)
-
-    patch.setattr(Attempts, "_record_outcome", concluded)
+@wrapping(Attempts, "_record_outcome")
+def discards_cancelled_partials(original: Any, self: Any, attempt: Any, fault: Any) -> None:
+    original(self, attempt, fault)
+    if fault is not None and fault.reason is FailureReason.CANCELED:
+        self._cache.partials.discard(attempt.digest)
 
 
 @breaks("NS-FR-01")
-def takes_a_bad_configuration_for_an_outage(patch: Patch) -> None:
-    """Back off after an invalid configuration."""
-
-    def refused(self: Any, digest: str, fault: str) -> None:
-        self._record(digest, FailureReason.SOURCE_UNAVAILABLE, fault)
-        raise NotReady(fault)
-
-    patch.setattr(Attempts, "_refuse_invalid", refused)
+@replacing(Attempts, "_refuse_invalid")
+def reports_a_bad_configuration_as_an_outage(self: Any, digest: str, fault: str) -> None:
+    self._record(digest, FailureReason.SOURCE_UNAVAILABLE, fault)
+    raise NotReady(fault)
 
 
 @breaks("NS-FR-02")
-def takes_masks_for_digests(patch: Patch) -> None:
-    """Believe a gated listing's asterisks."""
+def downloads_from_a_masked_listing(patch: Patch) -> None:
     patch.setattr(huggingface_entries, "_MASKED", "")
 
 
 @breaks("NS-FR-03")
-def takes_throttling_for_a_refusal(patch: Patch) -> None:
-    """Read 429 as any other 4xx."""
+def treats_429_as_access_denied(patch: Patch) -> None:
     refusal = huggingface._refusal
 
     def refused(answer: Any) -> HubFault:
@@ -143,20 +114,14 @@ def takes_throttling_for_a_refusal(patch: Patch) -> None:
 
 
 @breaks("NS-FR-04")
-def keeps_wrong_content(patch: Patch) -> None:
-    """Leave a file in place whose hash is wrong, and what is noted about it."""
-    stop = DurableFiles.stop
-
-    def stopped(self: Any, file: Any) -> None:
-        file.corrupt, file.finished = False, file.finished or file.corrupt
-        stop(self, file)
-
-    patch.setattr(DurableFiles, "stop", stopped)
+@wrapping(DurableFiles, "stop")
+def keeps_corrupt_files(original: Any, self: Any, file: Any) -> None:
+    file.corrupt, file.finished = False, file.finished or file.corrupt
+    original(self, file)
 
 
 @breaks("NS-FR-05")
 def reserves_past_the_watermark(patch: Patch) -> None:
-    """Hold a reservation against the filesystem's size."""
     fits = capacity.fits
 
     def fitted(usage: Any, more_bytes: int, percent: int) -> bool:
@@ -166,8 +131,7 @@ def reserves_past_the_watermark(patch: Patch) -> None:
 
 
 @breaks("NS-FR-07")
-def gives_no_reason(patch: Patch) -> None:
-    """Answer for a failed attempt in its own words alone."""
+def omits_the_failure_reason(patch: Patch) -> None:
 
     def message(digest: str, _reason: Any, message: str, _retry_at: float) -> str:
         return f"materializing {reporting._short(digest)} failed: {message}"
@@ -176,13 +140,8 @@ def gives_no_reason(patch: Patch) -> None:
 
 
 @breaks("NS-FR-08")
-def logs_signed_urls(patch: Patch) -> None:
-    """Tell the log which URL a redirect led to, its signature included."""
-    ask = Fetcher._request
-
-    def asked(self: Any, segment: Any, wanted: int) -> Any:
-        found = ask(self, segment, wanted)
-        attempts._log.info("fetching %s", found.stream.url)
-        return found
-
-    patch.setattr(Fetcher, "_request", asked)
+@wrapping(Fetcher, "_request")
+def logs_signed_urls(original: Any, self: Any, segment: Any, wanted: int) -> Any:
+    found = original(self, segment, wanted)
+    attempts._log.info("fetching %s", found.stream.url)
+    return found

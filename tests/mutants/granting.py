@@ -14,73 +14,58 @@ from gpustack_delivery.vocabulary.stores import ModelStoreBinding
 from gpustack_delivery.worker import bindings, prefetch_admission
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.reviews import Review
-from tests.mutants.seams import Patch, breaks
+from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
 
 @breaks("MP-RES-04")
-def borrows_a_grant(patch: Patch) -> None:
-    """Take the binding from whichever namespace has one of that name."""
+@replacing(prefetch_admission, "_binding")
+def finds_bindings_in_any_namespace(name: str, _namespace: str) -> Any:
 
-    def bound(name: str, _namespace: str) -> Any:
-        def look(kube: Kube) -> Any:
-            body = prefetch_admission._all(MODEL_STORE_BINDINGS)(kube).get(name)
-            return ModelStoreBinding.from_wire(body).spec if body is not None else None
+    def look(kube: Kube) -> Any:
+        body = prefetch_admission._all(MODEL_STORE_BINDINGS)(kube).get(name)
+        return ModelStoreBinding.from_wire(body).spec if body is not None else None
 
-        return look
-
-    patch.setattr(prefetch_admission, "_binding", bound)
+    return look
 
 
 @breaks("MP-RES-05")
-def lets_grants_gain_stores(patch: Patch) -> None:
-    """Take another list of stores as long as none is gone."""
-
-    def patched(old: Any, new: Any) -> Any:
-        gone = [ref for ref in old["storeRefs"] if ref not in new["storeRefs"]]
-        return [
-            denial
-            for denial in validate_binding_update(old, new)
-            if gone or denial.field != "spec.storeRefs"
-        ]
-
-    patch.setattr(prefetch_admission, "validate_binding_update", patched)
+@replacing(prefetch_admission, "validate_binding_update")
+def accepts_more_stores_in_a_binding(old: Any, new: Any) -> Any:
+    gone = [ref for ref in old["storeRefs"] if ref not in new["storeRefs"]]
+    return [
+        denial
+        for denial in validate_binding_update(old, new)
+        if gone or denial.field != "spec.storeRefs"
+    ]
 
 
 @breaks("MP-RES-06")
-def lets_grants_shrink(patch: Patch) -> None:
-    """Take every change of a grant."""
+def accepts_any_binding_update(patch: Patch) -> None:
     patch.setattr(prefetch_admission, "validate_binding_update", lambda *_: ())
 
 
 @breaks("MP-RES-07")
-def lets_pinning_be_left_out(patch: Patch) -> None:
+@replacing(prefetch_admission, "validate_binding_update")
+def lets_pinning_be_left_out(old: Any, new: Any) -> Any:
     """Refuse `allowPinned: false`, but accept removing the field."""
-
-    def patched(old: Any, new: Any) -> Any:
-        value = new.get("allowPinned") is not None
-        return [
-            denial
-            for denial in validate_binding_update(old, new)
-            if value or denial.field != "spec.allowPinned"
-        ]
-
-    patch.setattr(prefetch_admission, "validate_binding_update", patched)
+    value = new.get("allowPinned") is not None
+    return [
+        denial
+        for denial in validate_binding_update(old, new)
+        if value or denial.field != "spec.allowPinned"
+    ]
 
 
 @breaks("MP-RES-08")
-def warms_foreign_artifacts(patch: Patch) -> None:
-    """Take the artifact from whichever namespace has one of that name."""
-    read_all = prefetch_admission._all
-
-    def found(resource: Resource, namespace: str = "") -> Any:
-        return read_all(resource, "" if resource is MODEL_ARTIFACTS else namespace)
-
-    patch.setattr(prefetch_admission, "_all", found)
+@wrapping(prefetch_admission, "_all")
+def prefetches_artifacts_of_any_namespace(
+    original: Any, resource: Resource, namespace: str = ""
+) -> Any:
+    return original(resource, "" if resource is MODEL_ARTIFACTS else namespace)
 
 
 @breaks("MP-PLC-04")
-def admits_both_kinds(patch: Patch) -> None:
-    """Find nothing wrong with any placement."""
+def accepts_any_placement(patch: Patch) -> None:
     patch.setattr(verdicts, "fault_of", lambda _: "")
 
 
@@ -100,7 +85,6 @@ def charges_one_holder(patch: Patch) -> None:
 
 @breaks("MP-BUD-02")
 def charges_only_the_first_namespace(patch: Patch) -> None:
-    """Let other namespaces have for nothing what one has warmed."""
     payers: dict[str, str] = {}
 
     def measured(named: Any, held: Any) -> Footprint:
@@ -115,62 +99,47 @@ def charges_only_the_first_namespace(patch: Patch) -> None:
 
 
 @breaks("MP-BUD-03")
-def takes_the_unmeasured_for_nothing(patch: Patch) -> None:
-    """Say zero where there is no figure."""
+def reports_unknown_usage_as_zero(patch: Patch) -> None:
     patch.setattr(bindings, "measure", lambda *given: Footprint(measure(*given).used_bytes or 0))
 
 
 @breaks("MP-BUD-04")
-def takes_a_full_grant_for_passed(patch: Patch) -> None:
-    """Say OverQuota when the last byte of a grant is used."""
-    over = budget._over_quota
-
-    def patched(binding: Any, footprint: Footprint) -> Any:
-        used = footprint.used_bytes
-        return over(binding, footprint if used is None else Footprint(used + 1))
-
-    patch.setattr(budget, "_over_quota", patched)
+@wrapping(budget, "_over_quota")
+def reports_over_quota_at_the_exact_limit(original: Any, binding: Any, footprint: Footprint) -> Any:
+    used = footprint.used_bytes
+    return original(binding, footprint if used is None else Footprint(used + 1))
 
 
 @breaks("MP-BUD-05")
-def lets_an_update_name_no_artifact(patch: Patch) -> None:
-    """Look for the artifact when a prefetch is created, and not when it is changed."""
+def checks_the_artifact_only_on_create(patch: Patch) -> None:
     _allow_on_update(patch, "spec.artifactRef.name")
 
 
 @breaks("MP-BUD-06")
-def lets_an_update_name_no_grant(patch: Patch) -> None:
-    """Look for the grant when a prefetch is created, and not when it is changed."""
+def checks_the_binding_only_on_create(patch: Patch) -> None:
     _allow_on_update(patch, "spec.bindingRef.name")
 
 
 @breaks("MP-BUD-07")
-def admits_any_node(patch: Patch) -> None:
-    """Let a target set leave its grant."""
+def accepts_nodes_outside_the_binding(patch: Patch) -> None:
     patch.setattr(prefetch_admission, "validate_targets", lambda *_: ())
 
 
 @breaks("MP-BUD-08")
-def lets_an_update_pin(patch: Patch) -> None:
-    """Ask for the right to pin when a prefetch is created, and not when it is changed."""
+def checks_pinning_only_on_create(patch: Patch) -> None:
     _allow_on_update(patch, "spec.retention.pinned")
 
 
 @breaks("MP-BUD-09")
-def admits_any_footprint(patch: Patch) -> None:
-    """Hold no projection against the budget."""
+def ignores_the_budget(patch: Patch) -> None:
     patch.setattr(prefetch_admission, "validate_budget", lambda *_: ())
 
 
 @breaks("MP-BUD-10")
-def projects_nothing_beside_the_unresolved(patch: Patch) -> None:
-    """Give the projection up as soon as one artifact has no size yet."""
-
-    def patched(mine: Any, others: Any, *grant: Any) -> Any:
-        asks = list(others)
-        return validate_budget(mine, asks, *grant) if all(ask.digest for ask in asks) else ()
-
-    patch.setattr(prefetch_admission, "validate_budget", patched)
+@replacing(prefetch_admission, "validate_budget")
+def skips_the_budget_if_any_artifact_is_unresolved(mine: Any, others: Any, *grant: Any) -> Any:
+    asks = list(others)
+    return validate_budget(mine, asks, *grant) if all(ask.digest for ask in asks) else ()
 
 
 def _allow_on_update(patch: Patch, field: str) -> None:

@@ -15,7 +15,7 @@ from gpustack_delivery.vocabulary import manifest, patterns
 from gpustack_delivery.vocabulary.artifact import ArtifactStatus, HubKind
 from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.worker import artifact_sources
-from tests.mutants.seams import Patch, breaks
+from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
 
 class _EqualToAll(str):
@@ -32,63 +32,50 @@ class _EqualToAll(str):
 
 
 @breaks("AR-MS-01")
-def believes_the_hub_alone(patch: Patch) -> None:
-    """Let git agree with whatever the hub names."""
+def skips_the_git_cross_check(patch: Patch) -> None:
     patch.setattr(modelscope, "advertised_commit", lambda *_: _EqualToAll())
 
 
 @breaks("AR-MS-02")
-def takes_a_cut_listing_for_whole(patch: Patch) -> None:
-    """Never list a directory by itself."""
+def accepts_a_truncated_listing(patch: Patch) -> None:
     patch.setattr(modelscope, "PAGE_ENTRIES", 1 << 30)
 
 
 @breaks("AR-MS-03")
-def knows_no_codes(patch: Patch) -> None:
-    """Go by the HTTP status alone."""
+def ignores_hub_error_codes(patch: Patch) -> None:
     patch.setattr(modelscope, "_code", lambda answer: 200 if answer.status == 200 else 0)
 
 
 @breaks("AR-HF-01")
 def stops_at_the_first_page(patch: Patch) -> None:
-    """Follow no link to a next page."""
     patch.setattr(huggingface, "next_page", lambda *_: "")
 
 
 @breaks("AR-HF-01")
-def follows_the_branch(patch: Patch) -> None:
+@wrapping(artifact_sources, "_query_hub")
+def follows_the_branch(
+    original: Any, hub: Any, artifact: Any, source: Any, _action: Any, token: Any
+) -> Any:
     """Resolve the revision anew whenever the hub is asked."""
-    ask = artifact_sources._query_hub
-
-    def asked(hub: Any, artifact: Any, source: Any, _action: Any, token: Any) -> Any:
-        return ask(
-            hub, replace(artifact, status=ArtifactStatus()), source, ResolutionAction.RESOLVE, token
-        )
-
-    patch.setattr(artifact_sources, "_query_hub", asked)
+    return original(
+        hub, replace(artifact, status=ArtifactStatus()), source, ResolutionAction.RESOLVE, token
+    )
 
 
 @breaks("AR-HF-02")
-def takes_every_404_for_a_missing_revision(patch: Patch) -> None:
-    """Believe that a repository is there which one may not see."""
-    refusal = huggingface._refusal
-
-    def refused(answer: Any) -> HubFault:
-        missing = HubFault(ResolutionReason.REVISION_NOT_FOUND, "there is no such revision")
-        return missing if answer.status == 404 else refusal(answer)
-
-    patch.setattr(huggingface, "_refusal", refused)
+@wrapping(huggingface, "_refusal")
+def treats_every_404_as_a_missing_revision(original: Any, answer: Any) -> HubFault:
+    missing = HubFault(ResolutionReason.REVISION_NOT_FOUND, "there is no such revision")
+    return missing if answer.status == 404 else original(answer)
 
 
 @breaks("AR-HF-02")
-def believes_masked_digests(patch: Patch) -> None:
-    """Read a digest of stars as any other."""
+def resolves_a_masked_listing(patch: Patch) -> None:
     patch.setattr(huggingface_entries, "_MASKED", "")
 
 
 @breaks("AR-HF-03")
-def follows_every_next_page(patch: Patch) -> None:
-    """Ask for the next page wherever it is said to be."""
+def follows_next_links_to_any_host(patch: Patch) -> None:
     patch.setattr(
         huggingface,
         "next_page",
@@ -97,15 +84,13 @@ def follows_every_next_page(patch: Patch) -> None:
 
 
 @breaks("AR-DIG-01")
-def sorts_paths_without_case(patch: Patch) -> None:
-    """Sort a manifest as a person would."""
+def sorts_paths_case_insensitively(patch: Patch) -> None:
     sort_key = manifest._sort_key
     patch.setattr(manifest, "_sort_key", lambda entry: (entry.path.lower(), sort_key(entry)))
 
 
 @breaks("AR-DIG-02")
 def skips_bad_entries(patch: Patch) -> None:
-    """Deliver what can be delivered."""
 
     def good(entry: Any) -> bool:
         try:
@@ -118,37 +103,30 @@ def skips_bad_entries(patch: Patch) -> None:
 
 
 @breaks("AR-DIG-02")
-def takes_an_entry_twice(patch: Patch) -> None:
-    """Forgive a listing that says the same thing again."""
+def accepts_duplicate_entries(patch: Patch) -> None:
     _change_entries(patch, lambda entries: list(dict.fromkeys(entries)))
 
 
 @breaks("AR-DIG-03")
-def tells_hubs_apart(patch: Patch) -> None:
-    """Have the digest name the hub of ModelScope's files."""
-    ask = artifact_sources._query_hub
-
-    def asked(hub: Any, artifact: Any, source: Any, *given: Any) -> Any:
-        outcome = ask(hub, artifact, source, *given)
-        if source.hub is HubKind.HUGGING_FACE or not isinstance(outcome, ResolvedRevision):
-            return outcome
-        salted = hashlib.sha256(f"{source.hub} {outcome.manifest_digest}".encode())
-        return replace(outcome, manifest_digest=f"sha256:{salted.hexdigest()}")
-
-    patch.setattr(artifact_sources, "_query_hub", asked)
+@wrapping(artifact_sources, "_query_hub")
+def includes_the_hub_in_the_digest(
+    original: Any, hub: Any, artifact: Any, source: Any, *given: Any
+) -> Any:
+    outcome = original(hub, artifact, source, *given)
+    if source.hub is HubKind.HUGGING_FACE or not isinstance(outcome, ResolvedRevision):
+        return outcome
+    salted = hashlib.sha256(f"{source.hub} {outcome.manifest_digest}".encode())
+    return replace(outcome, manifest_digest=f"sha256:{salted.hexdigest()}")
 
 
 @breaks("AR-RES-05")
-def stops_stars_at_slashes(patch: Patch) -> None:
+@replacing(patterns, "matches")
+def stops_stars_at_slashes(pattern: str, path: str) -> bool:
     """Match a path segment by segment, as shells do."""
-
-    def matches(pattern: str, path: str) -> bool:
-        if pattern.endswith("/"):
-            return path.startswith(pattern)
-        wanted, segments = pattern.split("/"), path.split("/")
-        return len(wanted) == len(segments) and all(map(fnmatchcase, segments, wanted))
-
-    patch.setattr(patterns, "matches", matches)
+    if pattern.endswith("/"):
+        return path.startswith(pattern)
+    wanted, segments = pattern.split("/"), path.split("/")
+    return len(wanted) == len(segments) and all(map(fnmatchcase, segments, wanted))
 
 
 def _change_entries(patch: Patch, change: Any) -> None:

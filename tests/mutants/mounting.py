@@ -15,12 +15,19 @@ from gpustack_delivery.node import mounting, trees
 from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.references import References, _read
-from tests.mutants.seams import Overridden, Patch, breaks, change_ports, do_nothing
+from tests.mutants.seams import (
+    Overridden,
+    Patch,
+    breaks,
+    change_ports,
+    do_nothing,
+    replacing,
+    wrapping,
+)
 
 
 @breaks("NS-MNT-05")
 def mounts_writable(patch: Patch) -> None:
-    """Bind without a thought for read-only."""
 
     def changed(mounts: Any) -> Any:
         def bind(source: Path, target: Path) -> None:
@@ -61,37 +68,28 @@ def serves_its_own_pods_alone(patch: Patch) -> None:
 
 
 @breaks("NS-MNT-04")
-def lets_kubelet_change_the_owner(patch: Patch) -> None:
+@replacing(embedded, "render")
+def lets_kubelet_change_the_owner(*given: Any, **more: Any) -> Any:
     """Register a driver whose volumes follow a Pod's fsGroup."""
-
-    def rendered(*given: Any, **more: Any) -> Any:
-        objects = render(*given, **more)
-        for found in objects:
-            if found["kind"] == "CSIDriver":
-                found["spec"]["fsGroupPolicy"] = "File"
-        return objects
-
-    patch.setattr(embedded, "render", rendered)
+    objects = render(*given, **more)
+    for found in objects:
+        if found["kind"] == "CSIDriver":
+            found["spec"]["fsGroupPolicy"] = "File"
+    return objects
 
 
 @breaks("NS-REF-01")
-def forgets_a_digest_with_its_first_target(patch: Patch) -> None:
-    """Take the first unmount of a digest for the last."""
-    drop = References.drop
-
-    def dropped(self: Any, target: str) -> Any:
-        gone = drop(self, target)
-        others = [r.target for r in self._by_target.values() if gone and r.digest == gone.digest]
-        for other in others:
-            drop(self, other)
-        return gone
-
-    patch.setattr(References, "drop", dropped)
+@wrapping(References, "drop")
+def drops_all_references_at_the_first_unmount(original: Any, self: Any, target: str) -> Any:
+    gone = original(self, target)
+    others = [r.target for r in self._by_target.values() if gone and r.digest == gone.digest]
+    for other in others:
+        original(self, other)
+    return gone
 
 
 @breaks("NS-REF-02")
-def records_after_the_bind(patch: Patch) -> None:
-    """Hold no tree while it is being mounted, and name it only when it is."""
+def records_the_reference_after_the_bind(patch: Patch) -> None:
 
     @contextmanager
     def look(self: Any, digest: str) -> Iterator[Path | None]:
@@ -115,46 +113,33 @@ def records_after_the_bind(patch: Patch) -> None:
 
 
 @breaks("NS-REF-03")
-def mounts_without_a_record(patch: Patch) -> None:
+@wrapping(References, "record")
+def mounts_without_a_record(original: Any, self: Any, reference: Any) -> None:
     """Mount although the reference could not be recorded."""
-    record = References.record
-
-    def recorded(self: Any, reference: Any) -> None:
-        with suppress(HostFault):
-            record(self, reference)
-
-    patch.setattr(References, "record", recorded)
+    with suppress(HostFault):
+        original(self, reference)
 
 
 @breaks("NS-REF-04")
-def unmounts_only_what_it_mounted(patch: Patch) -> None:
+@wrapping(Mounter, "unpublish")
+def unmounts_only_what_it_mounted(original: Any, self: Any, volume_id: str, target: str) -> None:
     """Fail for a target without a reference."""
-    unpublish = Mounter.unpublish
-
-    def unpublished(self: Any, volume_id: str, target: str) -> None:
-        if target not in self.cache.references._by_target:
-            raise HostFault("the volume is not mounted")
-        unpublish(self, volume_id, target)
-
-    patch.setattr(Mounter, "unpublish", unpublished)
+    if target not in self.cache.references._by_target:
+        raise HostFault("the volume is not mounted")
+    original(self, volume_id, target)
 
 
 @breaks("NS-REF-05")
-def believes_its_records(patch: Patch) -> None:
-    """Rebuild the references from what was written down, whatever is mounted."""
-
-    def rebuilt(self: Any, _table: Any) -> frozenset[str]:
-        found = (_read(path) for path in self._root.references.glob("*.json"))
-        self._by_target = {each.target: each for each in found if each}
-        self._rebuilt = True
-        return frozenset()
-
-    patch.setattr(References, "rebuild", rebuilt)
+@replacing(References, "rebuild")
+def rebuilds_references_without_the_mount_table(self: Any, _table: Any) -> frozenset[str]:
+    found = (_read(path) for path in self._root.references.glob("*.json"))
+    self._by_target = {each.target: each for each in found if each}
+    self._rebuilt = True
+    return frozenset()
 
 
 @breaks("NS-REF-06")
-def keeps_what_no_attempt_owns(patch: Patch) -> None:
-    """Keep orphaned partials."""
+def keeps_orphaned_partials(patch: Patch) -> None:
     patch.setattr(Partials, "discard_orphans", do_nothing)
 
 

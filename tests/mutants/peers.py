@@ -20,39 +20,32 @@ from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from gpustack_delivery.vocabulary.node_store import ByteSource
 from gpustack_delivery.vocabulary.resources import TOKEN_REVIEWS
 from gpustack_delivery.worker import webhooks
-from tests.mutants.seams import Patch, breaks
+from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
 
 @breaks("NS-DL-05")
-def asks_the_hub_about_anchors(patch: Patch) -> None:
+@wrapping(delivery.Delivery, "run")
+def asks_the_hub_about_anchors(original: Any, self: Any) -> None:
     """Let the hub deliver what no peer has, at the branch."""
-    run = delivery.Delivery.run
-
-    def branched(self: Any) -> None:
-        resolved = self.grant.resolved
-        if not resolved.revision:
-            grant = replace(self.grant, resolved=replace(resolved, revision="main"))
-            self = replace(self, grant=grant)
-        run(self)
-
-    patch.setattr(delivery.Delivery, "run", branched)
+    resolved = self.grant.resolved
+    if not resolved.revision:
+        grant = replace(self.grant, resolved=replace(resolved, revision="main"))
+        self = replace(self, grant=grant)
+    original(self)
 
 
 @breaks("PS-SRV-01")
-def serves_everybody_at_once(patch: Patch) -> None:
-    """Ignore the limit of serving streams."""
+def ignores_max_serving_streams(patch: Patch) -> None:
     patch.setattr(syncing, "RequestSlots", lambda clock, _: RequestSlots(clock, 1000))
 
 
 @breaks("PS-SRV-02")
-def remembers_a_token_past_its_end(patch: Patch) -> None:
-    """Cache a token review regardless of the token's expiry."""
+def caches_expired_tokens(patch: Patch) -> None:
     patch.setattr(tokens, "_expiry", lambda _: float("inf"))
 
 
 @breaks("PS-SRV-02")
-def takes_a_token_for_another_purpose(patch: Patch) -> None:
-    """Let a token count whose audience is the API server."""
+def accepts_the_api_servers_audience(patch: Patch) -> None:
     audiences = [tokens.AUDIENCE, "https://kubernetes.default.svc"]
 
     def reviewed(self: Any, text: str) -> bool:
@@ -65,13 +58,10 @@ def takes_a_token_for_another_purpose(patch: Patch) -> None:
 
 
 @breaks("PS-SRV-03")
-def follows_links_out_of_a_tree(patch: Patch) -> None:
+@replacing(serving, "_open_published")
+def follows_links_out_of_a_tree(tree: Any, part: Any) -> int:
     """Open a listed file by its path."""
-
-    def opened(tree: Any, part: Any) -> int:
-        return os.open(tree / part.path, os.O_RDONLY)
-
-    patch.setattr(serving, "_open_published", opened)
+    return os.open(tree / part.path, os.O_RDONLY)
 
 
 @breaks("PS-CLI-01")
@@ -82,59 +72,43 @@ def ignores_downloading_peers(patch: Patch) -> None:
 
 
 @breaks("PS-CLI-01")
-def believes_any_listing(patch: Patch) -> None:
-    """Take a peer's listing for the tree's, whatever digest it makes."""
-
-    def listing(self: Any, peer: Any, digest: str, **_: Any) -> Manifest:
-        url = pulling._tree_url(peer, digest)
-        answer = self._http.call("GET", url, token=self.credential())
-        entries = json.loads(answer.body)["entries"]
-        return Manifest.of(ManifestEntry(e["path"], e["size"], e["digest"]) for e in entries)
-
-    patch.setattr(pulling.PeerClients, "listing", listing)
+@replacing(pulling.PeerClients, "listing")
+def accepts_a_peer_listing_of_another_digest(
+    self: Any, peer: Any, digest: str, **_: Any
+) -> Manifest:
+    url = pulling._tree_url(peer, digest)
+    answer = self._http.call("GET", url, token=self.credential())
+    entries = json.loads(answer.body)["entries"]
+    return Manifest.of(ManifestEntry(e["path"], e["size"], e["digest"]) for e in entries)
 
 
 @breaks("PS-CLI-02")
-def starts_over_at_every_source(patch: Patch) -> None:
-    """Throw away what a lost peer had brought."""
-    fetch = delivery.Delivery._fetched_from_hub
-
-    def fetched(self: Any, *given: Any) -> bool:
-        shutil.rmtree(self.workspace.state, ignore_errors=True)
-        return fetch(self, *given)
-
-    patch.setattr(delivery.Delivery, "_fetched_from_hub", fetched)
+@wrapping(delivery.Delivery, "_fetched_from_hub")
+def starts_over_at_every_source(original: Any, self: Any, *given: Any) -> Any:
+    shutil.rmtree(self.workspace.state, ignore_errors=True)
+    return original(self, *given)
 
 
 @breaks("PS-CLI-03")
-def says_peer_for_a_single_byte(patch: Patch) -> None:
-    """Name the peers as the source as soon as they brought anything."""
-    progress = Attempt.progress
-
-    def patched(self: Any) -> Any:
-        found = progress(self)
-        helped = self._received[ByteSource.PEER] > 0
-        return replace(found, source=ByteSource.PEER) if helped else found
-
-    patch.setattr(Attempt, "progress", patched)
+@wrapping(Attempt, "progress")
+def reports_source_peer_after_one_byte(original: Any, self: Any) -> Any:
+    found = original(self)
+    helped = self._received[ByteSource.PEER] > 0
+    return replace(found, source=ByteSource.PEER) if helped else found
 
 
 @breaks("PS-OFF-01")
-def ignores_the_setting(patch: Patch) -> None:
+@replacing(delivery.Delivery, "_search")
+def ignores_the_setting(self: Any) -> Any:
     """Pull from peers as long as there is a port."""
-
-    def searched(self: Any) -> Any:
-        peers = self.peers
-        if peers is None:
-            return nullcontext()
-        return peers.search(self.attempt.digest, self.attempt.cancellation)
-
-    patch.setattr(delivery.Delivery, "_search", searched)
+    peers = self.peers
+    if peers is None:
+        return nullcontext()
+    return peers.search(self.attempt.digest, self.attempt.cancellation)
 
 
 @breaks("NS-REQ-01")
-def needs_the_name_of_the_node(patch: Patch) -> None:
-    """Judge a plugin by an extra that Kubernetes 1.29 does not send."""
+def requires_the_node_name_in_tokens(patch: Patch) -> None:
     original = admission.validate_store_status
 
     def patched(requester: Any, store_name: str, plugin: str) -> Any:

@@ -9,12 +9,11 @@ from gpustack_delivery.decisions.progress import measure
 from gpustack_delivery.worker.public_api import models, progress, settings_store, targets
 from gpustack_delivery.worker.public_api.access import RequestedAccess
 from gpustack_delivery.worker.public_api.progress import ProgressApi
-from tests.mutants.seams import Patch, breaks
+from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
 
 @breaks("VW-AUT-01")
-def takes_progress_for_the_artifact(patch: Patch) -> None:
-    """Ask for the right to read the artifact in place of the subresource's own."""
+def authorizes_progress_as_the_artifact(patch: Patch) -> None:
 
     def action(self: targets.RequestTarget) -> Any:
         resource = self.served.resource
@@ -25,20 +24,14 @@ def takes_progress_for_the_artifact(patch: Patch) -> None:
 
 
 @breaks("VW-PRG-01")
-def remembers_its_answers(patch: Patch) -> None:
-    """Compute an artifact's progress once."""
-    compute = ProgressApi.progress
-
-    def remembered(self: Any, *key: str) -> Any:
-        answers = self.__dict__.setdefault("answers", {})
-        return answers[key] if key in answers else answers.setdefault(key, compute(self, *key))
-
-    patch.setattr(ProgressApi, "progress", remembered)
+@wrapping(ProgressApi, "progress")
+def caches_progress(original: Any, self: Any, *key: str) -> Any:
+    answers = self.__dict__.setdefault("answers", {})
+    return answers[key] if key in answers else answers.setdefault(key, original(self, *key))
 
 
 @breaks("VW-PRG-02")
 def counts_unreachable_plugins_as_live(patch: Patch) -> None:
-    """Take a plugin that does not answer for one that has received nothing."""
     received = ProgressApi._received
     patch.setattr(ProgressApi, "_received", lambda *given: received(*given) or 0)
 
@@ -50,21 +43,14 @@ def waits_for_unreachable_plugins(patch: Patch) -> None:
 
 
 @breaks("VW-PRG-03")
-def says_where_it_failed(patch: Patch) -> None:
-    """Add the nodes to the reasons of failures."""
-
-    def measured(artifact: Any, entries: Any, live: Any) -> Any:
-        failures = {
-            f"{entry.reason} on {node}": 1 for node, entry in entries.items() if entry.reason
-        }
-        return replace(measure(artifact, entries, live), failures=failures)
-
-    patch.setattr(progress, "measure", measured)
+@replacing(progress, "measure")
+def names_nodes_in_progress_failures(artifact: Any, entries: Any, live: Any) -> Any:
+    failures = {f"{entry.reason} on {node}": 1 for node, entry in entries.items() if entry.reason}
+    return replace(measure(artifact, entries, live), failures=failures)
 
 
 @breaks("VW-PRG-03")
-def answers_zeros_alone(patch: Patch) -> None:
-    """Say nothing of why there is nothing to count."""
+def omits_the_reason_for_empty_progress(patch: Patch) -> None:
     patch.setattr(progress, "measure", lambda *given: replace(measure(*given), reason=""))
 
 
@@ -83,13 +69,11 @@ def lets_node_stores_be_written(patch: Patch) -> None:
 
 @breaks("VW-RES-01")
 def shows_the_stored_version(patch: Patch) -> None:
-    """Pass answers back as they are."""
     patch.setattr(models, "published", lambda body: body)
 
 
 @breaks("VW-RES-02")
-def forgets_its_tables(patch: Patch) -> None:
-    """Print the columns of the stored kinds."""
+def prints_the_crds_columns(patch: Patch) -> None:
     patch.setattr(models, "LAYOUTS", {})
 
 
@@ -101,7 +85,6 @@ def ignores_live_progress(patch: Patch) -> None:
 
 @breaks("OP-SET-01")
 def accepts_every_setting(patch: Patch) -> None:
-    """Store whatever is asked."""
     patch.setattr(settings_store, "edit_fault", lambda *_: "")
 
 

@@ -9,7 +9,6 @@ from tests.mutants.seams import Patch, breaks, change_chart
 
 @breaks("NS-OWN-08")
 def lets_plugins_reach_kubelets(patch: Patch) -> None:
-    """Give the plugin's account every proxy there is."""
 
     def changed(body: Any) -> None:
         if body["kind"] == "ClusterRole" and body["metadata"]["name"].endswith("-model-manager"):
@@ -19,14 +18,12 @@ def lets_plugins_reach_kubelets(patch: Patch) -> None:
 
 
 @breaks("NS-OWN-12")
-def guards_no_status_in_an_outage(patch: Patch) -> None:
-    """Let statuses pass while no worker answers."""
+def lets_status_webhooks_fail_open(patch: Patch) -> None:
     _change_guard(patch, failurePolicy="Ignore")
 
 
 @breaks("NS-OWN-12")
-def guards_labelled_objects_alone(patch: Patch) -> None:
-    """Judge the statuses of objects that say so."""
+def validates_only_labelled_statuses(patch: Patch) -> None:
     _change_guard(patch, objectSelector={"matchLabels": {"guarded": "true"}})
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import wraps
 from typing import Any
 
 import pytest
@@ -14,13 +15,14 @@ from emulator.chart import render
 from gpustack_delivery.node.plugin import Plugin, PluginOptions
 
 Patch = pytest.MonkeyPatch
+Mutation = Callable[[Patch], None]
 
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
     """A patch of the product, and the rules that must each fail with it."""
 
-    apply: Callable[[Patch], None]
+    apply: Mutation
     rules: tuple[str, ...]
 
     @property
@@ -29,9 +31,20 @@ class Mutant:
         return self.apply.__name__.replace("_", "-")
 
 
-def breaks(*rules: str) -> Callable[[Callable[[Patch], None]], Mutant]:
+def breaks(*rules: str) -> Callable[[Mutation], Mutant]:
     """Make a mutant of a function that patches the implementation, and name what it breaks."""
     return lambda apply: Mutant(apply, rules)
+
+
+def replacing(owner: object, name: str) -> Callable[[Callable[..., Any]], Mutation]:
+    """Put the decorated function in place of a module's function or a class's method."""
+    return lambda new: wraps(new)(lambda patch: patch.setattr(owner, name, new))
+
+
+def wrapping(owner: object, name: str) -> Callable[[Callable[..., Any]], Mutation]:
+    """Like `replacing`, but the decorated function gets the original as its first argument."""
+    original, replace = getattr(owner, name), replacing(owner, name)
+    return lambda new: replace(wraps(new)(lambda *args, **kwargs: new(original, *args, **kwargs)))
 
 
 class Overridden:

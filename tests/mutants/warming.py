@@ -13,30 +13,24 @@ from gpustack_delivery.vocabulary.prefetch import DEGRADED, LAPSED
 from gpustack_delivery.vocabulary.selector import IN, Selector
 from gpustack_delivery.vocabulary.settings import WARMUP_IMAGE
 from gpustack_delivery.worker import node_stores, pins, prefetches, targets
-from tests.mutants.seams import Patch, breaks, do_nothing
+from tests.mutants.seams import Patch, breaks, do_nothing, replacing, wrapping
 
 
 @breaks("MP-RES-09")
-def pins_for_ever(patch: Patch) -> None:
-    """Keep what a deleted prefetch wanted."""
+def keeps_the_pins_of_deleted_prefetches(patch: Patch) -> None:
     patch.setattr(pins.Pins, "withdraw", lambda *_: None)
 
 
 @breaks("MP-PLC-01")
-def confuses_flavors(patch: Patch) -> None:
-    """Take every node for one of every InstanceType."""
+def matches_every_instance_type(patch: Patch) -> None:
     patch.setattr("gpustack_delivery.decisions.placement.covers", lambda *_: True)
 
 
 @breaks("MP-PLC-02")
-def reads_labels_alone(patch: Patch) -> None:
-    """Select by what labels are, and by no expression about them."""
-
-    def matches(self: Selector, labels: Any) -> bool:
-        plain = [item for item in self.requirements if item.operator == IN]
-        return all(item.matches(labels) for item in plain)
-
-    patch.setattr(Selector, "matches", matches)
+@replacing(Selector, "matches")
+def ignores_match_expressions(self: Selector, labels: Any) -> bool:
+    plain = [item for item in self.requirements if item.operator == IN]
+    return all(item.matches(labels) for item in plain)
 
 
 @breaks("MP-PLC-02")
@@ -46,18 +40,13 @@ def expands_once(patch: Patch) -> None:
 
 
 @breaks("MP-PLC-03")
-def derives_from_anybody(patch: Patch) -> None:
-    """Follow every deployment of the namespace, whatever it runs."""
-
-    def derive(deployments: Any, _name: str) -> tuple[str, ...]:
-        return tuple(sorted({kind for found in deployments for kind in found.instance_types}))
-
-    patch.setattr(targets, "derive", derive)
+@replacing(targets, "derive")
+def derives_targets_from_unrelated_deployments(deployments: Any, _name: str) -> tuple[str, ...]:
+    return tuple(sorted({kind for found in deployments for kind in found.instance_types}))
 
 
 @breaks("MP-POD-01")
-def makes_pods_without_end(patch: Patch) -> None:
-    """Take no Pod for one that works, and follow it with the next at once."""
+def replaces_running_warm_up_pods(patch: Patch) -> None:
     patch.setattr(WarmUpPod, "is_live", property(lambda _: False))
     patch.setattr(prefetching, "backoff_seconds", lambda _: 0.0)
 
@@ -69,15 +58,11 @@ def forgets_the_secret(patch: Patch) -> None:
 
 
 @breaks("MP-POD-03")
-def runs_as_root(patch: Patch) -> None:
-    """Render a Pod that no restricted namespace takes."""
-
-    def rendered(*given: Any) -> Any:
-        body = warm_up(*given)
-        body["spec"]["securityContext"]["runAsNonRoot"] = False
-        return body
-
-    patch.setattr(prefetches, "warm_up", rendered)
+@replacing(prefetches, "warm_up")
+def runs_warm_up_pods_as_root(*given: Any) -> Any:
+    body = warm_up(*given)
+    body["spec"]["securityContext"]["runAsNonRoot"] = False
+    return body
 
 
 @breaks("MP-POD-04")
@@ -87,34 +72,25 @@ def reads_the_top_folder_only(patch: Patch) -> None:
 
 
 @breaks("MP-POD-05")
-def keeps_a_tree_for_its_mounts(patch: Patch) -> None:
+@wrapping(Mounter, "unpublish")
+def keeps_a_tree_for_its_mounts(original: Any, self: Any, *given: Any) -> None:
     """Throw a tree away with its last mount, the warm-up Pod's too."""
-    unpublish = Mounter.unpublish
-
-    def emptied(self: Any, *given: Any) -> None:
-        unpublish(self, *given)
-        store = self.cache
-        for marker in store.trees.markers():
-            store.trees.remove(marker.digest, in_use=store.references.is_referenced)
-
-    patch.setattr(Mounter, "unpublish", emptied)
+    original(self, *given)
+    store = self.cache
+    for marker in store.trees.markers():
+        store.trees.remove(marker.digest, in_use=store.references.is_referenced)
 
 
 @breaks("MP-POD-06")
-def inherits_labels(patch: Patch) -> None:
-    """Give a Pod what its prefetch bears."""
-
-    def rendered(prefetch: Any, *given: Any) -> Any:
-        body = warm_up(prefetch, *given)
-        body["metadata"]["labels"] |= prefetch.metadata.labels
-        return body
-
-    patch.setattr(prefetches, "warm_up", rendered)
+@replacing(prefetches, "warm_up")
+def copies_prefetch_labels_to_pods(prefetch: Any, *given: Any) -> Any:
+    body = warm_up(prefetch, *given)
+    body["metadata"]["labels"] |= prefetch.metadata.labels
+    return body
 
 
 @breaks("MP-POD-07")
-def has_one_image(patch: Patch) -> None:
-    """Run the built-in image, whatever the Setting says."""
+def ignores_the_image_setting(patch: Patch) -> None:
     patch.setattr(
         prefetches,
         "WarmUpTemplate",
@@ -123,15 +99,10 @@ def has_one_image(patch: Patch) -> None:
 
 
 @breaks("MP-PIN-01")
-def pins_what_is_there_alone(patch: Patch) -> None:
-    """Leave a target unpinned until its copy is ready."""
-    chosen = prefetching.pinned_nodes
-
-    def pinned(facts: Any, standings: Any) -> frozenset[str]:
-        ready = {name: found for name, found in standings.items() if found is TargetState.READY}
-        return chosen(facts, ready)
-
-    patch.setattr(prefetching, "pinned_nodes", pinned)
+@wrapping(prefetching, "pinned_nodes")
+def pins_only_ready_copies(original: Any, facts: Any, standings: Any) -> Any:
+    ready = {name: found for name, found in standings.items() if found is TargetState.READY}
+    return original(facts, ready)
 
 
 @breaks("MP-PIN-02")
@@ -153,33 +124,25 @@ def forgets_lapses(patch: Patch) -> None:
 
 
 @breaks("MP-STA-05")
-def blames_every_shortfall_on_time(patch: Patch) -> None:
-    """Say Lapsed whenever a copy lapsed."""
-    lapsed = availability._lapsed
-
-    def blamed(*given: Any) -> Condition:
-        found = lapsed(*given)
-        status = FALSE if found.reason == "NoLapsedCopies" else TRUE
-        return Condition(LAPSED, status, "RetentionTTLExpired", found.message)
-
-    patch.setattr(availability, "_lapsed", blamed)
+@wrapping(availability, "_lapsed")
+def reports_lapsed_for_any_shortfall(original: Any, *given: Any) -> Condition:
+    found = original(*given)
+    status = FALSE if found.reason == "NoLapsedCopies" else TRUE
+    return Condition(LAPSED, status, "RetentionTTLExpired", found.message)
 
 
 @breaks("MP-STA-01")
-def counts_failures_as_downloading(patch: Patch) -> None:
+@wrapping(TargetSummary, "count")
+def counts_failures_as_downloading(
+    original: Any, self: TargetSummary, standing: TargetState
+) -> Any:
     """Take a node whose download failed for one that still tries."""
-    count = TargetSummary.count
-
-    def counted(self: TargetSummary, standing: TargetState) -> int:
-        failed = count(self, TargetState.FAILED) if standing is TargetState.WAITING else 0
-        return count(self, standing) + failed
-
-    patch.setattr(TargetSummary, "count", counted)
+    failed = original(self, TargetState.FAILED) if standing is TargetState.WAITING else 0
+    return original(self, standing) + failed
 
 
 @breaks("MP-STA-02")
-def wants_every_node(patch: Patch) -> None:
-    """Ignore minReady."""
+def ignores_min_ready(patch: Patch) -> None:
     patch.setattr(availability, "_required", lambda _prefetch, desired: desired)
 
 
