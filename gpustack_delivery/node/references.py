@@ -80,7 +80,7 @@ class Reference:
 
 
 class References:
-    """The references of one node. Thread-safe.
+    """The references of one node. Thread-safe, if the calls for one target are serialized.
 
     Args:
         root: the cache they are recorded in.
@@ -170,8 +170,8 @@ class References:
         Raises:
             HostFault: it could not be written; there is none.
         """
+        write_record(self._path(reference.target), reference.to_wire(), self._disk)
         with self._lock:
-            write_record(self._path(reference.target), reference.to_wire(), self._disk)
             self._by_target[reference.target] = reference
 
     def drop(self, target: str) -> Reference | None:
@@ -183,8 +183,8 @@ class References:
             reference = self._by_target.pop(target, None)
             if not self._rebuilt:
                 self._dropped_early.add(target)
-            if reference is not None:
-                self._remove(self._path(target))
+        if reference is not None:
+            self._remove(self._path(target))
         return reference
 
     def digests(self) -> frozenset[str]:

@@ -65,3 +65,18 @@ def test_no_interleaving_breaks_an_invariant(node: NodeHarness, seed: int) -> No
     node.restart()
     assert not node.reference_files()
     assert not list((node.cache / "trash").iterdir())
+
+
+def test_mounts_and_unmounts_sync_their_references_concurrently(node: NodeHarness) -> None:
+    """An fsync is slow during a download, so calls must not queue for it."""
+    digest = node.start_with_mount()
+    syncing = threading.Barrier(2)
+
+    def wait_for_the_other(path):
+        if path.name == "refs":
+            syncing.wait(10)
+
+    node.disk.fail_sync = wait_for_the_other
+    with ThreadPoolExecutor(2) as pool:
+        for call in (lambda pod: node.publish(digest, pod), node.unpublish):
+            assert list(pool.map(call, ["u2", "u3"])) == [("OK", "")] * 2
