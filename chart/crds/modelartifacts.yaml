@@ -27,13 +27,13 @@ spec:
         openAPIV3Schema:
           type: object
           description: >-
-            A ModelArtifact names the files of one model for its namespace. The worker resolves it once to a
-            commit and a manifest digest; Pods of the namespace mount that digest.
+            A ModelArtifact selects the files of one model. The worker resolves it once to a commit and a manifest
+            digest, which Pods in the same namespace can then mount.
           required: [spec]
           properties:
             apiVersion:
               type: string
-              description: The version of this schema that the object is written in.
+              description: The API version of this object.
             kind:
               type: string
               description: The kind of the object, ModelArtifact.
@@ -42,8 +42,8 @@ spec:
             spec:
               type: object
               description: >-
-                What the artifact is. It cannot be changed after creation: for another revision or other files,
-                create another ModelArtifact.
+                The source and the file selection. Immutable: for another revision or other files, create another
+                ModelArtifact.
               required: [source]
               properties:
                 source:
@@ -69,8 +69,8 @@ spec:
                         secretRef:
                           type: object
                           description: >-
-                            The Secret of the same namespace whose key token grants access to the repository.
-                            It need not exist yet.
+                            A Secret in the same namespace with the access token under the key "token". It can be
+                            created later.
                           x-kubernetes-map-type: atomic
                           required: [name]
                           properties:
@@ -98,8 +98,8 @@ spec:
                         secretRef:
                           type: object
                           description: >-
-                            The Secret of the same namespace whose key token grants access to the repository.
-                            It need not exist yet.
+                            A Secret in the same namespace with the access token under the key "token". It can be
+                            created later.
                           x-kubernetes-map-type: atomic
                           required: [name]
                           properties:
@@ -135,8 +135,8 @@ spec:
                 allowPatterns:
                   type: array
                   description: >-
-                    Which files to take, as shell patterns: case-sensitive, * and ? also match a slash, and a
-                    pattern that ends in a slash means everything below. Empty takes every file. Hub sources only.
+                    Glob patterns of the files to include; if empty, all files. Patterns are case-sensitive, * and ?
+                    also match a slash, and a trailing slash matches a whole directory. Hub sources only.
                   maxItems: 32
                   x-kubernetes-list-type: atomic
                   items:
@@ -146,8 +146,8 @@ spec:
                 ignorePatterns:
                   type: array
                   description: >-
-                    Which files to leave out, as shell patterns like those of allowPatterns; a file that both
-                    match is left out. Hub sources only.
+                    Glob patterns of the files to exclude. They take precedence over allowPatterns and have the same
+                    syntax. Hub sources only.
                   maxItems: 32
                   x-kubernetes-list-type: atomic
                   items:
@@ -157,33 +157,35 @@ spec:
                 expectedDigest:
                   type: string
                   description: >-
-                    The manifest digest the files must have. A hub that lists other files is not believed; while
-                    the hub cannot be reached, the digest alone makes the artifact mountable from nodes that
-                    hold it. Hub sources only.
+                    The required manifest digest, as printed by `gpustack-delivery manifest`. If the hub lists other
+                    files, resolution fails with DigestMismatch. If the hub is unreachable, the artifact resolves to
+                    this digest and is served by nodes that already have it. Hub sources only.
                   pattern: ^sha256:[0-9a-f]{64}$
             status:
               type: object
-              description: What the worker found out. Nobody else may write it.
+              description: The result of resolution. Only the worker may write it.
               properties:
                 observedGeneration:
                   type: integer
                   format: int64
-                  description: The generation of the spec that this status speaks of.
+                  description: The metadata.generation that this status is based on.
                   minimum: 0
                 resolved:
                   type: object
-                  description: What the spec resolved to. It is written once; only lastValidatedTime moves later.
+                  description: The resolved commit and digest. Written once; only lastValidatedTime changes later.
                   required: [resolvedTime]
                   properties:
                     revision:
                       type: string
-                      description: The commit on the hub, 40 hex digits. Absent without an answer of the hub.
+                      description: The commit on the hub, 40 hex digits. Absent unless a hub resolved it.
                     manifestDigest:
                       type: string
                       description: The digest of the canonical manifest, sha256:<hex>. Absent for a claim or an image.
                     digestSource:
                       type: string
-                      description: Hub if the hub listed the files, Expected if expectedDigest stands in for the hub.
+                      description: >-
+                        Hub if the hub listed the files, or Expected if it was unreachable and expectedDigest was
+                        used.
                       enum: [Hub, Expected]
                     fileCount:
                       type: integer
@@ -205,12 +207,12 @@ spec:
                       description: When access to the repository was last confirmed.
                 nodes:
                   type: object
-                  description: How many nodes of the cluster have the digest, in numbers only.
+                  description: The number of nodes that have this digest, by state.
                   properties:
                     ready:
                       type: integer
                       format: int32
-                      description: Nodes that hold the whole content, verified.
+                      description: Nodes with a complete, verified copy.
                       minimum: 0
                     downloading:
                       type: integer
@@ -226,15 +228,15 @@ spec:
                       type: integer
                       format: int32
                       description: >-
-                        How far the downloading nodes are on average, in steps of 5 percent; absent when none
-                        downloads.
+                        Average progress of the downloading nodes, in steps of 5 percent. Absent if none is
+                        downloading.
                       minimum: 0
                       maximum: 100
                 conditions:
                   type: array
                   description: >-
-                    Resolved says whether the artifact may be mounted; Degraded says that its source refuses or
-                    fails, also while earlier content may still be mounted.
+                    Resolved is True if the artifact can be mounted. Degraded is True if the last check of the source
+                    failed; mounts still work while Resolved is True.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:
@@ -247,16 +249,16 @@ spec:
                         maxLength: 316
                       status:
                         type: string
-                        description: Whether the condition holds.
+                        description: True, False or Unknown.
                         enum: ["True", "False", Unknown]
                       reason:
                         type: string
-                        description: Why, in one word for programs.
+                        description: A machine-readable reason, in CamelCase.
                         minLength: 1
                         maxLength: 1024
                       message:
                         type: string
-                        description: Why, in a sentence for people.
+                        description: A human-readable explanation.
                         maxLength: 32768
                       lastTransitionTime:
                         type: string
@@ -265,5 +267,5 @@ spec:
                       observedGeneration:
                         type: integer
                         format: int64
-                        description: The generation of the spec that the condition speaks of.
+                        description: The metadata.generation that this condition is based on.
                         minimum: 0

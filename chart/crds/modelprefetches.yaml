@@ -30,13 +30,13 @@ spec:
         openAPIV3Schema:
           type: object
           description: >-
-            A ModelPrefetch puts the content of a ModelArtifact on nodes before anybody mounts it, within the grant of
-            a ModelStoreBinding. Deleting it ends the intent; the bytes stay until the nodes' own collection.
+            A ModelPrefetch downloads a ModelArtifact to nodes before Pods need it, within the budget of a
+            ModelStoreBinding. Deleting it removes its pins; the files stay until they are garbage-collected.
           required: [spec]
           properties:
             apiVersion:
               type: string
-              description: The version of this schema that the object is written in.
+              description: The API version of this object.
             kind:
               type: string
               description: The kind of the object, ModelPrefetch.
@@ -44,12 +44,12 @@ spec:
               type: object
             spec:
               type: object
-              description: What to warm, under which grant, where, and for how long.
+              description: The artifact, binding, target nodes and retention.
               required: [artifactRef, bindingRef]
               properties:
                 artifactRef:
                   type: object
-                  description: The ModelArtifact of this namespace to warm.
+                  description: The ModelArtifact to download, in the same namespace.
                   x-kubernetes-map-type: atomic
                   required: [name]
                   properties:
@@ -60,7 +60,7 @@ spec:
                       maxLength: 253
                 bindingRef:
                   type: object
-                  description: The ModelStoreBinding of this namespace that grants it.
+                  description: The ModelStoreBinding whose budget applies, in the same namespace.
                   x-kubernetes-map-type: atomic
                   required: [name]
                   properties:
@@ -72,12 +72,12 @@ spec:
                 placement:
                   type: object
                   description: >-
-                    The target nodes, by instanceTypes or by nodeSelector but not both. With neither they follow
-                    from the InstanceTypes of the namespace's deployments that use the artifact.
+                    The target nodes. Set instanceTypes or nodeSelector, not both. Defaults to the InstanceTypes of
+                    the ModelDeployments in this namespace that use the artifact.
                   properties:
                     instanceTypes:
                       type: array
-                      description: InstanceTypes; every node that carries one of their flavors is a target.
+                      description: Names of InstanceTypes. Nodes that match any of them are targets.
                       minItems: 1
                       maxItems: 8
                       x-kubernetes-list-type: atomic
@@ -87,7 +87,7 @@ spec:
                         maxLength: 253
                     nodeSelector:
                       type: object
-                      description: The labels of the target nodes; an empty selector takes every node.
+                      description: A label selector for the target nodes. An empty selector matches all nodes.
                       x-kubernetes-map-type: atomic
                       properties:
                         matchLabels:
@@ -118,62 +118,64 @@ spec:
                 minReady:
                   type: integer
                   format: int32
-                  description: How many nodes must hold the content for Available; 0 means all targets.
+                  description: The number of ready nodes needed for the Available condition; 0 means all targets.
                   minimum: 0
                   default: 0
                 retention:
                   type: object
-                  description: How long the content stays.
+                  description: How long nodes keep the model.
                   properties:
                     pinned:
                       type: boolean
-                      description: Keep it on every target against collection; the grant must allow pinning.
+                      description: >-
+                        Protects the model from garbage collection on all targets. Requires allowPinned in the
+                        ModelStoreBinding.
                     ttlAfterLastUse:
                       type: string
                       description: >-
-                        Let a node's copy lapse once nothing mounted it for this long, such as 72h; checked by the
-                        hour. If absent, copies do not lapse.
+                        A duration such as 72h, accurate to an hour. A copy that is not mounted for this long lapses:
+                        it is unpinned and not prefetched again. If absent, copies never lapse.
                       pattern: ^([0-9]+(\.[0-9]+)?(ns|us|ms|s|m|h))+$
                       x-kubernetes-validations:
                         - rule: (self.endsWith('h') || self.endsWith('m') || self.endsWith('s')) && !self.contains(' ')
                           message: write hours, minutes and seconds, such as 72h for three days or 1h30m
             status:
               type: object
-              description: How far the targets are.
+              description: The progress of the prefetch.
               properties:
                 desiredNodes:
                   type: integer
                   format: int32
-                  description: How many nodes are targets.
+                  description: The number of target nodes.
                   minimum: 0
                 readyNodes:
                   type: integer
                   format: int32
-                  description: How many of them hold the content.
+                  description: The number of target nodes that have the model.
                   minimum: 0
                 downloadingNodes:
                   type: integer
                   format: int32
-                  description: How many of them are still to get it or are getting it.
+                  description: The number of target nodes that are downloading the model or waiting to.
                   minimum: 0
                 lapsedNodes:
                   type: array
                   description: >-
-                    The targets whose copies lapsed past ttlAfterLastUse; they are not warmed again, also when
-                    collection has taken the copy.
+                    Target nodes whose copy was unused for longer than ttlAfterLastUse. It is not prefetched again,
+                    even after garbage collection.
                   x-kubernetes-list-type: atomic
                   items:
                     type: string
                 observedGeneration:
                   type: integer
                   format: int64
-                  description: The generation of the spec that this status speaks of.
+                  description: The metadata.generation that this status is based on.
                   minimum: 0
                 conditions:
                   type: array
                   description: >-
-                    Progressing says that delivery is under way; Available that enough nodes are ready; Degraded
-                    that a target failed; Lapsed that copies are missing because their time ran out.
+                    Progressing is True during delivery, Available if minReady nodes are ready, Degraded if a target
+                    failed, and Lapsed if copies are missing because ttlAfterLastUse expired.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:
@@ -186,16 +188,16 @@ spec:
                         maxLength: 316
                       status:
                         type: string
-                        description: Whether the condition holds.
+                        description: True, False or Unknown.
                         enum: ["True", "False", Unknown]
                       reason:
                         type: string
-                        description: Why, in one word for programs.
+                        description: A machine-readable reason, in CamelCase.
                         minLength: 1
                         maxLength: 1024
                       message:
                         type: string
-                        description: Why, in a sentence for people.
+                        description: A human-readable explanation.
                         maxLength: 32768
                       lastTransitionTime:
                         type: string
@@ -204,5 +206,5 @@ spec:
                       observedGeneration:
                         type: integer
                         format: int64
-                        description: The generation of the spec that the condition speaks of.
+                        description: The metadata.generation that this condition is based on.
                         minimum: 0

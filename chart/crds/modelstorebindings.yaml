@@ -28,13 +28,13 @@ spec:
         openAPIV3Schema:
           type: object
           description: >-
-            A ModelStoreBinding grants its namespace a budget over named ModelStores, and with allowPinned the right
-            to pin. Without one a namespace may prefetch nothing.
+            A ModelStoreBinding allows its namespace to prefetch models to the nodes of some ModelStores, up to a
+            budget in bytes. Every ModelPrefetch needs one.
           required: [spec]
           properties:
             apiVersion:
               type: string
-              description: The version of this schema that the object is written in.
+              description: The API version of this object.
             kind:
               type: string
               description: The kind of the object, ModelStoreBinding.
@@ -42,12 +42,14 @@ spec:
               type: object
             spec:
               type: object
-              description: The grant. Its stores never change, its budget only grows, allowPinned only turns on.
+              description: >-
+                The stores and the budget. storeRefs is immutable, quota can only be raised, and allowPinned cannot be
+                revoked.
               required: [storeRefs, quota]
               properties:
                 storeRefs:
                   type: array
-                  description: The ModelStores that the grant covers. The list cannot change.
+                  description: The ModelStores whose nodes prefetches may target. Immutable.
                   minItems: 1
                   maxItems: 8
                   x-kubernetes-list-type: atomic
@@ -68,8 +70,8 @@ spec:
                   properties:
                     bytes:
                       description: >-
-                        How many bytes the namespace's prefetched content may take, every node counted; a quantity
-                        such as 500Gi. It can only grow.
+                        The maximum size of the namespace's prefetched models, summed over all nodes, such as 500Gi.
+                        It can only be raised.
                       x-kubernetes-int-or-string: true
                       pattern: ^[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]{1,3})?$
                       x-kubernetes-validations:
@@ -77,29 +79,31 @@ spec:
                           message: write 10G or 10Gi, without a B
                 allowPinned:
                   type: boolean
-                  description: Whether the namespace may keep content against collection; once on it stays on.
+                  description: >-
+                    Allows prefetches to pin models, which protects them from garbage collection. It cannot be
+                    revoked.
             status:
               type: object
-              description: What the grant is used for.
+              description: The current usage of the budget.
               properties:
                 phase:
                   type: string
-                  description: The binding in one word.
+                  description: A summary of the conditions.
                   enum: [Ready, OverQuota, Error]
                 phaseMessage:
                   type: string
                   description: The message of the Ready condition.
                 usedBytes:
                   description: >-
-                    The bytes that the namespace's prefetches take, every node counted; absent while that cannot be
-                    measured, 0 when it was measured and is nothing.
+                    The size of the namespace's prefetched models, summed over all nodes. Absent while it is unknown,
+                    such as when an artifact is unresolved.
                   x-kubernetes-int-or-string: true
                   pattern: ^[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?[0-9]{1,3})?$
                 conditions:
                   type: array
                   description: >-
-                    Ready says whether the grant's stores exist and its use is measured; OverQuota says whether
-                    the use passed the budget.
+                    Ready is True if the ModelStores exist and usedBytes is known. OverQuota is True if usedBytes
+                    exceeds the quota.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:
@@ -112,16 +116,16 @@ spec:
                         maxLength: 316
                       status:
                         type: string
-                        description: Whether the condition holds.
+                        description: True, False or Unknown.
                         enum: ["True", "False", Unknown]
                       reason:
                         type: string
-                        description: Why, in one word for programs.
+                        description: A machine-readable reason, in CamelCase.
                         minLength: 1
                         maxLength: 1024
                       message:
                         type: string
-                        description: Why, in a sentence for people.
+                        description: A human-readable explanation.
                         maxLength: 32768
                       lastTransitionTime:
                         type: string
@@ -130,5 +134,5 @@ spec:
                       observedGeneration:
                         type: integer
                         format: int64
-                        description: The generation of the spec that the condition speaks of.
+                        description: The metadata.generation that this condition is based on.
                         minimum: 0

@@ -27,13 +27,13 @@ spec:
         openAPIV3Schema:
           type: object
           description: >-
-            A ModelStore is the cache policy of a pool of nodes. What it states overrides the cluster's Settings
-            there; what it leaves out keeps them.
+            A ModelStore configures the model cache of a node pool. Its fields override the cluster-wide Settings;
+            omitted fields follow them.
           required: [spec]
           properties:
             apiVersion:
               type: string
-              description: The version of this schema that the object is written in.
+              description: The API version of this object.
             kind:
               type: string
               description: The kind of the object, ModelStore.
@@ -47,8 +47,8 @@ spec:
                 nodeSelector:
                   type: object
                   description: >-
-                    The labels of the pool's nodes; an empty selector takes every node. Where two stores select
-                    one node, the one whose name comes first in the alphabet wins it.
+                    A label selector for the pool's nodes. An empty selector matches all nodes. If several ModelStores
+                    select a node, the first in alphabetical order applies.
                   x-kubernetes-map-type: atomic
                   properties:
                     matchLabels:
@@ -78,7 +78,7 @@ spec:
                               type: string
                 watermarks:
                   type: object
-                  description: When collection starts and stops; a store overrides both percentages or neither.
+                  description: Garbage collection thresholds, in percent of the cache filesystem. Set both or neither.
                   required: [highPercent, lowPercent]
                   x-kubernetes-validations:
                     - rule: self.lowPercent < self.highPercent
@@ -87,13 +87,14 @@ spec:
                     highPercent:
                       type: integer
                       format: int32
-                      description: Collection starts above this usage, and no download is admitted past it.
+                      description: >-
+                        Garbage collection starts above this usage. Downloads that would exceed it are refused.
                       minimum: 2
                       maximum: 95
                     lowPercent:
                       type: integer
                       format: int32
-                      description: Collection stops at this usage; it is below highPercent.
+                      description: Garbage collection stops at this usage. Must be below highPercent.
                       minimum: 1
                       maximum: 94
                 download:
@@ -103,28 +104,28 @@ spec:
                     concurrency:
                       type: integer
                       format: int32
-                      description: How many requests run at once on a node.
+                      description: The maximum number of concurrent download requests per node.
                       minimum: 1
                       maximum: 64
                     bytesPerSecond:
                       type: integer
                       format: int64
                       description: >-
-                        How fast a node's downloads may be together, in bytes per second. A 0 that is written down
-                        makes this pool unlimited; if absent, the cluster's limit holds.
+                        The download rate limit per node, in bytes per second; 0 is unlimited. If absent, the Setting
+                        model-store-download-bandwidth applies.
                       minimum: 0
             status:
               type: object
-              description: What the worker made of the pool.
+              description: The observed state of the pool.
               properties:
                 nodes:
                   type: integer
                   format: int32
-                  description: How many nodes the selector takes.
+                  description: The number of nodes that match nodeSelector.
                   minimum: 0
                 capacity:
                   type: object
-                  description: The caches of those nodes together; absent until one reported.
+                  description: Totals over the pool's nodes. Absent until a node has reported.
                   required: [totalBytes, storedBytes]
                   properties:
                     totalBytes:
@@ -135,13 +136,13 @@ spec:
                     storedBytes:
                       type: integer
                       format: int64
-                      description: The sum of what the caches hold.
+                      description: The total size of cached models and partial downloads.
                       minimum: 0
                 conditions:
                   type: array
                   description: >-
-                    Ready says whether the overrides are in force on the pool's nodes; SelectorOverlap says that
-                    another store selects one of them too.
+                    Ready is True if the overrides are applied to the pool's nodes. SelectorOverlap is True if another
+                    ModelStore selects some of them too.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:
@@ -154,16 +155,16 @@ spec:
                         maxLength: 316
                       status:
                         type: string
-                        description: Whether the condition holds.
+                        description: True, False or Unknown.
                         enum: ["True", "False", Unknown]
                       reason:
                         type: string
-                        description: Why, in one word for programs.
+                        description: A machine-readable reason, in CamelCase.
                         minLength: 1
                         maxLength: 1024
                       message:
                         type: string
-                        description: Why, in a sentence for people.
+                        description: A human-readable explanation.
                         maxLength: 32768
                       lastTransitionTime:
                         type: string
@@ -172,5 +173,5 @@ spec:
                       observedGeneration:
                         type: integer
                         format: int64
-                        description: The generation of the spec that the condition speaks of.
+                        description: The metadata.generation that this condition is based on.
                         minimum: 0

@@ -27,14 +27,14 @@ spec:
         openAPIV3Schema:
           type: object
           description: >-
-            A NodeModelStore is the model cache of the Node of the same name: its effective configuration, written
-            by the worker, and its facts, written by the model-manager plugin there. To configure caches, change
-            Settings or a ModelStore, not this object.
+            A NodeModelStore represents the model cache of the Node with the same name. The worker writes its spec,
+            and the node's model-manager plugin its status. To configure caches, change Settings or a ModelStore, not
+            this object.
           required: [spec]
           properties:
             apiVersion:
               type: string
-              description: The version of this schema that the object is written in.
+              description: The API version of this object.
             kind:
               type: string
               description: The kind of the object, NodeModelStore.
@@ -47,19 +47,20 @@ spec:
               properties:
                 watermarks:
                   type: object
-                  description: When collection starts and stops, in percent of the cache filesystem's usage.
+                  description: Garbage collection thresholds, in percent of the cache filesystem.
                   required: [highPercent, lowPercent]
                   properties:
                     highPercent:
                       type: integer
                       format: int32
-                      description: Collection starts above this usage, and no download is admitted past it.
+                      description: >-
+                        Garbage collection starts above this usage. Downloads that would exceed it are refused.
                       minimum: 2
                       maximum: 95
                     lowPercent:
                       type: integer
                       format: int32
-                      description: Collection stops at this usage; it is below highPercent.
+                      description: Garbage collection stops at this usage. Must be below highPercent.
                       minimum: 1
                       maximum: 94
                 download:
@@ -70,13 +71,13 @@ spec:
                     concurrency:
                       type: integer
                       format: int32
-                      description: How many requests run at once.
+                      description: The maximum number of concurrent download requests per node.
                       minimum: 1
                       maximum: 64
                     bytesPerSecond:
                       type: integer
                       format: int64
-                      description: How fast they may be together, in bytes per second; 0 is unlimited.
+                      description: The download rate limit, in bytes per second; 0 is unlimited.
                       minimum: 0
                 hub:
                   type: object
@@ -99,7 +100,7 @@ spec:
                     caBundleConfigMap:
                       type: string
                       description: >-
-                        A ConfigMap of the operator namespace whose key ca.crt is trusted beside the system's CAs.
+                        A ConfigMap in the release namespace whose ca.crt is trusted in addition to the system CAs.
                 kubelet:
                   type: object
                   description: >-
@@ -124,20 +125,19 @@ spec:
                   description: The ModelStore whose overrides this spec includes; absent if none selects the node.
                 peerSyncEnabled:
                   type: boolean
-                  description: Whether the node pulls from nodes that already hold a tree; true if absent.
+                  description: Whether the node downloads from other nodes that have a model; true if absent.
                 pinned:
                   type: array
                   description: >-
-                    Digests that collection must keep, in ascending order. Only the prefetch controller writes
-                    this list.
+                    Sorted digests that are never garbage-collected. Only the prefetch controller writes this list.
                   x-kubernetes-list-type: atomic
                   items:
                     type: string
             status:
               type: object
               description: >-
-                The plugin's facts, from the node's disk and mounts. Only the plugin on this node may write them.
-                They name no namespace, artifact, Pod or repository.
+                The observed state of the cache. Only this node's plugin may write it. It identifies no namespace,
+                artifact, Pod or repository.
               properties:
                 observedGeneration:
                   type: integer
@@ -146,7 +146,7 @@ spec:
                   minimum: 0
                 capacity:
                   type: object
-                  description: The cache filesystem in numbers.
+                  description: The size and usage of the cache filesystem.
                   required: [totalBytes, storedBytes, usedPercent]
                   properties:
                     totalBytes:
@@ -157,7 +157,7 @@ spec:
                     storedBytes:
                       type: integer
                       format: int64
-                      description: The bytes of published trees and partial downloads.
+                      description: The size of cached models and partial downloads.
                       minimum: 0
                     usedPercent:
                       type: integer
@@ -167,7 +167,8 @@ spec:
                       maximum: 100
                 models:
                   type: array
-                  description: What the node has, by digest; if there is more, what is mounted or was used last.
+                  description: >-
+                    The models on this node. At most 256 are listed, preferring mounted and recently used ones.
                   maxItems: 256
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [digest]
@@ -191,7 +192,7 @@ spec:
                       downloadedBytes:
                         type: integer
                         format: int64
-                        description: What a running download holds, a resume's checkpoints included.
+                        description: The bytes downloaded so far, including those of earlier attempts.
                         minimum: 0
                       source:
                         type: string
@@ -203,13 +204,13 @@ spec:
                       lastUsedTime:
                         type: string
                         format: date-time
-                        description: When it was last mounted or unmounted, cut to the hour.
+                        description: When it was last mounted or unmounted, rounded down to the hour.
                       reason:
                         type: string
-                        description: Why the last attempt failed, in one word for programs.
+                        description: A machine-readable reason for the last failure.
                       message:
                         type: string
-                        description: Why the last attempt failed, in a sentence for people.
+                        description: A human-readable explanation of the last failure.
                       retryTime:
                         type: string
                         format: date-time
@@ -217,8 +218,8 @@ spec:
                 conditions:
                   type: array
                   description: >-
-                    Ready says whether the plugin applies the spec; CapacityLow says that nothing is left to
-                    collect above the high watermark.
+                    Ready is True if the plugin has applied the spec. CapacityLow is True if usage is above the high
+                    watermark and no model can be removed.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:
@@ -231,16 +232,16 @@ spec:
                         maxLength: 316
                       status:
                         type: string
-                        description: Whether the condition holds.
+                        description: True, False or Unknown.
                         enum: ["True", "False", Unknown]
                       reason:
                         type: string
-                        description: Why, in one word for programs.
+                        description: A machine-readable reason, in CamelCase.
                         minLength: 1
                         maxLength: 1024
                       message:
                         type: string
-                        description: Why, in a sentence for people.
+                        description: A human-readable explanation.
                         maxLength: 32768
                       lastTransitionTime:
                         type: string
@@ -249,5 +250,5 @@ spec:
                       observedGeneration:
                         type: integer
                         format: int64
-                        description: The generation of the spec that the condition speaks of.
+                        description: The metadata.generation that this condition is based on.
                         minimum: 0

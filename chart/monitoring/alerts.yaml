@@ -17,7 +17,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} Pods on {{ $labels.node }} wait for a model, and no byte of one arrives'
+          summary: '{{ $value }} Pods on {{ $labels.node }} are waiting for a model, but no download is progressing'
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackpodswait
       - alert: GpustackCacheFull
         expr: sum by (node) (increase(gpustack_model_manager_materializations_total{result="InsufficientCapacity"}[90m])) > 0
@@ -30,27 +30,27 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The cache's filesystem on {{ $labels.node }} has not answered since the plugin's start
+          summary: The cache filesystem on {{ $labels.node }} has been unavailable since the plugin started
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackcacheaway
       - alert: GpustackMountsFail
         expr: sum by (node) (increase(gpustack_model_manager_mounts_total{result="failed"}[10m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Mounts on {{ $labels.node }} fail by an error of the node, such as of its cache's disk
+          summary: Mounts on {{ $labels.node }} are failing because of a node error, such as a failed cache disk
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackmountsfail
       - alert: GpustackCacheChurns
         expr: increase(gpustack_model_manager_gc_removed_bytes_total[1d]) > 2 * gpustack_model_manager_capacity_bytes
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.node }} removed more than twice its disk from the cache in a day'
+          summary: '{{ $labels.node }} garbage-collected more than twice its cache capacity in a day'
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackcachechurns
       - alert: GpustackPluginDown
         expr: up{job="gpustack-delivery", pod=~".*-model-manager-.*"} == 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The plugin on {{ $labels.node }} does not answer, so no Pod with a model starts or ends there
+          summary: The plugin on {{ $labels.node }} cannot be scraped; if it is down, Pods with models cannot start or terminate there
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackplugindown
       # Uses kube-state-metrics, because a missing Pod has no scrape target. Suppressed while a rollout progresses.
       - alert: GpustackPluginMissing
@@ -60,7 +60,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'Nodes without a ready plugin: {{ $value }}; no Pod with a model starts or ends there'
+          summary: 'Nodes without a ready plugin: {{ $value }}; Pods with models cannot start or terminate there'
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackpluginmissing
   # Omitted when the worker is disabled.
   - name: gpustack-delivery-worker
@@ -70,14 +70,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The worker cannot reach a hub, or is limited by it
+          summary: The worker cannot reach a hub, or is rate-limited
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackhubunavailable
       - alert: GpustackNoWorker
         expr: absent(gpustack_worker_leader == 1)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: No worker leads, so no artifact is resolved
+          summary: No worker is the leader, so ModelArtifacts are not being resolved
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustacknoworker
       - alert: GpustackWorkerFails
         expr: sum by (controller) (rate(gpustack_worker_reconciles_total{result="failed"}[15m])) > 0
@@ -92,5 +92,5 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The API server cannot reach {{ $labels.name }}, so no namespace of the cluster can be removed
+          summary: The API server cannot reach {{ $labels.name }}, which blocks namespace deletion cluster-wide
           runbook_url: https://github.com/gpustack/gpustack-delivery/blob/main/docs/alerts.md#gpustackpublicapiunavailable

@@ -33,7 +33,7 @@ spec:
           properties:
             apiVersion:
               type: string
-              description: The version of this schema that the object is written in.
+              description: The API version of this object.
             kind:
               type: string
               description: The kind of the object, Instance.
@@ -60,11 +60,11 @@ spec:
                         maxLength: 63
                       mountPath:
                         type: string
-                        description: Where the containers find it; /model if absent.
+                        description: The mount path in all containers; /model if absent.
                         maxLength: 1024
                       model:
                         type: object
-                        description: The volume is a model.
+                        description: The model to mount.
                         properties:
                           artifactRef:
                             type: object

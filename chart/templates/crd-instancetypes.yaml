@@ -30,12 +30,12 @@ spec:
         openAPIV3Schema:
           type: object
           description: >-
-            An InstanceType names the nodes that workloads of a kind run on, by the flavors that nodes carry as labels.
+            An InstanceType selects a class of nodes by their labels. Prefetches use it to find their target nodes.
           required: [spec]
           properties:
             apiVersion:
               type: string
-              description: The version of this schema that the object is written in.
+              description: The API version of this object.
             kind:
               type: string
               description: The kind of the object, InstanceType.
@@ -43,18 +43,21 @@ spec:
               type: object
             spec:
               type: object
-              description: Which flavor a node must carry.
+              description: The properties that a node must have.
               properties:
                 acceleratable:
                   type: boolean
-                  description: Whether the nodes have accelerators; then acceleratorGroup counts, else generalGroup.
+                  description: If true, nodes are selected by acceleratorGroup; otherwise by generalGroup.
                 acceleratorGroup:
                   type: string
-                  description: The group of accelerators, such as nvidia.
+                  description: >-
+                    A group such as nvidia. Selects nodes labelled acceleratable.feature.gpustack.ai/GROUP=true.
                   maxLength: 63
                 generalGroup:
                   type: string
-                  description: The group of nodes without accelerators; generic means all of them.
+                  description: >-
+                    Selects nodes without accelerators that are labelled general.feature.gpustack.ai/GROUP=true, or
+                    all of them if blank or generic.
                   maxLength: 63
                 os:
                   type: string

@@ -28,12 +28,12 @@ spec:
         openAPIV3Schema:
           type: object
           description: >-
-            A ModelDeployment runs Pods in roles that mount one artifact; they prefer the nodes that hold it.
+            A ModelDeployment runs groups of Pods that mount one ModelArtifact. They prefer nodes that have it cached.
           required: [spec]
           properties:
             apiVersion:
               type: string
-              description: The version of this schema that the object is written in.
+              description: The API version of this object.
             kind:
               type: string
               description: The kind of the object, ModelDeployment.
@@ -59,11 +59,11 @@ spec:
                           maxLength: 253
                     mountPath:
                       type: string
-                      description: Where the Pods find the files; /model if absent.
+                      description: The mount path in all containers; /model if absent.
                       maxLength: 1024
                 roles:
                   type: array
-                  description: Kinds of Pods of this deployment.
+                  description: Groups of Pods, each with its own template and replica count.
                   maxItems: 16
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [name]
@@ -78,7 +78,9 @@ spec:
                         maxLength: 63
                       instanceType:
                         type: string
-                        description: The InstanceType that the role's nodes are of; a prefetch may follow it.
+                        description: >-
+                          The InstanceType that prefetches without a placement target. It does not affect scheduling;
+                          set a nodeSelector in the template.
                         maxLength: 253
                       replicas:
                         type: integer
