@@ -17,11 +17,11 @@ from gpustack_delivery.terminal import Parser
 COMMANDS: Final = {
     "doctor": (
         "gpustack_delivery.doctor",
-        "say what keeps a cluster or a node from delivering, and what to do",
+        "diagnose a cluster or a node and suggest fixes",
     ),
     "volume": (
         "gpustack_delivery.worker.volume_command",
-        "print the volume by which a Pod mounts an artifact",
+        "print the Pod volume for a ModelArtifact",
     ),
     "manifest": (
         "gpustack_delivery.worker.manifest_command",
@@ -29,26 +29,26 @@ COMMANDS: Final = {
     ),
     "gc": (
         "gpustack_delivery.node.gc_command",
-        "say what collection would remove from a node's cache, and why",
+        "preview garbage collection of a node's cache",
     ),
     "verify": (
         "gpustack_delivery.node.verify_command",
-        "hash published trees again and name every file that is wrong",
+        "check cached models for corruption",
     ),
     "export": (
         "gpustack_delivery.node.export_command",
-        "write published trees to a folder or an archive",
+        "copy cached models to a directory or a tar archive",
     ),
     "import": (
         "gpustack_delivery.node.import_command",
-        "bring exported trees into a node's cache",
+        "copy exported models into a node's cache",
     ),
     "free-artifacts": (
         "gpustack_delivery.worker.free_command",
-        "take the worker's finalizer from ModelArtifacts, after an uninstall",
+        "remove the worker's finalizer from ModelArtifacts, after an uninstall",
     ),
-    "conformance": ("spec_tests.command", "judge an implementation by the specification"),
-    "demo": ("conformance.demo", "deliver a real model on the embedded cluster"),
+    "conformance": ("spec_tests.command", "test an implementation against the specification"),
+    "demo": ("conformance.demo", "deliver a real model on an emulated cluster"),
     "completion": ("gpustack_delivery.completion", "print the completion script of a shell"),
     "worker": ("gpustack_delivery.worker.command", "run the controllers and webhooks"),
     "model-manager": ("gpustack_delivery.node.command", "run the node plugin"),

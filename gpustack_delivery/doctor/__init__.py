@@ -26,9 +26,9 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import add_output_argument, plain, say, write_data
 
 EXAMPLES: Final = """\
-  gpustack-delivery doctor      # the cluster, as kubectl finds it
+  gpustack-delivery doctor      # check the cluster of the current context
   kubectl exec -n gpustack-system daemonset/gpustack-delivery-model-manager -c main -- \\
-      gpustack-delivery doctor  # its node; a Pod's name chooses which
+      gpustack-delivery doctor  # check a node; name a plugin Pod to choose which
 """
 
 
@@ -36,11 +36,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     add = parser.add_argument
     node = os.environ.get("KUBERNETES_NODE_NAME", "")
-    add("--node-name", default=node, metavar="NAME", help="check this machine, which is that Node")
+    add("--node-name", default=node, metavar="NAME", help="check this machine, as Node NAME")
     add_kubelet_dir(parser)
     add_cache_root(parser)
     add_output_argument(parser)
-    add_cluster_arguments(parser, namespace="the context's; for a node's checks, the plugins'")
+    add_cluster_arguments(parser, namespace="the context's; on a node, the release namespace")
 
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:

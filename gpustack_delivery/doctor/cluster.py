@@ -73,7 +73,7 @@ def _serves_our_kinds(kube: Kube) -> bool:
 def _version(kube: KubeClient) -> str:
     found = decode(kube.get_raw("/version", timeout_seconds=_TIMEOUT_SECONDS)) or {}
     if "gitVersion" not in found:
-        raise Problem("what answers is no Kubernetes API server", "correct the kubeconfig")
+        raise Problem("the server is not a Kubernetes API server", "correct the kubeconfig")
     minor = "".join(filter(str.isdigit, found.get("minor", "")))
     if int(minor or 0) < _OLDEST_MINOR:
         raise Problem(
@@ -94,9 +94,9 @@ def check_clock(kube: KubeClient, clock: Clock) -> str:
         raise Problem(
             f"this machine is {abs(skew)} s {where} the API server, so certificates and tokens "
             "may be refused",
-            "have NTP set both clocks",
+            "synchronize both clocks with NTP",
         )
-    return "as the API server's"
+    return "in sync with the API server"
 
 
 def _webhooks(kube: KubeClient, namespace: str) -> str:
@@ -142,7 +142,7 @@ def _public_api(kube: Kube) -> str:
             raise Problem(
                 f"{name} is not available: {details}",
                 unreachable_worker_remedy(kube, details, 9444, "publicApi.enabled=false")
-                + "; until then no namespace of the cluster is removed",
+                + "; until then namespace deletion is blocked cluster-wide",
             )
     return "available" if found else "not installed"
 
@@ -152,7 +152,7 @@ def _nodes(kube: Kube) -> str:
     if not stores:
         raise Problem(
             "no node has a NodeModelStore",
-            "see whether a worker leads, in its log, and whether kubelet knows the plugin: "
+            "check that a worker is the leader and that the CSI driver is registered: "
             "kubectl get csinodes",
         )
     by_problem: dict[str, list[str]] = {}
@@ -191,9 +191,9 @@ def _hubs(kube: Kube) -> str:
         unreachable = [f"{name}: {message}" for name, message in errors.items()]
         raise Problem(
             f"the worker does not reach them for {abbreviate(unreachable, separator='; ')}",
-            "correct the Settings of endpoint, proxy and CA bundle, or let the worker out",
+            "check the endpoint, proxy and CA bundle Settings, and the worker's egress rules",
         )
-    return "no ModelArtifact waits for one"
+    return "no ModelArtifact reports SourceUnavailable"
 
 
 def _settings(kube: Kube) -> str:
@@ -218,4 +218,4 @@ def _settings(kube: Kube) -> str:
     variables = [each["name"] for one in containers for each in one.get("env") or ()]
     if unknown := settings.unknown_seeds(variables):
         raise Problem(abbreviate(unknown, separator="; "), "correct the chart's value worker.env")
-    return "all can be used"
+    return "all are valid"

@@ -47,7 +47,7 @@ def check_definitions(kube: Kube) -> str:
         raise Problem(f"not installed: {', '.join(missing)}", _REMEDY)
     if older:
         raise Problem(f"older than this version: {', '.join(older)}", _REMEDY)
-    return "as this version's"
+    return "the CRDs are up to date"
 
 
 def _fields(definition: Json) -> Iterator[str]:

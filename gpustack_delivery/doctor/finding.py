@@ -35,15 +35,15 @@ def check(name: str, run: Callable[[], str]) -> Finding:
         message, remedy = str(problem), problem.remedy
     except Forbidden as fault:
         message = fault.detail or str(fault)
-        remedy = "ask as somebody who may, such as a cluster administrator"
+        remedy = "run doctor as a cluster administrator"
     except ApiFault as fault:
         message = ": ".join(filter(None, (str(fault), fault.detail)))
-        remedy = "see whether the API server runs, and whether it is reached from here"
+        remedy = "check that the API server is running and reachable from here"
     except ConfigurationFault as fault:
         message, remedy = str(fault), "correct the Settings, or this process's environment"
     except DeliveryError as fault:
         message, remedy = str(fault), "run this as root on the node, or in the plugin's container"
     except Exception as error:  # noqa: BLE001 - the other checks are still worth making
-        message = f"this check failed by a mistake of ours: {type(error).__name__}"
+        message = f"internal error in this check: {type(error).__name__}"
         remedy = "report it"
     return Finding(name, ok=False, message=withhold(message), remedy=remedy)

@@ -57,7 +57,7 @@ def _hub(
             if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE:
                 raise Problem(
                     f"{endpoint} does not answer {via}: {fault}",
-                    "correct the Settings of endpoint, proxy and CA bundle, or let the node out",
+                    "check the endpoint, proxy and CA bundle Settings, and the node's egress rules",
                 ) from None
         return f"{endpoint} answers {via}{_files(http, hub, kind, artifacts)}"
 

@@ -66,12 +66,12 @@ def check_node(
 def _kubelet(folder: Path) -> str:
     if not (folder / "pods").is_dir():
         raise Problem(
-            f"{folder} is not kubelet's",
-            "name its --root-dir: modelManager.kubeletDir of the chart, and --kubelet-dir here",
+            f"{folder} is not kubelet's directory",
+            "set modelManager.kubeletDir in the chart, and --kubelet-dir here, to its --root-dir",
         )
     if not KernelMounts().is_shared(folder):
         raise Problem(
-            f"{folder} lies on no shared mount, so Pods do not see what is mounted there",
+            f"{folder} is not on a shared mount, so Pods do not see what is mounted there",
             "mount --make-rshared / on the node, and restart the plugin's Pod",
         )
     return f"{folder}, on a shared mount"
@@ -85,7 +85,7 @@ def _socket(path: Path, container: str) -> str:
             client.connect(str(path))
         except OSError as error:
             raise Problem(
-                f"nobody answers at {path}: {error.strerror or error}",
+                f"cannot connect to {path}: {error.strerror or error}",
                 f"see the log of the container {container} of the model-manager's Pod here",
             ) from None
     return f"answers at {path}"
@@ -108,7 +108,7 @@ def _cache(folder: Path) -> str:
     if facts.f_files and facts.f_favail * 100 < facts.f_files:
         raise Problem(
             f"the filesystem of {folder} has {facts.f_favail} inodes left",
-            "remove files that are not the cache's, or make it anew with more (mkfs.ext4 -N)",
+            "remove files outside the cache, or recreate it with more inodes (mkfs.ext4 -N)",
         )
     return f"{folder} can be used"
 
@@ -148,13 +148,13 @@ def _configuration(kube: Kube, name: str, found: list[NodeModelStore]) -> str:
     except NotFound:
         raise Problem(
             f"there is no NodeModelStore {name}",
-            "see whether a worker leads, and whether kubelet knows the plugin: "
+            "check that a worker is the leader and that the CSI driver is registered: "
             f"kubectl get csinode {name} -o yaml",
         ) from None
     found.append(store)
     if why := store_problem(store):
         raise Problem(why, "see `NodeModelStore conditions` in docs/failures.md")
-    return f"the NodeModelStore {name} is in force"
+    return f"the NodeModelStore {name} is applied"
 
 
 def _watermarks(store: NodeModelStore, kubelet: Path, cache: Path) -> str:

@@ -75,7 +75,7 @@ def unreachable_worker_remedy(kube: Kube, failure: str, port: int, value: str) -
         runs = True
     if runs and "x509" in failure:
         return (
-            "the leading worker has its certificate trusted within a minute; where it comes from "
+            "wait a minute for the worker to update caBundle; if you set "
             "worker.certificateSecret, renew that Secret"
         )
     if runs:

@@ -17,11 +17,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     add = parser.add_argument
     node = os.environ.get("KUBERNETES_NODE_NAME", "")
-    add("--node-name", default=node, metavar="NAME", help="the Node; or $KUBERNETES_NODE_NAME")
+    add("--node-name", default=node, metavar="NAME", help="default: $KUBERNETES_NODE_NAME")
     add(
         "--namespace",
         default=operator_namespace(),
-        help="the operator's; or $KUBERNETES_POD_NAMESPACE",
+        help="the release namespace (default: $KUBERNETES_POD_NAMESPACE, then gpustack-system)",
     )
     add_kubelet_dir(parser)
     add_cache_root(parser)
@@ -32,10 +32,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=whole_number(0, 65535),
         default=32444,
         metavar="PORT",
-        help="HTTPS port (default: %(default)s)",
+        help="HTTPS port for metrics, probes and download progress (default: %(default)s)",
     )
     add("--kubeconfig", default="", metavar="FILE", help="default: the Pod's service account")
-    add("--direct-writes", action="store_true", help="large files go past the page cache")
+    add("--direct-writes", action="store_true", help="write large files with O_DIRECT")
     add_log_argument(parser)
     _add_peer_arguments(parser)
 
@@ -48,24 +48,34 @@ def _add_peer_arguments(parser: argparse.ArgumentParser) -> None:
         type=whole_number(0, 65535),
         default=0,
         metavar="PORT",
-        help="0 switches peer sync off",
+        help="port for serving models to other nodes (default: 0, which disables peer sync)",
     )
     add("--peer-sync-auth", choices=AUTHENTICATIONS, default="token", help="default: token")
-    add("--peer-sync-service-account", default="", metavar="NAME", help="whose tokens count")
-    add("--peer-sync-token-file", default=str(TOKEN_FILE), metavar="FILE", help="shown to peers")
+    add(
+        "--peer-sync-service-account",
+        default="",
+        metavar="NAME",
+        help="the ServiceAccount that peers must authenticate as",
+    )
+    add(
+        "--peer-sync-token-file",
+        default=str(TOKEN_FILE),
+        metavar="FILE",
+        help="the token for authenticating to peers (default: %(default)s)",
+    )
     add(
         "--peer-sync-max-serving-streams",
         type=whole_number(1, 1024),
         default=8,
         metavar="N",
-        help="1 to 1024",
+        help="concurrent file requests that this node serves, 1 to 1024 (default: %(default)s)",
     )
     add(
         "--peer-sync-streams-per-source",
         type=whole_number(1, 64),
         default=4,
         metavar="N",
-        help="1 to 64",
+        help="concurrent requests to one peer, 1 to 64 (default: %(default)s)",
     )
 
 

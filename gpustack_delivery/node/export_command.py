@@ -26,7 +26,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add_cache_root(parser)
     add("target", type=non_empty, metavar="TARGET", help="a folder, NAME.tar, or - for stdout")
-    every = "sha256:… of a tree (default: all of them)"
+    every = "a model's sha256:… digest (default: all)"
     add("digest", nargs="*", default=[], metavar="DIGEST", help=every)
 
 

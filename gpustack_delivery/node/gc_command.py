@@ -37,14 +37,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     add = parser.add_argument
     node = os.environ.get("KUBERNETES_NODE_NAME", "")
-    add("--dry-run", action="store_true", help="required: the plugin alone removes, by itself")
+    add("--dry-run", action="store_true", help="required; this command never deletes anything")
     add_cache_root(parser)
     add_kubelet_dir(parser)
-    add("--node-name", default=node, metavar="NAME", help="the Node; or $KUBERNETES_NODE_NAME")
+    add("--node-name", default=node, metavar="NAME", help="default: $KUBERNETES_NODE_NAME")
     add_kubeconfig_argument(parser)
     percent = whole_number(1, 95)
-    add("--high", type=percent, metavar="PERCENT", help="another high watermark than the node's")
-    add("--low", type=percent, metavar="PERCENT", help="another low watermark than the node's")
+    add("--high", type=percent, metavar="PERCENT", help="simulate this high watermark")
+    add("--low", type=percent, metavar="PERCENT", help="simulate this low watermark")
     add("-o", "--output", choices=("text", "json", "yaml"), default="text", help="default: text")
 
 
@@ -56,7 +56,7 @@ def run(args: argparse.Namespace) -> int:
     """
     if not args.dry_run:
         raise ConfigurationFault(
-            "say --dry-run: this command removes nothing, the plugin collects by itself"
+            "--dry-run is required: this command only previews the plugin's garbage collection"
         )
     path, disk = Path(args.cache_root), KernelDisk()
     published_digests(path)  # raises unless it is a readable cache of this layout

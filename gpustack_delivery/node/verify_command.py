@@ -18,7 +18,7 @@ from gpustack_delivery.terminal import Progress, add_output_argument, say, write
 from gpustack_delivery.vocabulary.resources import Json
 
 EXAMPLES: Final = """\
-  gpustack-delivery verify                 # all trees of this node's cache
+  gpustack-delivery verify                 # all models in this node's cache
   gpustack-delivery verify sha256:4f1c… -o json
 """
 
@@ -28,7 +28,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_cache_root(parser)
     add_output_argument(parser)
     parser.add_argument(
-        "digest", nargs="*", metavar="DIGEST", help="sha256:… of a tree (default: all of them)"
+        "digest", nargs="*", metavar="DIGEST", help="a model's sha256:… digest (default: all)"
     )
 
 

@@ -20,19 +20,19 @@ TOKEN_FILE: Final = SERVICE_ACCOUNT / "token"
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     add = parser.add_argument
-    add("--namespace", required=True, help="the operator namespace")
+    add("--namespace", required=True, help="the release namespace")
     add(
         "--model-manager-service-account",
         required=True,
         metavar="NAME",
-        help="the node plugin's ServiceAccount in the operator namespace",
+        help="the node plugin's ServiceAccount in the release namespace",
     )
     add("--kubeconfig", default="", metavar="FILE", help="default: the Pod's service account")
     _add_serving_arguments(parser)
     add(
         "--run-consumers",
         action="store_true",
-        help="run the Pods of ModelDeployments and Instances; not beside the full operator",
+        help="manage the Pods of ModelDeployments and Instances; omit if gpustack-operator does",
     )
     add(
         "--startup-taint",
@@ -82,13 +82,13 @@ def _add_serving_arguments(parser: argparse.ArgumentParser) -> None:
         "--webhook-service",
         default="gpustack-delivery-worker",
         metavar="NAME",
-        help="the Service in front of the worker, and its Lease",
+        help="name of the worker's Service and of its leader election Lease",
     )
     add(
         "--webhook-configuration",
         default="",
         metavar="NAME",
-        help="webhook configurations to keep trusting the worker's certificate",
+        help="name of the webhook configurations whose caBundle the worker maintains",
     )
     add(
         "--public-api-service",
@@ -101,7 +101,7 @@ def _add_serving_arguments(parser: argparse.ArgumentParser) -> None:
         type=whole_number(0, 65535),
         default=9444,
         metavar="PORT",
-        help="the public API, called by the aggregator alone (default: 9444)",
+        help="port of the aggregated API (default: 9444)",
     )
     add(
         "--certificate-directory",

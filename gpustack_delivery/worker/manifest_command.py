@@ -46,8 +46,8 @@ _FIELDS: Final = {
 _NOT_A_FOLDER: Final = "; {!r} is no folder here, and so it was taken for a repository"
 
 EXAMPLES: Final = """\
-  gpustack-delivery manifest Qwen/Qwen2.5-0.5B-Instruct@main  # what a hub has now
-  gpustack-delivery manifest ./model --ignore '*.md'          # what a folder would be on it
+  gpustack-delivery manifest Qwen/Qwen2.5-0.5B-Instruct@main  # a revision on the hub
+  gpustack-delivery manifest ./model --ignore '*.md'          # a local directory
   gpustack-delivery manifest -q ./model                       # the digest alone
 """
 
@@ -70,8 +70,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add("--endpoint", default="", metavar="URL", help="default: $HF_ENDPOINT, or the public hub")
     add("--ca-file", default="", metavar="FILE", help="trust these CA certificates too (PEM)")
-    add("--allow", action="append", default=[], metavar="PATTERN", help="take only these files")
-    add("--ignore", action="append", default=[], metavar="PATTERN", help="leave these files out")
+    add(
+        "--allow",
+        action="append",
+        default=[],
+        metavar="PATTERN",
+        help="include only matching files; repeatable",
+    )
+    add(
+        "--ignore",
+        action="append",
+        default=[],
+        metavar="PATTERN",
+        help="exclude matching files; repeatable",
+    )
     add("--lines", action="store_true", help="print the canonical manifest first")
     add("-q", "--quiet", action="store_true", help="print the digest alone")
     add_output_argument(parser)

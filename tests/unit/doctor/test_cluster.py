@@ -97,7 +97,7 @@ def test_clock_skew(env: Installation, capsys: pytest.CaptureFixture[str]) -> No
     assert main(["doctor", f"--kubeconfig={env.cluster.kubeconfig()}"]) == 1
     (line,) = (line for line in capsys.readouterr().out.splitlines() if "PROBLEM" in line)
     assert line.startswith("PROBLEM clock: this machine is ")
-    assert line.endswith("have NTP set both clocks")
+    assert line.endswith("synchronize both clocks with NTP")
 
 
 def test_an_unreachable_hub(env: Installation, capsys: pytest.CaptureFixture[str]) -> None:
@@ -115,7 +115,7 @@ def test_an_unreachable_hub(env: Installation, capsys: pytest.CaptureFixture[str
     assert output.startswith("the worker does not reach them for team-a/qwen: ")
     assert "HTTP 503" in output
     assert output.count("team-a/qwen") == 1
-    assert "; correct the Settings of endpoint, proxy and CA bundle" in output
+    assert "; check the endpoint, proxy and CA bundle Settings" in output
     env.hub.faults.clear()
 
 
@@ -142,7 +142,7 @@ def test_a_user_without_permissions(env: Installation, capsys: pytest.CaptureFix
     assert len(refused) == 8
     for text in refused.values():
         assert 'is forbidden: User "ann" cannot' in text
-        assert text.endswith("ask as somebody who may, such as a cluster administrator")
+        assert text.endswith("run doctor as a cluster administrator")
 
 
 def test_an_empty_cluster(capsys: pytest.CaptureFixture[str]) -> None:
@@ -164,7 +164,7 @@ def test_an_empty_cluster(capsys: pytest.CaptureFixture[str]) -> None:
             output["webhooks"] == "none is registered; install the chart, with worker.enabled=true"
         )
         assert output["nodes"].startswith(
-            "no node has a NodeModelStore; see whether a worker leads"
+            "no node has a NodeModelStore; check that a worker is the leader"
         )
 
 
@@ -189,7 +189,7 @@ def test_an_unreachable_worker(capsys: pytest.CaptureFixture[str]) -> None:
         output = run_doctor(cluster, capsys)
         assert "failed calling webhook" in output["webhooks"]
         assert output["public API"].startswith("v1.worker.gpustack.ai is not available: ")
-        assert "no namespace of the cluster is removed" in output["public API"]
+        assert "namespace deletion is blocked cluster-wide" in output["public API"]
         for name in ("webhooks", "public API"):
             assert f"kubectl describe pods -n {NAMESPACE} -l app.kub" in output[name]
         assert not output["worker"] + output["model-manager"]  # no controller has observed them yet
@@ -320,7 +320,7 @@ def test_a_server_that_is_not_kubernetes(
         kubeconfig = write_kubeconfig(tmp_path, origin.url)
         assert main(["doctor", f"--kubeconfig={kubeconfig}"]) == 1
     assert capsys.readouterr().out == (
-        "PROBLEM API server: what answers is no Kubernetes API server; correct the kubeconfig\n"
+        "PROBLEM API server: the server is not a Kubernetes API server; correct the kubeconfig\n"
     )
 
 
@@ -328,7 +328,7 @@ def test_an_exception_in_a_check_is_a_finding() -> None:
     """The finding omits the exception's text, which may hold a secret."""
     found = check("hub", lambda: str(int("planted-value")))
     assert not found.ok
-    assert found.message == "this check failed by a mistake of ours: ValueError"
+    assert found.message == "internal error in this check: ValueError"
 
 
 def test_an_old_or_unreachable_api_server(
@@ -345,4 +345,4 @@ def test_an_old_or_unreachable_api_server(
     assert main(["doctor", f"--kubeconfig={gone}"]) == 1
     (line,) = capsys.readouterr().out.splitlines()
     assert line.startswith("PROBLEM API server: the Kubernetes API at 127.0.0.1:")
-    assert line.endswith("see whether the API server runs, and whether it is reached from here")
+    assert line.endswith("check that the API server is running and reachable from here")

@@ -19,7 +19,7 @@ from tests.unit.doctor.test_cluster import arguments, run_doctor
 from tests.unit.fakes import refusing_address
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed
 
-SETTINGS = "; correct the Settings of endpoint, proxy and CA bundle, or let the node out"
+SETTINGS = "; check the endpoint, proxy and CA bundle Settings, and the node's egress rules"
 
 
 class DoctorOnNode:
@@ -103,17 +103,17 @@ def test_kubelets_directory(
     """A wrong directory and missing mount propagation are reported."""
     findings = doctor_on_node.findings(capsys, kubelet_dir=tmp_path)
     assert findings["kubelet directory"].startswith(
-        f"{tmp_path} is not kubelet's; name its --root-dir"
+        f"{tmp_path} is not kubelet's directory; set modelManager.kubeletDir"
     )
     socket_path = tmp_path / "plugins" / "model.csi.gpustack.ai" / "csi.sock"
     assert findings["plugin"] == (
-        f"nobody answers at {socket_path}: No such file or directory; "
+        f"cannot connect to {socket_path}: No such file or directory; "
         "see the log of the container main of the model-manager's Pod here"
     )
     assert findings["registrar"].endswith("the container registrar of the model-manager's Pod here")
     monkeypatch.setattr(KernelMounts, "is_shared", lambda _self, _path: False)
     findings = doctor_on_node.findings(capsys)
-    assert "lies on no shared mount" in findings["kubelet directory"]
+    assert "is not on a shared mount" in findings["kubelet directory"]
     assert "; mount --make-rshared / on the node" in findings["kubelet directory"]
 
 
@@ -159,7 +159,7 @@ def test_missing_permissions_and_node_store(
     )
     findings = doctor_on_node.findings(capsys, node_name="node-b")
     assert findings["configuration"].startswith(
-        "there is no NodeModelStore node-b; see whether a worker"
+        "there is no NodeModelStore node-b; check that a worker"
     )
     assert "hub" not in findings
 
