@@ -23,8 +23,9 @@ from gpustack_delivery.doctor.workloads import (
 )
 from gpustack_delivery.errors import ApiFault, Forbidden, NotFound, ResolutionReason
 from gpustack_delivery.ports import Clock, ForwardedRequest, Kube, ListSelection
+from gpustack_delivery.vocabulary.artifact import RESOLVED
 from gpustack_delivery.vocabulary.conditions import Condition, find
-from gpustack_delivery.vocabulary.node_store import CAPACITY_LOW, READY, NodeModelStore
+from gpustack_delivery.vocabulary.node_store import CAPACITY_LOW, READY, ModelState, NodeModelStore
 from gpustack_delivery.vocabulary.resources import (
     GROUP,
     MODEL_ARTIFACTS,
@@ -164,7 +165,18 @@ def _nodes(kube: Kube) -> str:
         raise Problem(
             abbreviate(details, separator="; "), "run doctor in the plugin's Pod on such a node"
         )
-    return f"{len(stores)} ready"
+    failed = {
+        f"{one.metadata.name} ({model.reason})"
+        for one in stores
+        for model in one.status.models
+        if model.state is ModelState.FAILED
+    }
+    return f"{len(stores)} ready" + _note("downloads failed on", failed, "nms NODE")
+
+
+def _note(what: str, names: set[str], target: str) -> str:
+    """Name failures of single models, which a tenant can cause in a healthy installation."""
+    return f"; {what} {abbreviate(sorted(names))}; see kubectl describe {target}" if names else ""
 
 
 def store_problem(store: NodeModelStore) -> str:
@@ -180,11 +192,15 @@ def store_problem(store: NodeModelStore) -> str:
 
 def _hubs(kube: Kube) -> str:
     """Report the hubs that the worker cannot reach, from the artifacts' conditions."""
-    # One entry per artifact, though both of its conditions may have this reason.
-    errors = {
-        f"{item['metadata']['namespace']}/{item['metadata']['name']}": one.message
+    conditions = [
+        (f"{item['metadata']['namespace']}/{item['metadata']['name']}", one)
         for item in list_all(kube, MODEL_ARTIFACTS)
         for one in map(Condition.from_wire, (item.get("status") or {}).get("conditions") or ())
+    ]
+    # One entry per artifact, though both of its conditions may have this reason.
+    errors = {
+        name: one.message
+        for name, one in conditions
         if one.reason == ResolutionReason.SOURCE_UNAVAILABLE
     }
     if errors:
@@ -193,7 +209,13 @@ def _hubs(kube: Kube) -> str:
             f"the worker does not reach them for {abbreviate(unreachable, separator='; ')}",
             "check the endpoint, proxy and CA bundle Settings, and the worker's egress rules",
         )
-    return "no ModelArtifact reports SourceUnavailable"
+    unresolved = {
+        f"{name} ({one.reason})"
+        for name, one in conditions
+        if one.type == RESOLVED and one.status != "True"
+    }
+    note = _note("not resolved:", unresolved, "mart NAME -n NAMESPACE")
+    return f"no ModelArtifact reports SourceUnavailable{note}"
 
 
 def _settings(kube: Kube) -> str:

@@ -16,7 +16,8 @@ _COMPONENTS: Final = {WORKER: "worker", MODEL_MANAGER: "model-manager"}
 # Parts of admission errors, and the command that gets such Pods admitted.
 _ADMISSION_REMEDIES: Final = {
     "violates PodSecurity": (
-        "kubectl label namespace {namespace} pod-security.kubernetes.io/enforce=privileged"
+        "kubectl label namespace {namespace} pod-security.kubernetes.io/enforce=privileged "
+        "--overwrite"
     ),
     "security context constraint": (
         "oc adm policy add-scc-to-user privileged -z {account} -n {namespace}"
@@ -29,7 +30,10 @@ def find_workload(kube: Kube, kind: Resource) -> Json:
     found = kube.list_page(ListSelection(kind, label_selector=_labels(kind))).items
     if not found:
         value = "worker" if kind == WORKER else "modelManager"
-        raise Problem("there is none", f"install the chart, with {value}.enabled=true")
+        raise Problem(
+            f"the {_COMPONENTS[kind]} {kind.kind} does not exist",
+            f"install the chart, with {value}.enabled=true",
+        )
     return found[0]
 
 

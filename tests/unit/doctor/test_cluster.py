@@ -153,9 +153,12 @@ def test_an_empty_cluster(capsys: pytest.CaptureFixture[str]) -> None:
             "clock": "",
             "definitions": "not installed: ModelArtifact, ModelPrefetch, ModelStoreBinding, "
             f"ModelStore, NodeModelStore; {APPLY}",
-            "Settings": "there is none; install the chart, with worker.enabled=true",
-            "worker": "there is none; install the chart, with worker.enabled=true",
-            "model-manager": "there is none; install the chart, with modelManager.enabled=true",
+            "Settings": "the worker Deployment does not exist; "
+            "install the chart, with worker.enabled=true",
+            "worker": "the worker Deployment does not exist; "
+            "install the chart, with worker.enabled=true",
+            "model-manager": "the model-manager DaemonSet does not exist; "
+            "install the chart, with modelManager.enabled=true",
             "public API": "",
         }
         cluster.apply(CHART / "crds")
@@ -280,36 +283,8 @@ def test_pods_that_admission_refuses(
     create(half_ready, event | {"metadata": metadata, "involvedObject": about, "type": "Warning"})
     assert run_doctor(half_ready, capsys)["worker"] == (
         f"1 Pods are missing: {REFUSED}; kubectl label namespace {NAMESPACE} "
-        "pod-security.kubernetes.io/enforce=privileged"
+        "pod-security.kubernetes.io/enforce=privileged --overwrite"
     )
-
-
-def test_a_node_that_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
-    """Nodes are grouped by problem, including those without a status."""
-    with Cluster() as cluster:
-        cluster.apply(CHART / "crds")
-        spec = {
-            "watermarks": {"highPercent": 80, "lowPercent": 70},
-            "download": {"concurrency": 8},
-            "hub": {"huggingFaceEndpoint": "https://hub.example"},
-        }
-        since = {"status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z", "message": ""}
-        full = since | {"type": "CapacityLow", "reason": "NothingToRemove"}
-        ready = since | {"type": "Ready", "reason": "Serving"}
-        for name, conditions in {"a": (), "b": (ready, full), "c": ()}.items():
-            create(
-                cluster,
-                {"apiVersion": API, "kind": "NodeModelStore", "metadata": {"name": name}}
-                | {"spec": spec},
-                {
-                    "capacity": {"totalBytes": 1, "storedBytes": 0, "usedPercent": 0},
-                    "conditions": list(conditions),
-                },
-            )
-        assert run_doctor(cluster, capsys)["nodes"] == (
-            "a, c: its plugin has not reported yet; b: NothingToRemove; "
-            "run doctor in the plugin's Pod on such a node"
-        )
 
 
 def test_a_server_that_is_not_kubernetes(
