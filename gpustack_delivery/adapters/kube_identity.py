@@ -15,10 +15,11 @@ from typing import Any, Final
 from kubernetes import client, config
 from kubernetes.client import rest
 from kubernetes.config.incluster_config import InClusterConfigLoader
+from kubernetes.config.kube_config import KubeConfigLoader
 from kubernetes.utils.keepalive import tcp_keepalive_socket_options
 
 from gpustack_delivery.adapters.connections import use_tracked_connections
-from gpustack_delivery.adapters.kubeconfig import context_namespace, kubeconfig_fault, plugin_fault
+from gpustack_delivery.adapters.kubeconfig import kubeconfig_fault, plugin_fault, select_context
 from gpustack_delivery.decisions.addresses import endpoint_fault
 from gpustack_delivery.errors import ConfigurationFault, Unreachable
 from gpustack_delivery.redaction import Token
@@ -34,7 +35,6 @@ class Kubeconfig:
         self._path = path
         self._context = context
         self._load()
-        self.namespace = context_namespace(path, context)
 
     def reload(self) -> bool:
         """Reload the file to pick up a rotated token; return whether that succeeded."""
@@ -49,13 +49,11 @@ class Kubeconfig:
         settings = client.Configuration()
         settings.host = ""  # the library's default would hide a missing server
         try:
+            selected = select_context(self._path, self._context)
             with _captured_log() as messages:
-                config.load_kube_config(  # type: ignore[no-untyped-call]  # the library is untyped
-                    self._path,
-                    context=self._context or None,
-                    client_configuration=settings,
-                    persist_config=False,
-                )
+                KubeConfigLoader(  # type: ignore[no-untyped-call]  # the library is untyped
+                    selected.content, config_base_path=selected.folder
+                ).load_and_set(settings)
             pool = _pool(settings)
             usable = not endpoint_fault(settings.host)
         except Exception:  # noqa: BLE001 - the library lets its parsers' errors through
@@ -73,7 +71,7 @@ class Kubeconfig:
                 f"the kubeconfig {self._path} has a token that no header can carry: "
                 "it must be one line of ASCII text"
             )
-        self.settings, self.pool = settings, pool
+        self.settings, self.pool, self.namespace = settings, pool, selected.namespace
 
     def authorization(self) -> Token:
         """Return the Authorization header's value; empty for client certificates."""

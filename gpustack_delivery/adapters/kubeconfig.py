@@ -1,16 +1,19 @@
-"""Diagnoses a kubeconfig that cannot be loaded: which file, which field, and what to do.
+"""Reads kubeconfig files as kubectl does, and says which file and field make one unusable.
 
-The library's errors may quote a user entry with its token, so they are never shown. This module
-parses the files again only to explain the failure.
+The library merges files differently, so it is given only the selected context. Its errors may quote
+a user entry with its token, so they are never shown.
 """
 
 from __future__ import annotations
 
 import base64
 import binascii
+import json
 import os
 import shutil
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,6 +28,15 @@ _DATA: Final = tuple(f"{name}-data" for name in _FILES[:3])
 
 class _KubeconfigError(Exception):
     """A problem, worded to follow `the kubeconfig`."""
+
+
+@dataclass(frozen=True, slots=True)
+class SelectedContext:
+    """A kubeconfig of one context; a credential plugin's path is relative to `folder`."""
+
+    content: dict[str, Any] = field(repr=False)
+    namespace: str
+    folder: str
 
 
 def kubeconfig_fault(paths: str, context: str = "") -> str:
@@ -44,14 +56,27 @@ def kubeconfig_fault(paths: str, context: str = "") -> str:
     )
 
 
-def context_namespace(paths: str, context: str = "") -> str:
-    """Return the namespace of a usable kubeconfig's context, "" where it names none."""
-    try:
-        _, merged = _read_all(paths, context)
-        _, found = _find(paths, merged, "contexts", merged.get("current-context", ""))
-    except _KubeconfigError:  # the library accepted the file, so assume no namespace
-        return ""
-    return str(found.get("namespace") or "")
+def select_context(paths: str, context: str = "") -> SelectedContext:
+    """Return a context with its cluster and user; `kubeconfig_fault` explains any exception."""
+    _, merged = _read_all(paths, context)
+    name = merged["current-context"]
+    file, found = merged["contexts"][name]
+    content = {"current-context": name, "contexts": [{"name": name, "context": found}]}
+    for key in ("cluster", "user"):
+        if found.get(key) in merged[f"{key}s"]:
+            file, entry = merged[f"{key}s"][found[key]]
+            content[f"{key}s"] = [{"name": found[key], key: _resolve_files(file, entry)}]
+    folder = str(Path(file).absolute().parent)
+    return SelectedContext(content, str(found.get("namespace") or ""), folder)
+
+
+def _resolve_files(file: str, entry: Mapping[str, Any]) -> dict[str, Any]:
+    """Make an entry's paths absolute; an existing token file overrides a token."""
+    folder = Path(file).absolute().parent
+    resolved = {**entry, **{key: str(folder / entry[key]) for key in _FILES if entry.get(key)}}
+    if Path(resolved.get("tokenFile", "")).is_file():
+        resolved.pop("token", None)
+    return resolved
 
 
 def plugin_fault(paths: str, output: str, context: str = "") -> str:
@@ -81,12 +106,16 @@ def plugin_fault(paths: str, output: str, context: str = "") -> str:
 def _read_all(paths: str, context: str) -> tuple[str, Mapping[str, Any]]:
     """Return the last existing file and the merged content of all files."""
     files = [Path(path).expanduser() for path in paths.split(os.pathsep) if path]
-    present = [str(file) for file in files if os.path.lexists(file)]
+    present = [str(file) for file in files if os.path.exists(file)]  # noqa: PTH110 - never raises
+    present = present or [str(file) for file in files if os.path.lexists(file)]
     if not present:
         raise _KubeconfigError(f"{paths} does not exist: name one that does")
     merged: dict[str, Any] = {}
     for file in present:
-        _merge(merged, file, _read(file))
+        if content := _read(file):
+            _merge(merged, file, content)
+    if not merged:
+        raise _KubeconfigError(f"{present[-1]} is empty: write it again, or name another")
     if context:
         merged["current-context"] = context
     return present[-1], merged
@@ -94,7 +123,7 @@ def _read_all(paths: str, context: str) -> tuple[str, Mapping[str, Any]]:
 
 def _read(file: str) -> Mapping[str, Any]:
     try:
-        content = yaml.safe_load(Path(file).read_text(encoding="utf-8"))
+        content = _parse(Path(file).read_bytes())
     except IsADirectoryError:
         raise _KubeconfigError(f"{file} is a folder: name the file in it") from None
     except OSError as error:
@@ -105,7 +134,7 @@ def _read(file: str) -> Mapping[str, Any]:
     except (yaml.YAMLError, RecursionError, ValueError):
         raise _KubeconfigError(f"{file} is not YAML") from None
     if content is None:
-        raise _KubeconfigError(f"{file} is empty: write it again, or name another")
+        return {}
     if not isinstance(content, dict):
         raise _KubeconfigError(
             f"{file} is no kubeconfig: it holds no `clusters`, `contexts` and `users`"
@@ -113,14 +142,21 @@ def _read(file: str) -> Mapping[str, Any]:
     return content
 
 
+def _parse(data: bytes) -> object:
+    """Return the first document, in UTF-8 or UTF-16."""
+    with suppress(ValueError):  # JSON may be indented with tabs, which YAML forbids
+        return json.loads(data)
+    return next(yaml.safe_load_all(data), None)
+
+
 def _merge(merged: dict[str, Any], file: str, content: Mapping[str, Any]) -> None:
-    """Merge one file; the first entry of a name wins, and the last current-context."""
+    """Merge one file; the first entry of a name wins, and the first current-context."""
     for key in _LISTS:
         known = merged.setdefault(key, {})
         for name, entry in _entries(file, key, content.get(key) or []):
             known.setdefault(name, (file, entry))
-    if "current-context" in content:
-        merged["current-context"] = content["current-context"]
+    if content.get("current-context"):
+        merged.setdefault("current-context", content["current-context"])
 
 
 def _entries(file: str, key: str, listed: object) -> Iterator[tuple[str, Mapping[str, Any]]]:
@@ -132,12 +168,12 @@ def _entries(file: str, key: str, listed: object) -> Iterator[tuple[str, Mapping
             raise _KubeconfigError(
                 f"{file} is wrong at `{key}[{number}]`: it must have a name that is text"
             )
-        entry = item.get(key[:-1])
+        entry = item.get(key[:-1]) or {}
         if not isinstance(entry, dict):
             raise _KubeconfigError(
                 f"{file} is wrong at `{key}[{number}].{key[:-1]}`: it must be a mapping"
             )
-        yield name, entry
+        yield name, {option: value for option, value in entry.items() if value is not None}
 
 
 def _validate(file: str, merged: Mapping[str, Any]) -> tuple[str, Mapping[str, Any]]:

@@ -62,7 +62,7 @@ def refusal(path: str) -> str:
         (lambda path: path.mkdir(), "is a folder"),
         (lambda path: path.write_text(""), "is empty"),
         (lambda path: path.write_text("a: [\n"), "is not YAML (line 2)"),
-        (lambda path: path.write_text("[" * 500 + "]" * 500), "is not YAML"),
+        (lambda path: path.write_text("a: " + "[" * 500 + "]" * 500), "is not YAML"),
         (lambda path: path.write_bytes(b"\xff\xfe\x00"), "is not YAML"),
         (lambda path: path.write_text("just words"), "is no kubeconfig"),
         (lambda path: path.write_text("clusters: []"), "has no `current-context`"),
@@ -223,3 +223,36 @@ def test_anonymous_access(good: dict[str, Any], tmp_path: Path) -> None:
     (tmp_path / "none").write_text(yaml.safe_dump(good | {"users": [], "contexts": [context]}))
     assert not Kubeconfig(str(tmp_path / "none")).authorization()
     assert not Kubeconfig(with_user(good, tmp_path / "config", {})).authorization()
+
+
+def test_the_first_current_context_wins(good: dict[str, Any], tmp_path: Path) -> None:
+    """As in kubectl; empty files and empty values do not count."""
+    other = {
+        "current-context": "other",
+        "contexts": [{"name": "other", "context": {"cluster": "other"}}],
+        "clusters": [{"name": "other", "cluster": {"server": "https://other.example"}}],
+    }
+    paths = [tmp_path / name for name in "abcd"]
+    for path, content in zip(paths, (None, {"current-context": ""}, good, other), strict=True):
+        path.write_text(yaml.safe_dump(content) if content else "")
+    identity = Kubeconfig(os.pathsep.join(map(str, paths)))
+    assert identity.settings.host == good["clusters"][0]["cluster"]["server"]
+
+
+@pytest.mark.parametrize(
+    "save",
+    [
+        lambda content: yaml.safe_dump(content).encode("utf-16"),  # PowerShell's `>`
+        lambda content: yaml.safe_dump(content).encode() + b"---\n",
+        lambda content: json.dumps(content, indent="\t").encode(),
+    ],
+)
+def test_files_that_kubectl_reads(
+    save: Callable[[object], bytes], good: dict[str, Any], tmp_path: Path
+) -> None:
+    """Null fields count as absent, and a token file overrides a token."""
+    (tmp_path / "tok").write_text(TOKEN)
+    user = {"token": "stale", "tokenFile": "tok", "client-key-data": None}
+    users = [{"name": "u", "user": user}, {"name": "unused", "user": None}]
+    (tmp_path / "config").write_bytes(save(good | {"users": users}))
+    assert Kubeconfig(str(tmp_path / "config")).authorization().reveal() == f"Bearer {TOKEN}"
