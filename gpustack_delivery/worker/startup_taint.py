@@ -10,7 +10,7 @@ import logging
 
 from gpustack_delivery.informer import Key
 from gpustack_delivery.ports import Clock, Kube
-from gpustack_delivery.vocabulary.conditions import find
+from gpustack_delivery.vocabulary.conditions import holds
 from gpustack_delivery.vocabulary.node_store import READY
 from gpustack_delivery.vocabulary.resources import NODES
 from gpustack_delivery.worker.controller import Controller, Observer
@@ -45,8 +45,8 @@ class StartupTaint:
         node, store = self._informers.nodes.get(name), self._informers.node_stores.get(name)
         if node is None or all(taint.key != self._taint for taint in node.taints):
             return
-        reported = store is not None and find(store.status.conditions, READY) is not None
-        if not reported or not self._informers.csi_nodes.get(name):
+        ready = store is not None and holds(store.status.conditions, READY)
+        if not ready or not self._informers.csi_nodes.get(name):
             return
         body = self._kube.get(NODES, name)
         taints = (body.get("spec") or {}).get("taints") or []

@@ -10,7 +10,7 @@ from tests.unit.worker.harness import ControllerHarness, register
 KEY = "model.csi.gpustack.ai/agent-not-ready"
 
 
-def test_the_taint_goes_when_the_plugin_is_registered_and_has_reported() -> None:
+def test_the_taint_goes_when_the_plugin_is_registered_and_ready() -> None:
     """Neither alone is enough; other taints stay."""
     kube = EmulatedKube()
     other = {"key": "nvidia.com/gpu", "effect": "NoSchedule"}
@@ -27,7 +27,8 @@ def test_the_taint_goes_when_the_plugin_is_registered_and_has_reported() -> None
     with run:
         register(kube, "new")
         assert left() == taints
-        conditions = [{"type": "Ready", "status": "True", "reason": "Serving"}]
-        store = {"metadata": {"name": "new"}, "status": {"conditions": conditions}}
-        kube.put(NODE_MODEL_STORES, store)
-        assert left() == [other]
+        for status, expected in (("False", taints), ("True", [other])):
+            conditions = [{"type": "Ready", "status": status}]
+            store = {"metadata": {"name": "new"}, "status": {"conditions": conditions}}
+            kube.put(NODE_MODEL_STORES, store)
+            assert left() == expected
