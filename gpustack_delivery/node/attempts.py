@@ -21,7 +21,7 @@ from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.backoff import Backoff, backoff_after, is_backing_off
 from gpustack_delivery.decisions.reporting import backoff_message, failure_message, progress_message
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
-from gpustack_delivery.node.attempt import Attempt, AttemptProgress
+from gpustack_delivery.node.attempt import STALLED_SECONDS, Attempt, AttemptProgress
 from gpustack_delivery.node.cache import hex_of
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
@@ -160,8 +160,15 @@ class Attempts:
             self._waiters_released = True
             self._condition.notify_all()
 
-    def clear_hub_backoffs(self) -> None:
-        """End the backoff of digests that failed at a hub, after `spec.hub` has changed."""
+    def hub_changed(self) -> None:
+        """End the backoffs of hub failures; have running attempts restart if they stall or fail."""
+        with self._condition:
+            for attempt in self._running.values():
+                attempt.mark_outdated(self._clock.monotonic())
+            self._clear_hub_backoffs()
+            self._condition.notify_all()
+
+    def _clear_hub_backoffs(self) -> None:
         records, now = self._cache.digest_records, self._clock.now()
         for digest, record in records.all().items():
             if record.reason in _RETRIED_WITH_ANOTHER_HUB_CLIENT and (record.retry_at or 0.0) > now:
@@ -230,12 +237,21 @@ class Attempts:
         self._condition.notify_all()
 
     def _run(self, attempt: Attempt) -> None:
+        while not self._run_once(attempt):
+            _log.info("download restarts with the new spec.hub: digest=%s", attempt.digest)
+
+    def _run_once(self, attempt: Attempt) -> bool:
+        """Deliver and record the outcome; False if a newer hub client is to be tried first."""
         digest, collector = attempt.digest, self._collector
         collector.begin(digest)
         self._changed()
         fault = self._outcome(attempt)
         collector.end(digest)
         with self._condition:
+            if fault is not None and attempt.outdated and not self._stopping:
+                attempt.restart()
+                self._condition.notify_all()  # it may be abandoned, and must be cancelled again
+                return False
             try:
                 if not self._stopping:
                     self._record_outcome(attempt, fault)
@@ -246,6 +262,7 @@ class Attempts:
                 self._threads.discard(threading.current_thread())
                 self._condition.notify_all()
         self._changed()
+        return True
 
     def _outcome(self, attempt: Attempt) -> AttemptFault | None:
         """Run the attempt to its end; return how it failed, or None for a publication."""
@@ -304,7 +321,7 @@ class Attempts:
         )
 
     def _watch(self) -> None:
-        """Cancel attempts without a mount call for five minutes, and retry untried credentials."""
+        """Cancel abandoned attempts and stalled outdated ones, and retry untried credentials."""
         clock = self._clock
         with self._condition:
             while not self._stopping:
@@ -314,6 +331,7 @@ class Attempts:
                     if left <= 0:
                         attempt.cancellation.cancel()
                     else:
-                        waits.append(left)
+                        attempt.cancel_if_stalled(now)
+                        waits.append(min(left, STALLED_SECONDS) if attempt.outdated else left)
                 waits += [self._retry_with_untried(digest) for digest in self._untried.digests()]
                 clock.wait(self._condition, min(waits, default=None))

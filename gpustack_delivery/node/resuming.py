@@ -51,7 +51,7 @@ class Resumer:
         reconfigured, self._hub_client = self._hub_client is not None, hub_client
         since = -inf
         if reconfigured:
-            self.attempts.clear_hub_backoffs()
+            self.attempts.hub_changed()
             # For a Pod that still waits, kubelet has called within this time.
             since = self.clock.monotonic() - ABANDONED_SECONDS
         for request in self.cache.waiting.requests(since):

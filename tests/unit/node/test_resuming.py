@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault, ResolutionReason
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NodeHarness
@@ -78,6 +78,31 @@ def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> No
     node.hub.listing_fault = None
     node.configure(generation=2, hub={"huggingFaceEndpoint": "https://mirror.example"})
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
+
+
+def change_hub(node: NodeHarness) -> None:
+    """Change the endpoint, and wait until the plugin has applied it."""
+    node.configure(generation=2, hub={"huggingFaceEndpoint": "https://mirror.example"})
+    eventually(lambda: node.status().get("observedGeneration") == 2, "the new spec")
+
+
+def test_a_stalled_download_moves_to_the_corrected_hub(node: NodeHarness) -> None:
+    """It does not wait for the timeouts and retries of the previous configuration."""
+    digest = node.start_blocked_download()
+    change_hub(node)
+    node.advance_until(lambda: len(node.hub.listed) == 2, "a second listing")
+    node.hub.gate.set()
+    eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
+
+
+def test_a_failure_of_the_previous_hub_starts_no_backoff(node: NodeHarness) -> None:
+    """The new configuration is tried once before the digest counts as failed."""
+    digest = node.start_blocked_download()
+    change_hub(node)
+    node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.gate.set()
+    eventually(lambda: node.model(digest).get("state") == "Failed", "the failure")
+    assert len(node.hub.listed) == 2
 
 
 def test_a_clock_that_is_behind_removes_no_partial(node: NodeHarness, digest: str) -> None:
