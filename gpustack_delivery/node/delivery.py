@@ -126,6 +126,7 @@ class Delivery:
         attempt.listed(manifest.size_bytes, resumable_bytes(targets, self.workspace.state))
         self.changed()
         if hub is not None and self._link_known(hub_client, targets):
+            self.workspace.keep(manifest.entries)
             attempt.listed(manifest.size_bytes, resumable_bytes(targets, self.workspace.state))
         own_bytes = manifest.size_bytes - linked_bytes(self.workspace.state, manifest.entries)
         self.collector.reserve(digest, own_bytes, self.workspace.size_bytes)

@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -46,6 +47,16 @@ def linked_bytes(state: Path, entries: Iterable[ManifestEntry]) -> int:
     return sum(entry.size_bytes for entry in entries if entry.path in paths)
 
 
+def retained_bytes(partial: Path) -> int:
+    """Return the size of the files that only links below the `partial` directory still keep."""
+    found: Counter[tuple[int, int, int]] = Counter()
+    with suppress(OSError):  # published meanwhile, which triggers another report
+        for link in partial.glob(f"*/*/state/*{_SUFFIX}"):
+            info = link.lstat()
+            found[info.st_ino, info.st_nlink, info.st_size] += 1
+    return sum(size for (_, links, size), count in found.items() if count == links)
+
+
 def place_links(workspace: Path, entries: Iterable[ManifestEntry]) -> int:
     """Add the links of the state directory to the attempt's tree; return their number.
 
@@ -59,10 +70,9 @@ def place_links(workspace: Path, entries: Iterable[ManifestEntry]) -> int:
     for path in paths:
         destination = tree / path
         destination.parent.mkdir(parents=True, exist_ok=True)
+        destination.unlink(missing_ok=True)  # only the link is known to be verified
         try:
             os.link(link_of(state, path), destination)
-        except FileExistsError:  # it was downloaded anyway
-            continue
         except OSError as error:
             if error.errno != errno.EMLINK:
                 raise

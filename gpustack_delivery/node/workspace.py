@@ -18,6 +18,7 @@ from typing import Final
 
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.directories import walk
+from gpustack_delivery.node.links import linked
 from gpustack_delivery.vocabulary.manifest import Folders, ManifestEntry
 
 _PATH_MARGIN_BYTES: Final = 64
@@ -67,6 +68,8 @@ class Workspace:
     def keep(self, entries: Sequence[ManifestEntry]) -> None:
         """Make the listed files of an earlier attempt writable, and delete everything else.
 
+        The download of a file that is linked by now is deleted too: it will never be completed.
+
         Raises:
             AttemptFault: `InsufficientCapacity`, the filesystem has too few free inodes.
             HostFault: a path is too long for the filesystem.
@@ -74,6 +77,7 @@ class Workspace:
         """
         self._check_names(entries)
         listed, folders = {entry.path for entry in entries}, Folders(entries)
+        listed -= linked(self.state, entries)
         missing = len(listed) + len(folders)
         foreign, removed, size_bytes, start = [], 0, 0, len(str(self.tree)) + 1
         for found in walk(self.tree):
@@ -95,7 +99,7 @@ class Workspace:
             path.rmdir()
         if removed or foreign:
             count = removed + len(foreign)
-            _log.warning("foreign to the download, deleted: count=%d in=%s", count, self.tree)
+            _log.warning("not part of the download, deleted: count=%d in=%s", count, self.tree)
         with self._lock:
             self._size_bytes = size_bytes
         self._check_inodes(missing)

@@ -152,6 +152,35 @@ def test_links_survive_a_restart_and_the_removal_of_their_source(
     assert read_files(node.tree(digest)) == SECOND
 
 
+def test_a_link_replaces_an_unfinished_download(node: NodeHarness, first: str) -> None:
+    """An earlier attempt's unverified bytes are neither left for peers nor published."""
+    node.hub.sample_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    digest = interrupt_download(node)
+    (tree,) = node.cache.glob("partial/*/*/tree")
+    (tree / "w").mkdir()
+    (tree / "w/model.bin").write_bytes(bytes(100) + WEIGHTS[100:])  # its first range is missing
+    node.hub.sample_fault = None
+    node.hub.gate.clear()
+    node.start()
+    eventually(lambda: node.hub.fetching, "the resumed download")
+    unfinished = list(node.cache.glob("partial/*/*/tree/w/*"))
+    node.hub.gate.set()
+    node.mount(digest, "u2", namespace="team-b", name="next")
+    assert read_files(node.tree(digest)) == SECOND
+    assert not unfinished
+
+
+def test_links_count_as_stored_after_their_tree_is_gone(node: NodeHarness, first: str) -> None:
+    """A partial download keeps its linked files on the disk."""
+    node.unpublish("u1")
+    interrupt_download(node)
+    (node.tree(first).parent / "marker").unlink()  # as if it had been collected
+    node.hub.gate.clear()
+    node.start()
+    eventually(lambda: not node.model(first), "a report")
+    assert node.status()["capacity"]["storedBytes"] // len(WEIGHTS) == 2
+
+
 def test_a_partial_tree_holds_no_links(node: NodeHarness, first: str) -> None:
     """Files that a download writes have one link, so no version can change a published tree."""
     interrupt_download(node)
