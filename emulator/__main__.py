@@ -212,7 +212,7 @@ def _fault(arguments: argparse.Namespace, _: ExitStack) -> None:
     except (AttributeError, KeyError, TypeError, ValueError, RecursionError):
         raise UsageError(f"{arguments.file} is not the control file of a cluster") from None
     if not headers["Authorization"].isprintable():
-        raise UsageError(f"{arguments.file} holds a token that no header can carry")
+        raise UsageError(f"{arguments.file} holds a token that is not a valid header value")
     try:
         _send(arguments.command, HTTPConnection(host, port, timeout=_FAULT_SECONDS), headers)
     except (OSError, HTTPException) as error:

@@ -150,7 +150,7 @@ class Informer(Generic[Record]):
                 self._log_fault(fault)
                 good, retry_after = False, fault.retry_after_seconds
             except Exception as error:  # noqa: BLE001 - a dead thread means a stale cache
-                _log.error("informer failed by a mistake of ours: %s", describe_defect(error))
+                _log.error("informer failed with an internal error: %s", describe_defect(error))
                 self._version, good = "", False
             if good or (not retry_after and self._clock.monotonic() - began >= MAX_BACKOFF_SECONDS):
                 backoff = INITIAL_BACKOFF_SECONDS
@@ -198,7 +198,7 @@ class Informer(Generic[Record]):
         """Apply a watch's events until it ends; return whether there were any."""
         watch = self._kube.watch(self._selection, self._version)
         if self._last_fault is not None:
-            _log.info("watch of %s goes on", self._selection.resource.plural)
+            _log.info("watch of %s resumed", self._selection.resource.plural)
             self._last_fault = None
         with self._changed:
             self._watch = watch

@@ -74,7 +74,7 @@ class DeadlineResponse(HTTPResponse):
             if self.fp is lines:
                 self.fp = reader
         if lines.last not in {b"\r\n", b"\n"}:
-            raise RemoteDisconnected("the connection ended in the head of an answer")
+            raise RemoteDisconnected("the connection ended within the response headers")
 
 
 class _LineReader:

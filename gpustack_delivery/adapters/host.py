@@ -135,7 +135,7 @@ class KernelMounts:
         if not _has_required_flags(target):
             self.unmount(target)
             raise HostFault(
-                "the kernel did not keep the mount read-only, so it was taken off again",
+                "the kernel did not keep the mount read-only, so it was unmounted",
                 detail=f"target={target}",
             )
 

@@ -68,7 +68,7 @@ class Kubeconfig:
                 raise ConfigurationFault(f"the kubeconfig {fault}")
         elif _header(settings) is None:
             raise ConfigurationFault(
-                f"the kubeconfig {self._path} has a token that no header can carry: "
+                f"the kubeconfig {self._path} has a token that is not a valid header value: "
                 "it must be one line of ASCII text"
             )
         self.settings, self.pool, self.namespace = settings, pool, selected.namespace
@@ -77,7 +77,7 @@ class Kubeconfig:
         """Return the Authorization header's value; empty for client certificates."""
         value = _header(self.settings)
         if value is None:  # a refresh returned an invalid token
-            raise Unreachable("the kubeconfig's new token is one that no header can carry")
+            raise Unreachable("the kubeconfig's new token is not a valid HTTP header value")
         return Token(value)
 
 
@@ -98,7 +98,7 @@ class ServiceAccount:
             loader.load_and_set(self.settings)  # type: ignore[no-untyped-call]  # likewise
         except (config.ConfigException, OSError) as error:
             raise ConfigurationFault(
-                "there is no way to the Kubernetes API: run in a Pod with a service account, "
+                "the Kubernetes API is not configured: run in a Pod with a service account, "
                 "or name a kubeconfig",
                 detail=str(error),
             ) from None
@@ -125,7 +125,7 @@ class ServiceAccount:
             message = "the service account token cannot be read"
             raise Unreachable(message, detail=type(error).__name__) from None
         if not _is_header_value(token):
-            raise Unreachable("the service account token is one that no header can carry")
+            raise Unreachable("the service account token is not a valid HTTP header value")
         return Token(f"Bearer {token}")
 
 

@@ -91,7 +91,7 @@ def request_headers(headers: Mapping[str, str] | None, chain: RedirectChain) -> 
         value = chain.token.reveal()
         # HTTP libraries quote an invalid header in their errors, so it must not reach them.
         if not all("!" <= character <= "~" for character in value):
-            raise CredentialFault("a credential that no header can carry")
+            raise CredentialFault("a credential that is not a valid header value")
         sent["Authorization"] = f"Bearer {value}"
         if _MODEL_SCOPE in chain.url and not _BREAKS_COOKIE.search(value):
             # ModelScope's older endpoints read only this cookie; its own client sends both.

@@ -206,7 +206,7 @@ def _validate_hub_only(spec: ArtifactSpec) -> list[Denial]:
             if not 1 <= len(pattern) <= _MAX_PATTERN_LENGTH or _has_control(pattern)
         ]
     if spec.expected_digest and not of_hub:
-        message = "an expected digest speaks of a hub source; remove it for a claim or an image"
+        message = "an expected digest needs a hub source; remove it for a claim or an image"
         denials.append(Denial("spec.expectedDigest", message))
     elif spec.expected_digest and not is_digest(spec.expected_digest):
         message = "must be sha256: and 64 lowercase hex digits"

@@ -107,7 +107,7 @@ def check_required_fields(request: MountRequest) -> None:
     if not request.target:
         raise Malformed("the request has no target path")
     if _too_long(request.target):
-        raise Malformed("the request's target path is longer than the kernel takes a path")
+        raise Malformed("the request's target path is longer than PATH_MAX")
     if request.access is AccessType.ABSENT:
         raise Malformed("the request has no volume capability")
 

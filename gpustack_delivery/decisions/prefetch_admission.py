@@ -126,6 +126,8 @@ def validate_targets(
         return (Denial("spec.placement", message),)
     if spec.min_ready > len(targets):
         message = f"{TOO_MANY} there are targets: {spec.min_ready} of {len(targets)}"
+        if not targets:
+            message += "; check spec.placement, or the instanceType of the artifact's consumers"
         return (Denial("spec.minReady", message),)
     return ()
 

@@ -181,7 +181,7 @@ class Collector:
         stale = choose_partials(partials, downloading=self._running, now=now)
         sizes = cache.partials.sizes() if stale else {}
         for digest in stale:
-            _log.info("partial download removed, nobody asked for a day: digest=%s", digest)
+            _log.info("partial download removed, not requested for a day: digest=%s", digest)
             cache.partials.discard(digest)
             self._metrics.removed(sizes.get(digest, 0))
         published = {marker.digest for marker in cache.trees.markers()}

@@ -133,7 +133,7 @@ def _abort_on_error(context: Any, call: Callable[[], None]) -> None:
             _log.error("call failed: %s detail=%s", error, error.detail)
         message, code = str(error), code or grpc.StatusCode.INTERNAL
     except Exception as error:  # noqa: BLE001 - gRPC would send its text to the caller
-        _log.error("call failed by a mistake of ours: %s", describe_defect(error))
+        _log.error("call failed with an internal error: %s", describe_defect(error))
         message, code = "an internal error; the plugin's log names it", grpc.StatusCode.INTERNAL
     else:
         return

@@ -82,7 +82,7 @@ def deliver(
             except AttemptFault as fault:
                 if fault.reason not in _NEXT_SOURCE:
                     raise
-                refusal = fault
+                refusal = _with_secret_hint(fault) if attempt.credential(grant) is None else fault
     except (OSError, HostFault) as error:
         raise disk_fault(error) from error
     raise refusal
@@ -306,6 +306,14 @@ class Delivery:
             attempt=self.workspace.number,
             source=self.attempt.progress().source,
         )
+
+
+def _with_secret_hint(fault: AttemptFault) -> AttemptFault:
+    """Point out that a denied request had no credential."""
+    if fault.reason is not FailureReason.ACCESS_DENIED:
+        return fault
+    message = f"{fault}; no token was sent, see nodePublishSecretRef"
+    return AttemptFault(fault.reason, message, detail=fault.detail)
 
 
 def _listing_fault(fault: HubFault, summary: str) -> AttemptFault:

@@ -84,7 +84,7 @@ def write_medium(target: str) -> Iterator[MediumWriter]:
     """
     if target == PIPE and sys.stdout.isatty():
         raise ConfigurationFault(
-            "standard output is a terminal, which would spoil the archive: send it to a file, "
+            "standard output is a terminal, which would corrupt the archive: send it to a file, "
             "and leave out the -t of kubectl exec"
         )
     if target.endswith(_COMPRESSED):

@@ -40,7 +40,7 @@ class Metrics:
         self._stored = Gauge("stored_bytes", "The cache's bytes.", **common)
         self._capacity = Gauge("capacity_bytes", "The filesystem's size.", **common)
         self._used = Gauge(
-            "used_bytes", "What is taken of the filesystem, by everything on it.", **common
+            "used_bytes", "Used bytes of the filesystem, by all files on it.", **common
         )
         self._watermarks = Gauge(
             "watermark_ratio",

@@ -160,7 +160,7 @@ class Mounter:
                 self.cache.waiting.forget(request.resolved_target)
                 return None
             if caller.cancelled:  # kubelet may have unpublished the volume since
-                raise Pending("nobody waits for this mount any more")
+                raise Pending("the mount call was cancelled")
             if waited and not self._is_waiting(request):
                 raise Pending("the volume was unmounted while its mount waited")
             if not self.artifacts.synced:
@@ -310,7 +310,7 @@ class Mounter:
             if not self._mounts_at(target):
                 return
             self.mounts.unmount(target)
-        raise HostFault("the target has more mounts on it than can be taken off")
+        raise HostFault("the target has too many stacked mounts")
 
 
 def resolve_target(target: str) -> str:

@@ -79,7 +79,7 @@ class Partials:
         for path in subdirectories(self._root.partial):
             numbers = sorted(_attempt_numbers(path))
             if digest_of(path.name) not in recorded or not numbers:
-                _log.info("partial download of no attempt removed: path=%s", path)
+                _log.info("orphaned partial download removed: path=%s", path)
                 try_delete_tree(path)
                 continue
             for child in subdirectories(path):

@@ -136,7 +136,7 @@ class Reporter:
             except (ApiFault, HostFault) as fault:
                 _log.warning("report failed: %s detail=%s", fault, fault.detail)
             except Exception as error:  # noqa: BLE001 - the thread must keep reporting
-                _log.error("report failed by a mistake of ours: %s", describe_defect(error))
+                _log.error("report failed with an internal error: %s", describe_defect(error))
             pause, retry = retry, min(2 * retry, LONGEST_RETRY_SECONDS)
 
     def _interval(self) -> float:
@@ -167,7 +167,7 @@ class Reporter:
         level = logging.INFO if before is None else logging.WARNING
         _log.log(
             level,
-            "no NodeModelStore %s yet, and with it no configuration: the worker makes it for a "
+            "no NodeModelStore %s yet, so no configuration: the worker makes it for a "
             "Node of that name that has this driver; is --node-name right?",
             self._node_name,
         )

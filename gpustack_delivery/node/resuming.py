@@ -61,6 +61,6 @@ class Resumer:
                 if not grant.source.secret_name and Path(request.target).parent.is_dir():
                     self.attempts.start_or_join(grant, None)
             except Pending as pending:
-                _log.info("a Pod waits, so its download goes on: %s", pending)
+                _log.info("a Pod waits, so its download resumes: %s", pending)
             except (Refused, NotReady, HostFault) as reason:
                 _log.info("a Pod waits, and its download does not begin now: %s", reason)

@@ -41,7 +41,7 @@ def seal_tree(tree: Path, manifest: Manifest, disk: Disk) -> None:
             missing.remove(found.path[start:])
             files.append(Path(found.path))
         else:
-            raise HostFault("the download holds something foreign", detail=found.path)
+            raise HostFault("the download has an unlisted file", detail=found.path)
     if missing:  # a case-insensitive filesystem, or another process deleted them
         message = f"{len(missing)} of the download's files are not on the disk"
         raise HostFault(message, detail=min(missing))

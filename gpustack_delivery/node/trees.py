@@ -282,7 +282,7 @@ class Trees:
         trashed = (
             self._root.trash / f"{path.name}-{int(self._clock.now() * 1e9)}-{next(self._serial)}"
         )
-        with as_host_fault("a tree cannot be taken out"):
+        with as_host_fault("a tree cannot be moved to the trash"):
             try:
                 path.rename(trashed)
                 self._disk.sync_directory(path.parent)

@@ -75,5 +75,5 @@ class FencedKube:
 
     def _writer(self) -> Kube:
         if not self._leading():
-            raise Unreachable("this replica no longer leads; the next leader takes this up")
+            raise Unreachable("this replica no longer leads; the next leader retries")
         return self._kube

@@ -47,7 +47,7 @@ def read_token(kind: HubKind, environment: Mapping[str, str]) -> Token | None:
 
 def _token(text: str, where: str, hint: str) -> Token:
     if not (text.isascii() and text.isprintable()):
-        raise ConfigurationFault(f"{where} holds what no token does: {hint}")
+        raise ConfigurationFault(f"{where} contains invalid characters: {hint}")
     return Token(text)
 
 

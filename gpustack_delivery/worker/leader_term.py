@@ -139,7 +139,7 @@ class LeaderTerm:
         ):
             if self._stopping:
                 return
-            _log.warning("still reading the cluster's objects; nothing is changed before")
+            _log.warning("waiting for the informer caches to sync")
         for controller in self._controllers:
             if self._stopping:
                 return

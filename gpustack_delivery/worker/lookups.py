@@ -17,7 +17,7 @@ from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.waiting import wait_until
 
 AT_ONCE: Final = 32
-_OVERLOADED: Final = "too much is asked of the Kubernetes API at once"
+_OVERLOADED: Final = "too many concurrent Kubernetes API requests"
 _TIMED_OUT: Final = "the Kubernetes API did not answer in time"
 
 T = TypeVar("T")

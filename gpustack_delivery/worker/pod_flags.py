@@ -56,7 +56,7 @@ def _pair(values: re.Pattern[str]) -> Callable[[str], tuple[str, str]]:
         if not (equals and KEY.fullmatch(key) and values.fullmatch(value) and value.isprintable()):
             raise argparse.ArgumentTypeError(f"must be KEY=VALUE as Kubernetes takes it: {text!r}")
         if key.startswith(_RESERVED_PREFIX) or key == _QUEUE:
-            raise argparse.ArgumentTypeError(f"a warm-up Pod's {key} is not to be chosen")
+            raise argparse.ArgumentTypeError(f"a warm-up Pod's {key} cannot be overridden")
         return key, value
 
     return read

@@ -175,7 +175,7 @@ class Webhooks:
     def _lookup_failed(self, target: str, fault: ApiFault) -> Json:
         _log.warning("a review of %s failed: %s %s", target, fault, fault.detail)
         self._observer.reviewed(target, "failed")
-        return _refused(500, "InternalError", f"the worker cannot judge this now: {fault}")
+        return _refused(500, "InternalError", f"the worker cannot validate this now: {fault}")
 
     def _complete_volumes(self, review: Review, lookups: LookupGroup) -> list[Json]:
         """Return the patch that completes a Pod's volumes.

@@ -122,7 +122,7 @@ def no_defects(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     found = [
         record.getMessage() + str(record.exc_info or "")
         for record in caplog.get_records("call")
-        if record.exc_info or "mistake of ours" in record.getMessage()
+        if record.exc_info or "failed with an internal error" in record.getMessage()
     ]
     assert found == []
 

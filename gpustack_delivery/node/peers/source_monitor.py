@@ -156,7 +156,7 @@ class SourceMonitor:
         if reads_from(self._source.node, self._own_node, states):
             return CircularSource(FailureReason.SOURCE_UNAVAILABLE, "it reads from this node")
         if self._stalled(source.readable_bytes, own_bytes):
-            return AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "its download stands still")
+            return AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "its download is stalled")
         # Only the node right behind a slow link leaves. If all nodes further down did, they would
         # share the link of the last fast node.
         upstream = states.get(source.source)

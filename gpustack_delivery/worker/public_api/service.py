@@ -181,6 +181,6 @@ def _as_status_error(fault: ApiFault) -> StatusError:
         case Invalid():
             return StatusError(422, "Invalid", fault.detail or str(fault))
         case Forbidden():
-            message = "the worker itself may not do this: its rights do not fit its version"
+            message = "the worker itself may not do this: its RBAC is for another version"
             return StatusError(500, "InternalError", message)
     return StatusError(500, "InternalError", str(fault))

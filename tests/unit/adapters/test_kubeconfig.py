@@ -172,7 +172,7 @@ def test_an_invalid_token_is_rejected_and_not_quoted(
     """On a reload, the previous token stays in use."""
     path, token = tmp_path / "config", tmp_path / "tok"
     token.write_text(f"a{odd}{TOKEN}")
-    assert "no header can carry" in refusal(with_user(good, path, {"tokenFile": "tok"}))
+    assert "not a valid header" in refusal(with_user(good, path, {"tokenFile": "tok"}))
     token.write_text(TOKEN)
     identity = Kubeconfig(str(path))
     token.write_text(f"a{odd}{TOKEN}")

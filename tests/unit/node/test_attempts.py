@@ -153,3 +153,13 @@ def test_an_untried_credential_is_used_when_the_backoff_ends(node: NodeHarness) 
     assert "has not been refused" not in node.publish(digest)[1]
     node.clock.advance(61)
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
+
+
+@pytest.mark.parametrize("token", ["", "wrong"])
+def test_a_denial_says_when_no_token_was_sent(node: NodeHarness, token: str) -> None:
+    """An artifact's Secret reaches the node only if the volume names it too."""
+    digest = node.add_artifact()
+    node.hub.fault_of_token = lambda _: HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 401")
+    node.start()
+    eventually(lambda: "AccessDenied" in node.publish(digest, token=token)[1])
+    assert ("nodePublishSecretRef" in node.publish(digest, token=token)[1]) == (not token)

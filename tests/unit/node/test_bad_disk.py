@@ -166,7 +166,7 @@ def test_an_unreadable_folder_is_reported_with_its_error(
         eventually(lambda: expected in node.condition("Ready").get("message", ""), "the report")
     node.advance_until(node.is_ready, "the cache")
     assert node.publish(digest, "u2") == ("OK", "")
-    assert "mistake of ours" not in caplog.text
+    assert "failed with an internal error" not in caplog.text
 
 
 def test_an_unwritable_last_use_blocks_no_mount(

@@ -103,8 +103,8 @@ def test_special_files_in_the_state_directory_are_deleted(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        (lambda tree: (tree / "link").symlink_to(tree.parent), "holds something foreign"),
-        (lambda tree: (tree / "more").touch(), "holds something foreign"),
+        (lambda tree: (tree / "link").symlink_to(tree.parent), "has an unlisted file"),
+        (lambda tree: (tree / "more").touch(), "has an unlisted file"),
         (lambda tree: (tree / "empty").unlink(), "1 of the download's files are not on the disk"),
     ],
     ids=["a symlink", "a foreign file", "a missing file"],

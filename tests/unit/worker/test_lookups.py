@@ -112,7 +112,8 @@ def test_the_response_comes_before_the_webhook_timeout(
     verdict = response.result(20)
     assert (verdict["allowed"], verdict["status"]["code"]) == (False, 500)
     assert (
-        "cannot judge this now: the Kubernetes API did not answer" in verdict["status"]["message"]
+        "cannot validate this now: the Kubernetes API did not answer"
+        in verdict["status"]["message"]
     )
     clock.advance(60)
     eventually(lambda: kube.reading == 0, "the abandoned lookups end")
@@ -131,7 +132,7 @@ def test_concurrent_lookups_are_limited(pool: ThreadPoolExecutor, clock: Stepped
     second, short = pool.submit(get_node, 20), pool.submit(get_node, 2)
     clock.settle(4)
     clock.advance(2)
-    with pytest.raises(Unreachable, match="too much is asked"):
+    with pytest.raises(Unreachable, match="too many concurrent"):
         short.result(20)
     clock.advance(4)
     assert first.result(20)["metadata"]["name"] == "node-a"

@@ -124,7 +124,7 @@ def test_an_invalid_token(
     """The variable is named, and its value is not shown."""
     monkeypatch.setenv("HF_TOKEN", value)
     assert run(["org/model"]) == 2
-    message = "$HF_TOKEN holds what no token does: set it again, or unset it"
+    message = "$HF_TOKEN contains invalid characters: set it again, or unset it"
     assert capsys.readouterr().err == f"gpustack-delivery manifest: {message}\n"
 
 

@@ -186,4 +186,4 @@ def test_a_pod_review_fails_during_an_api_outage(client: WebhookClient) -> None:
     pod = {"spec": {"volumes": [VOLUME]}}
     response = client.review("pods", path="/mutate", group="", namespace="a", new=pod)
     assert response["status"]["code"] == 500
-    assert "cannot judge this now" in response["status"]["message"]
+    assert "cannot validate this now" in response["status"]["message"]

@@ -136,7 +136,7 @@ def test_a_failed_peer_is_not_asked_again(setup: SearchSetup) -> None:
     [
         AttemptFault(FailureReason.CANCELED),
         *(disk_fault(OSError(n, os.strerror(n))) for n in (errno.ENOSPC, errno.EIO, errno.EROFS)),
-        disk_fault(HostFault("the download holds something foreign")),
+        disk_fault(HostFault("the download has an unlisted file")),
     ],
     ids=str,
 )
