@@ -89,24 +89,28 @@ class Checkpoints:
         """Remove a file's checkpoint, if it has one."""
         self._record(entry).unlink(missing_ok=True)
 
-    def withdraw(self, entries: Collection[ManifestEntry], disk: Disk) -> None:
-        """Durably remove every record of these files.
+    def withdraw(
+        self, entries: Collection[ManifestEntry], disk: Disk, resumed: Iterable[ManifestEntry] = ()
+    ) -> None:
+        """Durably remove every record of these files; `resumed` ones keep only their checkpoint.
 
         Raises:
             OSError, HostFault: the disk refused; none of the files may be begun.
         """
-        gone = {tuple(_identity(entry)) for entry in entries}
+        gone = {tuple(_identity(entry)) for entry in (*entries, *resumed)}
         lines = [line for line in _read(self._finished()).splitlines() if line]
         kept = [line for line in lines if _parse_line(line) not in gone]
         records = [entry for entry in entries if self._record(entry).exists()]
-        if len(kept) < len(lines):
+        # A list that cannot be read now is emptied: it may be readable at the next resume.
+        stale = len(kept) < len(lines) if lines else _size(self._finished()) > 0
+        if stale:
             scratch = self._finished().with_suffix(".tmp")
             write_new_file(scratch, "".join(f"{line}\n" for line in kept).encode(), _MODE)
             disk.sync_file(scratch)
             scratch.replace(self._finished())
         for entry in records:
             self.forget(entry)
-        if records or len(kept) < len(lines):
+        if records or stale:
             disk.sync_directory(self._directory)
 
     def finish(self, entries: Iterable[ManifestEntry], disk: Disk) -> None:

@@ -149,7 +149,7 @@ class Downloader:
                 hasher, offset = self._hashing.start(entry.algorithm, entry.size_bytes), 0
             files.append(IncomingFile(target, hasher, offset, self._options, workspace))
         fresh = [file.target.entry for file in files if file.offset == 0]
-        checkpoints.withdraw(fresh, self._disk)
+        checkpoints.withdraw(fresh, self._disk, (file.target.entry for file in files))
         return files
 
 
