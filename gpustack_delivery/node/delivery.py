@@ -44,7 +44,7 @@ from gpustack_delivery.node.downloading import (
     resumable,
     resumable_bytes,
 )
-from gpustack_delivery.node.linking import Linker
+from gpustack_delivery.node.linking import Linker, drop_damaged_links
 from gpustack_delivery.node.links import linked_bytes
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
@@ -123,6 +123,9 @@ class Delivery:
         manifest = self._manifest(hub, search)
         targets = self._targets(hub, manifest)
         self.workspace.keep(manifest.entries)
+        drop_damaged_links(
+            self.workspace.state, manifest.entries, self.cache.trees, attempt.cancellation
+        )
         attempt.listed(manifest.size_bytes, resumable_bytes(targets, self.workspace.state))
         self.changed()
         if hub is not None and self._link_known(hub_client, targets):

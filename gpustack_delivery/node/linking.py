@@ -18,7 +18,7 @@ import os
 import secrets
 import threading
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,6 +34,7 @@ from gpustack_delivery.node.markers import read_listing
 from gpustack_delivery.node.trees import Trees
 from gpustack_delivery.node.verifying import compare
 from gpustack_delivery.redaction import Token
+from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 SAMPLE_BYTES: Final = 4096
 """The size of the range that proves access; a file that is no larger is simply downloaded."""
@@ -54,7 +55,7 @@ _Content = tuple[str, int]
 """A file's digest and size."""
 
 
-def _find_copies(wanted: Mapping[_Content, object], trees: Trees) -> dict[_Content, list[_Copy]]:
+def _find_copies(wanted: Collection[_Content], trees: Trees) -> dict[_Content, list[_Copy]]:
     """Return the files of published trees that are listed with a wanted content."""
     found: dict[_Content, list[_Copy]] = defaultdict(list)
     for marker in trees.markers() if wanted else ():
@@ -67,6 +68,29 @@ def _find_copies(wanted: Mapping[_Content, object], trees: Trees) -> dict[_Conte
                 copy = _Copy(marker.digest, directory / "tree" / entry.path)
                 found[entry.digest, entry.size_bytes].append(copy)
     return found
+
+
+def drop_damaged_links(
+    state: Path, entries: Sequence[ManifestEntry], trees: Trees, cancellation: Cancellation
+) -> None:
+    """Hash an earlier attempt's links whose tree is gone: it may have been removed as damaged.
+
+    Raises:
+        AttemptFault: `Canceled`.
+        OSError: a filesystem call failed.
+    """
+    paths = linked(state, entries)
+    entries = [entry for entry in entries if entry.path in paths]
+    copies = _find_copies({(entry.digest, entry.size_bytes) for entry in entries}, trees)
+    for entry in entries:
+        link, intact = link_of(state, entry.path), False
+        with suppress(OSError):
+            intact = any(link.samefile(c.path) for c in copies[entry.digest, entry.size_bytes])
+            intact = intact or not compare(link, entry, Hashing(), lambda: cancellation.requested)
+        if cancellation.requested:
+            raise AttemptFault(FailureReason.CANCELED)
+        if not intact:
+            link.unlink()
 
 
 class Linker:

@@ -13,12 +13,14 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import stat
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.node.inspection import FILE_MODE
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 _SUFFIX: Final = ".link"
@@ -30,12 +32,19 @@ def link_of(state: Path, path: str) -> Path:
 
 
 def linked(state: Path, entries: Iterable[ManifestEntry]) -> set[str]:
-    """Return the paths of the entries that have a link in a state directory."""
+    """Return the paths of the entries that have a link in a state directory.
+
+    Raises:
+        OSError: it cannot be read. A guess could make download and publication disagree.
+    """
     sizes = {}
-    with suppress(OSError), os.scandir(state) as listing:  # on an error the files are downloaded
+    with suppress(FileNotFoundError), os.scandir(state) as listing:
         for found in listing:
-            if found.name.endswith(_SUFFIX) and found.is_file(follow_symlinks=False):
-                sizes[found.name] = found.stat(follow_symlinks=False).st_size
+            if found.name.endswith(_SUFFIX):
+                info = found.stat(follow_symlinks=False)
+                # Sealing would reset a changed mode, and so hide an edit in every tree.
+                if info.st_mode == stat.S_IFREG | FILE_MODE:
+                    sizes[found.name] = info.st_size
     if not sizes:
         return set()
     return {e.path for e in entries if sizes.get(link_of(state, e.path).name) == e.size_bytes}

@@ -80,6 +80,7 @@ class Workspace:
         listed -= linked(self.state, entries)
         missing = len(listed) + len(folders)
         foreign, removed, size_bytes, start = [], 0, 0, len(str(self.tree)) + 1
+        self.tree.chmod(0o755)
         for found in walk(self.tree):
             path, name = Path(found.path), found.path[start:]
             if found.is_dir(follow_symlinks=False):

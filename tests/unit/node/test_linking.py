@@ -170,6 +170,19 @@ def test_a_link_replaces_an_unfinished_download(node: NodeHarness, first: str) -
     assert not unfinished
 
 
+def test_an_edited_link_is_not_published(node: NodeHarness, first: str) -> None:
+    """The changed mode, by which a mount detects the edit in the first tree, is not reset."""
+    digest = interrupt_download(node)
+    edited = node.tree(first) / "w/model.bin"
+    edited.chmod(0o644)
+    edited.write_bytes(WEIGHTS[::-1])
+    node.hub.gate.set()
+    node.start()
+    node.mount(digest, "u2", namespace="team-b", name="next")
+    node.mount(first, "u3")
+    assert (read_files(node.tree(first)), read_files(node.tree(digest))) == (FIRST, SECOND)
+
+
 def test_links_count_as_stored_after_their_tree_is_gone(node: NodeHarness, first: str) -> None:
     """A partial download keeps its linked files on the disk."""
     node.unpublish("u1")
