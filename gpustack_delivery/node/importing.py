@@ -5,6 +5,9 @@ digest and all of it is durable; the plugin publishes it by another rename. An i
 short, by a kill or a truncated archive, leaves files that the next one keeps, and nothing that
 could be mounted.
 
+A file that the cache already has is hashed and linked. The medium must still hold its content, so
+that a listing alone gets no file of another tree.
+
 `import_command` runs it. Rules: NS-DL-16, NS-DL-19.
 """
 
@@ -13,19 +16,24 @@ from __future__ import annotations
 import fcntl
 import os
 import stat
+from collections import defaultdict
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import IO
 
 import msgspec
 
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
-from gpustack_delivery.node.directories import try_delete_tree
-from gpustack_delivery.node.markers import Marker, manifest_of, read_marker
+from gpustack_delivery.node.directories import subdirectories, try_delete_tree
+from gpustack_delivery.node.inspection import FILE_MODE
+from gpustack_delivery.node.linking import SAMPLE_BYTES
+from gpustack_delivery.node.markers import Marker, manifest_of, read_listing, read_marker
 from gpustack_delivery.node.media import COPY_BYTES, LISTING, LISTING_BYTES, MediumReader
 from gpustack_delivery.node.sealing import seal
+from gpustack_delivery.node.verifying import compare
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 
@@ -99,22 +107,27 @@ class _TreeImport:
             self._problem = "another import of it is running"
             return
         self._missing = {e.path for e in manifest.entries if not self._has(e)}
-        needed = sum(e.size_bytes for e in manifest.entries if e.path in self._missing)
+        self._copies = self._find_copies()
+        new = (e for e in manifest.entries if e.path in self._missing)
+        new = (e for e in new if e.digest not in self._copies)
+        needed = sum({e.digest if _is_linkable(e) else e.path: e.size_bytes for e in new}.values())
         usage = importer.disk.usage(self._part)
         if needed > usage.total_bytes - usage.used_bytes:
             self._problem = f"{needed} bytes more do not fit on the cache's filesystem"
 
     def copy_file(self, path: str, size_bytes: int, content: IO[bytes]) -> None:
-        """Copy a missing file, and keep it if it matches its manifest entry."""
+        """Copy or link a missing file, and keep it if it matches its manifest entry."""
         entry = self._manifest.by_path.get(path)
         if self._problem or entry is None or path not in self._missing:
             return
-        temporary = self._part / "file"
+        link = self._link(entry)
+        temporary = link or self._part / "file"
         hasher = self._importer.hashing.start(entry.algorithm, entry.size_bytes)
-        with temporary.open("wb") as file:
+        with nullcontext() if link else temporary.open("wb") as file:
             while size_bytes == entry.size_bytes and (piece := self._read(path, content)):
                 hasher.update(piece)
-                file.write(piece)
+                if file:
+                    file.write(piece)
         if size_bytes != entry.size_bytes or hasher.hexdigest() != entry.hex:
             self._problem = self._problem or f"{path!r} is damaged on the medium"
             return
@@ -122,7 +135,40 @@ class _TreeImport:
         destination = self._part / "tree" / path
         destination.parent.mkdir(parents=True, exist_ok=True)
         temporary.replace(destination)
+        destination.chmod(FILE_MODE)
         self._missing.remove(path)
+        if _is_linkable(entry) and not link:
+            self._copies[entry.digest] = [destination]
+
+    def _find_copies(self) -> dict[str, list[Path]]:
+        """Return where the cache may have this tree's files, by their digest."""
+        entries = [entry for entry in self._manifest.entries if _is_linkable(entry)]
+        wanted = {entry.digest for entry in entries}
+        found: dict[str, list[Path]] = defaultdict(list)
+        for entry in entries:
+            if entry.path not in self._missing:
+                found[entry.digest].append(self._part / "tree" / entry.path)
+        # In this order, because the plugin may publish an imported tree at any moment.
+        parents = self._importer.root.imported, self._importer.root.published
+        for directory in (path for parent in parents for path in subdirectories(parent)):
+            digest = digest_of(directory.name)
+            manifest = read_listing(directory, digest) if digest else None
+            for entry in manifest.entries if manifest else ():
+                if entry.digest in wanted:
+                    path = Path(directory.name, "tree", entry.path)
+                    found[entry.digest] += [parent / path for parent in parents]
+        return found
+
+    def _link(self, entry: ManifestEntry) -> Path | None:
+        """Return a new link to an intact copy of a file, None if there is none."""
+        link = self._part / "link"  # never "file", which every version opens for writing
+        for copy in self._copies.get(entry.digest, ()):
+            with suppress(OSError):  # moved, collected, or at its limit of links
+                link.unlink(missing_ok=True)
+                os.link(copy, link)
+                if not compare(link, entry, self._importer.hashing):
+                    return link
+        return None
 
     def _read(self, path: str, content: IO[bytes]) -> bytes:
         """Return a file's next bytes; a read error is recorded and ends the file."""
@@ -145,7 +191,8 @@ class _TreeImport:
 
     def _finish(self) -> None:
         importer, manifest = self._importer, self._manifest
-        (self._part / "file").unlink(missing_ok=True)
+        for temporary in ("file", "link"):
+            (self._part / temporary).unlink(missing_ok=True)
         marker = Marker(
             manifest.digest, manifest.size_bytes, manifest.file_count, importer.clock.now()
         )
@@ -155,8 +202,16 @@ class _TreeImport:
         importer.disk.sync_directory(importer.root.imported)
 
     def _has(self, entry: ManifestEntry) -> bool:
-        """Say whether an earlier import copied a file; only verified files get their name."""
+        """Say whether an earlier import left a file intact; a link shares its source's damage."""
+        path = self._part / "tree" / entry.path
         with suppress(OSError):
-            info = (self._part / "tree" / entry.path).lstat()
-            return stat.S_ISREG(info.st_mode) and info.st_size == entry.size_bytes
+            info = path.lstat()
+            if stat.S_ISREG(info.st_mode) and info.st_nlink == 1:
+                path.chmod(FILE_MODE)  # older versions set it only when they seal
+            return not compare(path, entry, self._importer.hashing)
         return False
+
+
+def _is_linkable(entry: ManifestEntry) -> bool:
+    """Say whether a file is large enough to be linked, as in a download."""
+    return entry.size_bytes > SAMPLE_BYTES

@@ -173,6 +173,7 @@ class Trees:
                 continue
             with as_host_fault("an imported tree cannot be published"):
                 self._move_in(directory, marker)
+            self._sizes.linked()
             _log.info("imported: digest=%s", marker.digest)
 
     def remove(self, digest: str, *, in_use: Callable[[str], bool]) -> bool:

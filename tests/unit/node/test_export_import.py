@@ -64,6 +64,26 @@ def test_trees_are_mounted_without_any_hub(
     assert run("import", offline, tmp_path / medium) == 0
 
 
+def test_shared_files_are_imported_once(
+    node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path
+) -> None:
+    """Files are linked within and between trees, but only if the medium has their content."""
+    files = {"a": OTHER["ünï ćode"], "b": b"3" * 5000, "c": b"3" * 5000}
+    third = node.add_artifact("three", repository="org/three", files=files)
+    node.mount(third, "three", name="three")
+    assert run("export", node, tmp_path, digests[1], third) == 0
+    trees = offline.plugin._cache.trees
+    exported = tmp_path / third.removeprefix("sha256:") / "tree/a"
+    for content, status in ((bytes(70_000), 1), (bytes(70_000), 1), (files["a"], 0)):
+        exported.unlink()
+        exported.write_bytes(content)
+        assert run("import", offline, tmp_path) == status
+        trees.publish_imported()
+        stored = sum(map(len, OTHER.values())) + (0 if status else 5000)
+        assert trees.stored_bytes() == stored
+    assert read_files(offline.tree(third)) == files
+
+
 def test_an_imported_tree_is_published_once(
     node: NodeHarness,
     digests: list[str],
