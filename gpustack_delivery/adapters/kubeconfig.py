@@ -24,6 +24,7 @@ from gpustack_delivery.decisions.addresses import endpoint_fault
 _LISTS: Final = ("clusters", "contexts", "users")
 _FILES: Final = ("certificate-authority", "client-certificate", "client-key", "tokenFile")
 _DATA: Final = tuple(f"{name}-data" for name in _FILES[:3])
+_IMPERSONATION: Final = ("as", "as-uid", "as-groups", "as-user-extra")
 
 
 class _KubeconfigError(Exception):
@@ -65,9 +66,19 @@ def select_context(paths: str, context: str = "") -> SelectedContext:
     for key in ("cluster", "user"):
         if found.get(key) in merged[f"{key}s"]:
             file, entry = merged[f"{key}s"][found[key]]
+            _refuse_impersonation(file, entry)
             content[f"{key}s"] = [{"name": found[key], key: _resolve_files(file, entry)}]
     folder = str(Path(file).absolute().parent)
     return SelectedContext(content, str(found.get("namespace") or ""), folder)
+
+
+def _refuse_impersonation(file: str, entry: Mapping[str, Any]) -> None:
+    """Raise for fields that the library ignores, which would act with another user's rights."""
+    for key in _IMPERSONATION:
+        if entry.get(key):
+            raise _KubeconfigError(
+                f"{file} sets `{key}`, but impersonation is not supported: use a context without it"
+            )
 
 
 def _resolve_files(file: str, entry: Mapping[str, Any]) -> dict[str, Any]:
@@ -198,6 +209,7 @@ def _validate(file: str, merged: Mapping[str, Any]) -> tuple[str, Mapping[str, A
         )
     _validate_files(where, cluster)
     where, user = _find(where, merged, "users", context["user"])
+    _refuse_impersonation(where, user)
     _validate_files(where, user)
     return where, user
 

@@ -256,3 +256,9 @@ def test_files_that_kubectl_reads(
     users = [{"name": "u", "user": user}, {"name": "unused", "user": None}]
     (tmp_path / "config").write_bytes(save(good | {"users": users}))
     assert Kubeconfig(str(tmp_path / "config")).authorization().reveal() == f"Bearer {TOKEN}"
+
+
+def test_impersonation_is_refused(good: dict[str, Any], tmp_path: Path) -> None:
+    """Ignoring `as` would act with more rights than kubectl does."""
+    path = with_user(good, tmp_path / "config", {"token": TOKEN, "as": "viewer"})
+    assert "sets `as`, but impersonation is not supported" in refusal(path)
