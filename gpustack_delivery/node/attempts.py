@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Final, NoReturn
 
@@ -165,12 +165,15 @@ class Attempts:
         with self._condition:
             for attempt in self._running.values():
                 attempt.mark_outdated(self._clock.monotonic())
-            self._clear_hub_backoffs()
+            self.clear_hub_backoffs()
             self._condition.notify_all()
 
-    def _clear_hub_backoffs(self) -> None:
+    def clear_hub_backoffs(self, *, keep: Container[str] = ()) -> None:
+        """End the backoffs of hub failures, except those under the fingerprints in `keep`."""
         records, now = self._cache.digest_records, self._clock.now()
         for digest, record in records.all().items():
+            if record.hub in keep:
+                continue
             if record.reason in _RETRIED_WITH_ANOTHER_HUB_CLIENT and (record.retry_at or 0.0) > now:
                 with log_host_fault("end of a backoff not recorded"):
                     records.update(digest, retry_at=now)
@@ -318,6 +321,7 @@ class Attempts:
             message=message,
             failed_at=now,
             retry_at=decided.retry_at,
+            hub=self._configuration.hub_fingerprint,
         )
 
     def _watch(self) -> None:

@@ -9,6 +9,8 @@ Rules: NS-RES-04, NS-RES-22, NS-DL-11, NS-DL-13, NS-GC-08, NS-GC-09, OP-CAP-02.
 
 from __future__ import annotations
 
+import hashlib
+import json
 import logging
 import threading
 from collections.abc import Callable, Sequence
@@ -106,6 +108,15 @@ class Configuration:
         """Return the applied spec; None while there is none."""
         state = self._state
         return None if state.fault else state.spec
+
+    @property
+    def hub_fingerprint(self) -> str:
+        """Return a hash of `spec.hub` and its CA bundle; "" while no spec is applied."""
+        state = self._state
+        if state.spec is None:
+            return ""
+        text = json.dumps([state.spec.hub.to_wire(), state.bundle], sort_keys=True)
+        return hashlib.sha256(text.encode()).hexdigest()[:16]
 
     def apply(self, spec: NodeStoreSpec, bundle_of: Callable[[str], str | None]) -> None:
         """Validate and apply a spec; an invalid one leaves the node without a configuration.

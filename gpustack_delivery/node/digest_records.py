@@ -35,7 +35,8 @@ class DigestRecord:
 
     `failures` counts those in a row that back off. `reason` is None after a success. `failed_at` is
     the last failure, `retry_at` the earliest next attempt. `pinned` is as the last collection saw
-    it, and `unpinned_at` when one first saw no pin any more.
+    it, and `unpinned_at` when one first saw no pin any more. `hub` is the fingerprint of the hub
+    configuration at the last failure, "" if unknown.
     """
 
     last_attempt: int = 0
@@ -48,6 +49,7 @@ class DigestRecord:
     retry_at: float | None = None
     pinned: bool = False
     unpinned_at: float | None = None
+    hub: str = ""
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:
@@ -70,6 +72,7 @@ class DigestRecord:
             retry_at=optional_time(wire.get("retryTime")),
             pinned=wire.get("pinned") is True,
             unpinned_at=optional_time(wire.get("unpinnedTime")),
+            hub=str(wire.get("hub", "")),
         )
 
     def to_wire(self) -> Json:
@@ -86,6 +89,7 @@ class DigestRecord:
                 "retryTime": _time(self.retry_at),
                 "pinned": self.pinned,
                 "unpinnedTime": _time(self.unpinned_at),
+                "hub": self.hub,
             }
         )
 

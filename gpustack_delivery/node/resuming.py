@@ -54,6 +54,8 @@ class Resumer:
             self.attempts.hub_changed()
             # For a Pod that still waits, kubelet has called within this time.
             since = self.clock.monotonic() - ABANDONED_SECONDS
+        else:  # it may have changed while the plugin was down
+            self.attempts.clear_hub_backoffs(keep=("", self.configuration.hub_fingerprint))
         for request in self.cache.waiting.requests(since):
             artifact = self.artifacts.get(request.artifact, request.pod_namespace)
             try:

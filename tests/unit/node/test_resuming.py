@@ -80,6 +80,23 @@ def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> No
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
 
+def test_a_correction_while_the_plugin_is_down_ends_the_backoff(node: NodeHarness) -> None:
+    """A restart alone does not."""
+    digest = node.add_artifact()
+    node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.start()
+    eventually(lambda: "503" in node.publish(digest)[1], "the failure")
+    node.hub.listing_fault = None
+    node.restart()
+    node.configure(generation=2)
+    eventually(lambda: node.status().get("observedGeneration") == 2, "a report")
+    assert node.publish(digest)[0] == "UNAVAILABLE"
+    node.stop()
+    node.configure(generation=3, hub={"huggingFaceEndpoint": "https://mirror.example"})
+    node.start()
+    eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
+
+
 def change_hub(node: NodeHarness) -> None:
     """Change the endpoint, and wait until the plugin has applied it."""
     node.configure(generation=2, hub={"huggingFaceEndpoint": "https://mirror.example"})
