@@ -44,9 +44,7 @@ class Api:
                 timeout=10,
             )
         except requests.RequestException as error:
-            raise ApiUnavailable(
-                f"no answer from the API server: {type(error).__name__}"
-            ) from error
+            raise ApiUnavailable(f"no answer from the API: {type(error).__name__}") from error
         if answer.status_code == 404:
             return None
         if not answer.ok:
@@ -68,9 +66,7 @@ def report_forever(api: Api, node: str, cache: Cache, mounted: Callable[[], set[
             if store is not None:
                 status = current_status(store, cache, mounted())
                 if status != store.get("status"):
-                    api.request(
-                        "PUT", f"nodemodelstores/{node}/status", {**store, "status": status}
-                    )
+                    api.request("PUT", f"nodemodelstores/{node}/status", store | {"status": status})
         except ApiUnavailable as error:
             print(error)  # noqa: T201 - the log
         cache.clock.wait_for_change(1)

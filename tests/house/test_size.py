@@ -31,3 +31,10 @@ def test_functions_stay_small() -> None:
         and (lines := (node.end_lineno or node.lineno) - node.lineno + 1) > FUNCTION_LINES
     }
     assert found == {}
+
+
+def test_the_minimal_plugin_stays_small() -> None:
+    """It has at most the 600 lines that docs/conformance.md says."""
+    names = ("plugin", "delivery", "cluster", "clock")
+    modules = [parse(ROOT / f"conformance/minimal/{name}.py") for name in names]
+    assert sum(module.text.count("\n") for module in modules) <= 600
