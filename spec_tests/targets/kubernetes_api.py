@@ -6,12 +6,12 @@ change only the Settings and the NodeModelStores, which the worker restores.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import SimpleNamespace
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from emulator.client import APPLY, MERGE, Client
+from emulator.client import APPLY, MERGE
 from emulator.contracts import DeleteOptions, Json, Patch
 from emulator.errors import ApiError
 from emulator.state import HEARTBEAT_SECONDS
@@ -117,7 +117,29 @@ class KubernetesClient:
             raise Unsupported("only the worker and the plugins write this status on a real cluster")
         return self.update(object_, subresource="status")
 
-    modify = Client.modify  # needs only `get` and `update`
+    def modify(
+        self,
+        api_version: str,
+        kind: str,
+        name: str,
+        change: Callable[[Json], None],
+        *,
+        namespace: str = "",
+        subresource: str = "",
+    ) -> Json:
+        """Read, change and update an object, retrying conflicts for a limited time."""
+
+        def attempt() -> Json | None:
+            found = self.get(api_version, kind, name, namespace=namespace)
+            change(found)
+            try:
+                return self.update(found, subresource=subresource)
+            except ApiError as error:
+                if error.reason != "Conflict":
+                    raise
+                return None
+
+        return eventually(attempt, f"{kind} {name} is updated without a conflict")
 
     def patch(
         self,

@@ -17,6 +17,7 @@ from emulator.clock_service import ClockService
 from emulator.errors import ApiError
 from spec_tests.stand_in import StandIn
 from spec_tests.targets import Unsupported
+from spec_tests.targets.kubernetes_api import KubernetesClient
 from spec_tests.targets.programs import Program
 from spec_tests.targets.real_time import RealTime
 from spec_tests.waiting import eventually
@@ -77,14 +78,15 @@ def test_a_long_wait_on_real_time_is_unsupported() -> None:
         RealTime(10).advance(3600)
 
 
-def test_reconfiguring_a_node_survives_a_conflict() -> None:
+@pytest.mark.parametrize("client", [Client, KubernetesClient])
+def test_reconfiguring_a_node_survives_a_conflict(client: type[Client]) -> None:
     """A plugin may write its status between the suite's read and its update."""
     api = Mock()
-    api.modify = partial(Client.modify, api)
+    api.modify = partial(client.modify, api)
     api.get.side_effect = [{"spec": {}}, {"spec": {}, "status": {}}]
     api.update.side_effect = [
         ApiError({"reason": "Conflict", "code": 409, "message": "modified"}),
-        None,
+        {"spec": {}},
     ]
     StandIn(api, "", ManualClock().now).reconfigure("node-a", lambda spec: spec.update(pinned=[]))
     api.update.assert_called_with({"spec": {"pinned": []}, "status": {}}, subresource="")
