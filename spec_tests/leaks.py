@@ -1,4 +1,4 @@
-"""Searches logs, objects and the cache for hub tokens, API tokens and URL signatures."""
+"""Searches logs, objects and files for hub tokens, API tokens and URL signatures."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ _SHOWN: Final = 6
 """How much of a secret a finding shows."""
 
 
-def search(world: Any, caches: Iterable[Path]) -> Mapping[str, list[str]]:
-    """Return the findings in a world's log, objects and caches, by the rule they break."""
+def search(world: Any, folders: Iterable[Path]) -> Mapping[str, list[str]]:
+    """Return the findings in a world's log, objects and folders, by the rule they break."""
     queries = (entry.query for entry in world.hub.requests.entries(host="cdn"))
     signatures = {found for query in queries for found in _SIGNATURE.findall(query)}
     secrets = {*world.planted, *world.backend.secrets, *signatures} - {""}
     exposed = [*_in_text(world.log.text, "the log", secrets), *_in_objects(world.api, secrets)]
-    stored = [leak for cache in caches for leak in _in_files(cache, world.planted - {""})]
+    stored = [leak for root in folders for leak in _in_files(root, world.planted - {""})]
     by_rule = {"NS-DL-22": [*exposed, *stored], "NS-FR-08": exposed}
     return {rule: findings for rule, findings in by_rule.items() if findings}
 
@@ -54,4 +54,4 @@ def _in_files(root: Path, secrets: Iterable[str]) -> Iterator[str]:
     """Yield a finding for each secret below a folder."""
     for secret in secrets:
         for file in files_with_secret(root, secret):
-            yield f"the cache's file {file} holds the secret {secret[:_SHOWN]}…"
+            yield f"the file {root.name}/{file} holds the secret {secret[:_SHOWN]}…"

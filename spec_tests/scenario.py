@@ -314,7 +314,9 @@ class World(Access):
 
     def leaks(self) -> Mapping[str, list[str]]:
         """Return the leaked secrets, by the rule they break."""
-        return leaks.search(self, [node.cache_root for node in self.nodes.values()])
+        caches = [node.cache_root for node in self.nodes.values()]
+        sockets = [node.kubelet_dir / "plugins" for node in self.nodes.values()]
+        return leaks.search(self, [*caches, *sockets, *self.backend.temporary_folders])
 
     def _registered(self) -> bool:
         return all(self._has_driver(name) for name in self.nodes)

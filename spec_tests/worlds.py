@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final, Protocol
 
 from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
@@ -70,6 +71,8 @@ class Backend(Protocol):
     clock: Any
     plugin_user: str
     worker_user: str
+    temporary_folders: tuple[Path, ...]
+    """The programs' TMPDIR, where they have one of their own."""
     max_advance_seconds: float
     """The longest step that `advance` supports."""
 

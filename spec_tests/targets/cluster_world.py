@@ -201,4 +201,4 @@ class ClusterWorld(World):
 
     def leaks(self) -> Mapping[str, list[str]]:
         """Return the secrets found in logs and objects, by the rule they break."""
-        return leaks.search(self, caches=())
+        return leaks.search(self, folders=())

@@ -34,6 +34,7 @@ class _InProcessBackend:
         self.clock: Any = cluster.clock
         self.log: Log = log
         self.hub: Any = cluster.add_hub()
+        self.temporary_folders: tuple[Path, ...] = ()
         self.max_advance_seconds = math.inf
         self.plugin_user = ""
         self.worker_user = ""

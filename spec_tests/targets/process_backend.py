@@ -59,7 +59,9 @@ class ProcessBackend:
         self._manifest = manifest
         self._shape = options
         self._folder = cluster.folder / "programs"
-        self._folder.mkdir()
+        self._tmpdir = self._folder / "tmp"
+        self._tmpdir.mkdir(parents=True)
+        self.temporary_folders: tuple[Path, ...] = (self._tmpdir,)
         self.log: Log = ProgramLogs(self._folder)
         self._certificates = self._folder / "certificates"
         self._webhook_port = free_port()
@@ -241,7 +243,7 @@ class ProcessBackend:
         argv = self._manifest.command(command, values)
         log = self._folder / f"{len(self._started):02}-{name}.log"
         # A killed program leaves its temporary files behind.
-        environment = {"TMPDIR": str(self._folder), **self._manifest.variables(values), **more}
+        environment = {"TMPDIR": str(self._tmpdir), **self._manifest.variables(values), **more}
         folder, server = self._manifest.folder, self._server
         program = Program(f"{command} {name}", argv, log, environment, folder=folder, server=server)
         self._started.append(program)

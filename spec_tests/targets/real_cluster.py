@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any, Final
 
 from emulator.clock import SystemClock
@@ -126,6 +127,7 @@ class ClusterBackend:
         )
         self.clock: Any = SystemClock()
         self.log = ClusterLog(target.client)
+        self.temporary_folders: tuple[Path, ...] = ()
         self.max_advance_seconds = target.max_advance_seconds
         self.secrets: Collection[str] = ()
         self._client = target.client
