@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import asdict
 from pathlib import Path
@@ -16,6 +16,7 @@ from emulator.clock import SystemClock
 from spec_tests.levels import level_of
 from spec_tests.report.run_info import RunInfo
 from spec_tests.scenario import World
+from spec_tests.seen import comparison
 from spec_tests.stash import MANIFEST, RIGHTS, RUN_INFO, WORKER_RIGHTS
 from spec_tests.targets import Implementation, Unsupported
 from spec_tests.targets.in_process import InProcess
@@ -25,6 +26,15 @@ from spec_tests.targets.real_cluster import RealCluster
 from spec_tests.worlds import WorldOptions
 
 Target = InProcess | Processes | RealCluster
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_assertrepr_compare(
+    op: str, left: object, right: object
+) -> Generator[None, list[list[str]], list[list[str]]]:
+    """Put a failed comparison into words, above pytest's own details."""
+    details = yield
+    return [[comparison(op, left, right), *(line for each in details for line in each[1:])]]
 
 
 @pytest.fixture(scope="session")

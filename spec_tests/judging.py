@@ -55,5 +55,5 @@ def judging(*rules: str) -> Iterator[None]:
     except (AssertionError, Unsupported) as error:
         outcome = error
     for rule in rules:
-        if rule not in _current.unclaimed:
-            _current.found[rule] = _current.found.get(rule) or outcome
+        if rule not in _current.unclaimed and rule not in _current.failures():
+            _current.found[rule] = outcome or _current.found.get(rule)

@@ -14,12 +14,9 @@ the feature, and so is a test whose condition a target cannot make.
 
 from __future__ import annotations
 
-import inspect
-import re
 from collections import Counter
 from collections.abc import Generator, Iterator, Mapping
 from pathlib import Path
-from traceback import extract_tb
 from types import CodeType
 from typing import Final
 
@@ -32,6 +29,7 @@ from spec_tests.needs import PROBES, missing
 from spec_tests.registry import CatalogueError, load
 from spec_tests.report.results import Results
 from spec_tests.report.verdicts import ByRule, TestOutcome
+from spec_tests.seen import describe, expectation, first_line
 from spec_tests.stash import MANIFEST, REGISTRY, RIGHTS
 from spec_tests.strict_lists import expected_failures
 from spec_tests.targets import KINDS, Unsupported, preflight
@@ -45,6 +43,7 @@ _JUDGED: Final = pytest.StashKey[judging.BlockResults]()
 _WEBHOOK_ERRORS: Final = ("admission webhook ", "Internal error occurred: failed calling webhook ")
 """The prefixes of the API server's messages for a webhook's denial or failure."""
 
+_UNBROKEN: Final = {TestOutcome.PASSED.value, TestOutcome.UNSUPPORTED.value}
 _SUITE: Final = Path(__file__).resolve().parent
 
 
@@ -159,7 +158,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if _SUITE in item.path.parents:
             if not cited:
                 raise pytest.UsageError(f"{item.nodeid}: names no rule: @pytest.mark.rule(...)")
-            item.user_properties.extend(("rule", identifier) for identifier in cited)
+            item.user_properties.extend(("rule", rule) for rule in _selected(item))
             reasons = [expected[identifier] for identifier in cited if identifier in expected]
             if reasons:
                 # Not strict here: a rule may have several tests; `judge` is strict over them all.
@@ -175,14 +174,19 @@ def _select(config: pytest.Config, items: list[pytest.Item]) -> None:
     known = config.stash[REGISTRY].rules
     if unknown := [each for each in rules if not any(rule.startswith(each) for rule in known)]:
         raise pytest.UsageError(f"--rule {unknown[0]}: no rule begins so; docs/rules has them all")
-
-    def wanted(item: pytest.Item) -> bool:
-        cited = _marker_args(item, "rule")
-        return any(rule.startswith(rules) or level_of(rule) in levels for rule in cited)
-
-    left = [item for item in items if not wanted(item)]
-    items[:] = [item for item in items if wanted(item)]
+    left = [item for item in items if not _selected(item)]
+    items[:] = [item for item in items if _selected(item)]
     config.hook.pytest_deselected(items=left)
+
+
+def _selected(item: pytest.Item) -> list[str]:
+    """Return the test's rules that this run judges; the others have tests that are left out."""
+    rules, levels = tuple(item.config.getoption("--rule")), item.config.getoption("--level")
+    return [
+        rule
+        for rule in dict.fromkeys(_marker_args(item, "rule"))
+        if not (rules or levels) or rule.startswith(rules) or level_of(rule) in levels
+    ]
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -191,8 +195,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     for item in session.items:
         counts = {rule: of_rules[rule] for rule in _marker_args(item, "rule")}
         item.user_properties.append(("tests-of-rules", counts))
-        proves = inspect.getdoc(item.obj) or "" if isinstance(item, pytest.Function) else ""
-        item.user_properties.append(("proves", proves.partition("\n\n")[0]))
+        item.user_properties.append(("proves", expectation(item)))
 
 
 def _marker_args(item: pytest.Item, marker: str) -> list[str]:
@@ -232,11 +235,14 @@ def pytest_runtest_makereport(
     if call.when == "call" and judged is not None and (judged.unclaimed or _block_rules(item)):
         found = _by_rule(item, judged, call.excinfo and call.excinfo.value)
         report.user_properties = [*report.user_properties, ("by-rule", found)]
+        broken = {rule for rule, (outcome, _) in found.items() if outcome not in _UNBROKEN}
+        if report.failed and broken and broken.isdisjoint(_selected(item)):
+            report.outcome, report.longrepr = "passed", None  # only an unselected rule failed
     if call.excinfo is None or not (report.failed or hasattr(report, "wasxfail")):
         return report
     if issubclass(call.excinfo.type, Unsupported):
         return _unsupported(report, str(call.excinfo.value))
-    seen = first_line(call.excinfo.value)
+    seen = describe(item, call.excinfo.value)
     report.user_properties = [*report.user_properties, ("seen", seen)]
     if not report.failed:
         return report
@@ -267,18 +273,6 @@ def _unclaimed(item: pytest.Item) -> Mapping[str, str]:
     }
 
 
-def first_line(error: BaseException) -> str:
-    """Return an error in one line: an assertion with its values, and its message or source."""
-    first, *rest = str(error).strip().splitlines() or [type(error).__name__]
-    if first in {"assert False", "assert not True"} and rest:
-        first = rest[0].strip(" +").removeprefix("where ")
-    elif rest and re.fullmatch(r"assert .{1,40} [=<>]=? .{1,40}", rest[0]):
-        first = f"{first} ({rest[0]})"
-    elif first.startswith("assert ") and (frames := extract_tb(error.__traceback__)):
-        first = f"{first}, from `{frames[-1].line}`"
-    return first[:300]
-
-
 def _by_rule(
     item: pytest.Item, judged: judging.BlockResults, error: BaseException | None
 ) -> ByRule:
@@ -289,7 +283,7 @@ def _by_rule(
         kind = TestOutcome.FAILED if _is_implementation_error(error) else TestOutcome.SUITE_ERROR
         outside_blocks = (
             (TestOutcome.UNSUPPORTED if unsupported else kind).value,
-            first_line(error),
+            describe(item, error),
         )
     named = _block_rules(item)
     found = {}
@@ -302,7 +296,7 @@ def _by_rule(
                 TestOutcome.UNSUPPORTED if isinstance(failure, Unsupported) else TestOutcome.FAILED
             )
             found[rule] = (
-                (kind.value, first_line(failure)) if failure else (TestOutcome.PASSED.value, "")
+                (kind.value, describe(item, failure)) if failure else (TestOutcome.PASSED.value, "")
             )
         elif rule in named and error is not None and not isinstance(error, Unsupported):
             found[rule] = (TestOutcome.NOT_RUN.value, f"the test ended before: {first_line(error)}")

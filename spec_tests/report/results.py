@@ -11,6 +11,7 @@ suite broke, when a pending rule has a passing test, or when one that was expect
 from __future__ import annotations
 
 import signal
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -45,6 +46,7 @@ class Results:
         self._config = config
         self._reports: dict[str, list[pytest.TestReport]] = {}
         self._by_rule: dict[str, list[TestResult]] = {}
+        self._planned: dict[str, int] = {}
         self._reported: set[str] = set()
         self._not_run: dict[str, str] = {}
         self._written: Path | None = None
@@ -60,7 +62,7 @@ class Results:
         if option.target == "processes" and not option.collectonly and not option.no_trial:
             file: Path = self._config.getoption("--manifest")
             if message := run_trial(file):
-                pytest.exit(f"{file}: no test can begin: {message}", returncode=2)
+                raise pytest.UsageError(f"{file}: no test can begin: {message}")
 
     def pytest_unconfigure(self) -> None:
         """Leave SIGTERM as it was."""
@@ -75,13 +77,14 @@ class Results:
             return
         if "run-info" in properties:
             self._config.stash[RUN_INFO] = RunInfo.from_wire(properties["run-info"])
+        self._planned |= properties.get("tests-of-rules", {})
         self._reports.setdefault(report.nodeid, []).append(report)
         if report.when == "teardown":
             for result in results_of(self._reports[report.nodeid]):
                 for rule in result.rules:
                     self._by_rule.setdefault(rule, []).append(result)
                     if self._live:
-                        self._print_verdict(rule, properties.get("tests-of-rules", {}))
+                        self._print_verdict(rule)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_report_teststatus(
@@ -93,16 +96,18 @@ class Results:
         ended = report.when == "call" or report.outcome != "passed"
         return (report.outcome if ended else "", "", "")
 
-    def _print_verdict(self, rule: str, tests: Mapping[str, int]) -> None:
-        """Print a decided rule once; untried rules appear only in the summary."""
+    def _print_verdict(self, rule: str) -> None:
+        """Print a decided rule once; unsupported rules appear only in the summary."""
         found = self._by_rule[rule]
         expected = rule in expected_failures(self._config)
         decided = verdict(rule, found, expected=expected)
-        if rule in self._reported or (decided not in BAD and len(found) < tests.get(rule, 1)):
+        if rule in self._reported or (
+            decided not in BAD and len(found) < self._planned.get(rule, 1)
+        ):
             return
         self._reported.add(rule)
         terminal = self._config.pluginmanager.get_plugin("terminalreporter")
-        if terminal is None or decided in {Verdict.UNSUPPORTED, Verdict.UNTESTED}:
+        if terminal is None or decided is Verdict.UNSUPPORTED:
             return
         colour = {_COLOURS.get(decided, "yellow"): True}
         sentence = self._config.stash[REGISTRY].cite(rule).text
@@ -112,6 +117,8 @@ class Results:
         if decided in BAD:
             outcome, reason = next(f.of(rule) for f in found if f.of(rule)[0].value == decided)
             terminal.line(f"{'':15}seen: {reason}" if outcome is TestOutcome.FAILED else reason)
+        elif decided is Verdict.UNTESTED:
+            terminal.line(f"{'':15}{found[0].of(rule)[1]}")
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any) -> None:
@@ -128,7 +135,7 @@ class Results:
         config = self._config
         registry = config.stash[REGISTRY]
         tests = [result for reports in self._reports.values() for result in results_of(reports)]
-        run = judge(registry, tests, expected_failures(config))
+        run = judge(registry, [*tests, *self._never_started(tests)], expected_failures(config))
         interrupted = session.exitstatus == pytest.ExitCode.INTERRUPTED
         run = replace(run, complete=run.complete and not interrupted)
         if run.complete and config.getoption("--idle-rights"):
@@ -143,6 +150,13 @@ class Results:
             write(self._written, info, registry, run)
         if not run.good and session.exitstatus == pytest.ExitCode.OK:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+    def _never_started(self, tests: list[TestResult]) -> Iterator[TestResult]:
+        """Yield a result for each rule whose remaining tests a stopped run did not reach."""
+        for rule, count in Counter(rule for test in tests for rule in test.rules).items():
+            if count < self._planned.get(rule, 0):
+                name = f"{rule}::its other tests"
+                yield TestResult(name, (rule,), TestOutcome.NOT_RUN, 0, "the run was interrupted")
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         """Print the skipped tests, the verdict counts and the report's path."""

@@ -125,7 +125,7 @@ def test_a_rule_fails_for_its_own_sentence(suite: pytest.Pytester) -> None:
     assert run(suite).ret == pytest.ExitCode.TESTS_FAILED
     assert [*report(suite).values()] == ["passed", "failed", "passed", "untested"]
     document = json.loads((suite.path / "build/spec-report/in-process/report.json").read_text())
-    assert document["rules"][1]["tests"][0]["reason"] == "answered OK (assert {'code': 'OK'} == {})"
+    assert document["rules"][1]["tests"][0]["reason"] == "answered OK"
 
 
 def test_a_rule_of_an_unclaimed_level_does_not_fail(
