@@ -8,6 +8,7 @@ from emulator.contracts import Json
 from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
+from spec_tests.strict_dict import StrictDict, only
 
 NAMESPACE: Final = "team-a"
 TEMPLATE: Final[Json] = {"spec": {"containers": [{"name": "main", "image": "engine:1"}]}}
@@ -50,7 +51,7 @@ def rendered(world: World, owner: Json) -> Json:
         lambda: pods_of(world, owner) or None, "its Pod is rendered", within_seconds=60
     )
     assert len(found) == 1
-    return found[0]
+    return StrictDict(found[0], "the Pod")
 
 
 def volumes(pod: Json, kind: str) -> list[Json]:
@@ -60,10 +61,13 @@ def volumes(pod: Json, kind: str) -> list[Json]:
 
 def mount(pod: Json, kind: str) -> Json:
     """Return how a Pod's first container mounts its one volume of a kind."""
-    (name,) = (volume["name"] for volume in pod["spec"]["volumes"] if kind in volume)
+    name = only(
+        (volume["name"] for volume in pod["spec"]["volumes"] if kind in volume),
+        "volume of its kind",
+    )
     mounts = pod["spec"]["containers"][0]["volumeMounts"]
-    (found,) = (each for each in mounts if each["name"] == name)
-    return dict(found)
+    found = only((each for each in mounts if each["name"] == name), "volume mount")
+    return StrictDict(found, "the volume mount")
 
 
 def preferred(pod: Json) -> list[list[str]]:
@@ -73,7 +77,7 @@ def preferred(pod: Json) -> list[list[str]]:
     assert not pod["spec"].get("nodeSelector")
     found = []
     for term in affinity.get("preferredDuringSchedulingIgnoredDuringExecution", []):
-        (expression,) = term["preference"]["matchExpressions"]
+        expression = only(term["preference"]["matchExpressions"], "match expression")
         assert (expression["key"], expression["operator"]) == ("kubernetes.io/hostname", "In")
         found.append(list(expression["values"]))
     return found

@@ -29,6 +29,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from emulator.k8s_wire import plugins_pb2
 from emulator.plugin_calls import CSI_NODE, method
+from spec_tests.strict_dict import StrictDict
 
 _DEADLINE_SECONDS: Final = 30.0
 _MOUNT: Final = "mount"
@@ -204,7 +205,7 @@ class UserClient:
         data = None if body is None else json.dumps(body).encode()
         request = Request(self._server + path, data, headers, method=method)  # noqa: S310 - the API server
         with _open(request, self._context, _AnyStatus()) as response:
-            return response.status, _decoded(response.read())
+            return response.status, StrictDict(_decoded(response.read()), f"{method} {path}")
 
     def watched(
         self, path: str, count: int, accept: str = "application/json"

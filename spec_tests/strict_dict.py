@@ -1,9 +1,11 @@
-"""A dict in which a missing key is a failed assertion, not an error of the suite."""
+"""Makes a missing key or item a failed assertion, not an error of the suite."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import Any, TypeVar
+
+Item = TypeVar("Item")
 
 
 class StrictDict(dict[str, Any]):
@@ -30,3 +32,10 @@ def plain(value: Any) -> Any:
     if isinstance(value, Mapping):
         return {key: plain(each) for key, each in value.items()}
     return [plain(each) for each in value] if isinstance(value, list) else value
+
+
+def only(items: Iterable[Item], what: str) -> Item:
+    """Return the one item that there must be."""
+    found = list(items)
+    assert len(found) == 1, f"expected one {what}, found {len(found)}"
+    return found[0]

@@ -13,6 +13,7 @@ from emulator.errors import ApiError
 from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
+from spec_tests.strict_dict import StrictDict
 
 NAMESPACE: Final = "team-a"
 
@@ -98,9 +99,14 @@ class PrefetchWorld:
 
     def refused(self, act: Callable[..., object], *given: Any, **named: Any) -> str:
         """Call a function, expect an API error, and return its message."""
-        with pytest.raises(ApiError) as refusal:
+        try:
             act(*given, **named)
-        return str(refusal.value.message)
+        except ApiError as error:
+            message = str(error.message)
+        else:
+            pytest.fail(f"admitted, though it had to be refused: {named or given}")
+        assert "failed calling webhook" not in message, f"no decision: {message}"
+        return message
 
     def register(self, node: str) -> None:
         """List the driver on a node's CSINode, as its plugin's registration would."""
@@ -131,43 +137,44 @@ class PrefetchWorld:
         """Return an object."""
         space = "" if kind == "ModelStore" else namespace
         found: Json = self.api.get(contract.API, kind, name, namespace=space)
-        return found
+        return StrictDict(found, f"{kind} {name}")
 
     def status(self, name: str = "warm", kind: str = "ModelPrefetch", **where: str) -> Json:
         """Return an object's status, a prefetch's unless told otherwise."""
         found: Json = self.get(kind, name, **where).get("status", {})
-        return found
+        return StrictDict(found, f"status of {kind} {name}")
 
     def condition(
         self, condition: str, name: str = "warm", kind: str = "ModelPrefetch", **where: str
     ) -> Json:
         """Return one of its conditions, or an empty one."""
         conditions = self.status(name, kind, **where).get("conditions", [])
-        return next((found for found in conditions if found["type"] == condition), {})
+        none = StrictDict({}, f"condition {condition} of {kind} {name}")
+        return next((found for found in conditions if found["type"] == condition), none)
 
     def wait(
         self,
         condition: str,
-        reason: str,
+        status: str,
         name: str = "warm",
         kind: str = "ModelPrefetch",
         *,
         within_seconds: int = 120,
     ) -> Json:
-        """Let time pass until a condition has a reason, and return it."""
+        """Let time pass until a condition has a status, and return it; no rule names reasons."""
 
         def poll() -> Json | None:
             found = self.condition(condition, name, kind)
-            return found if found.get("reason") == reason else None
+            return found if found.get("status") == status else None
 
         return self.world.until(
-            poll, f"{condition} of {name} is {reason}", within_seconds=within_seconds
+            poll, f"{condition} of {name} is {status}", within_seconds=within_seconds
         )
 
     def pods(self, prefetch: str = "warm", namespace: str = NAMESPACE) -> list[Json]:
         """Return a prefetch's warm-up Pods, in order of their nodes."""
         owned = [
-            pod
+            StrictDict(pod, "the warm-up Pod")
             for pod in self.api.list("v1", "Pod", namespace=namespace)
             for owner in pod["metadata"].get("ownerReferences", [])
             if (owner["kind"], owner["name"]) == ("ModelPrefetch", prefetch)

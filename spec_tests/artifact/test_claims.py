@@ -41,11 +41,12 @@ def missing(world: World, artifact: Artifact) -> None:
 
 @pytest.mark.rule("AR-CLM-01")
 def test_a_claim_that_exists_resolves(world: World) -> None:
-    """It has a time, and neither revision nor digest; no hub is asked."""
+    """It has neither revision nor digest; no hub is asked."""
     make_claim(world)
     artifact = claimed(world)
     healthy(world, artifact)
-    assert set(world.resolved(artifact)) == {"resolvedTime"}
+    assert not world.resolved(artifact).get("revision")
+    assert not world.resolved(artifact).get("manifestDigest")
     assert world.hub_requests() == []
 
 

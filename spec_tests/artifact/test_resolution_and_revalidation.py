@@ -32,7 +32,7 @@ def test_a_revision_becomes_a_commit(world: World, revision: str) -> None:
     assert decided(world, artifact) == ("True", "Resolved")
     assert world.resolved(artifact)["revision"] == expected
     listings = world.hub_requests("/api/models/acme/refs/tree/*")
-    assert {entry.path.rpartition("/")[2] for entry in listings} == {expected}
+    assert {entry.path.partition("/tree/")[2].partition("/")[0] for entry in listings} == {expected}
 
 
 @pytest.mark.rule("AR-HF-01")
@@ -63,7 +63,7 @@ def test_nothing_follows_the_branch_afterwards(world: World) -> None:
     assert world.resolution(artifact) == ("True", "Resolved")
 
 
-@pytest.mark.rule("AR-HF-01")
+@pytest.mark.rule("AR-RES-03")
 def test_the_default_revision_is_main(world: World) -> None:
     """An artifact without a revision is given main when it is stored."""
     repository = world.default_repository()

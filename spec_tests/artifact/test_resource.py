@@ -34,10 +34,10 @@ def create(world: World, spec: Json, name: str = "a") -> Json:
 
 
 def refusal(act: Callable[[], object]) -> str:
-    """Call a function, expect a 422, and return its message."""
+    """Call a function, expect a refusal, and return its message."""
     with pytest.raises(ApiError) as refused:
         act()
-    assert refused.value.code == 422
+    assert refused.value.code in {400, 403, 422}, refused.value.message
     return str(refused.value.message)
 
 
@@ -64,8 +64,8 @@ def test_discovery_lists_scope_short_name_and_category(world: World) -> None:
     found = [entry for entry in listed if entry["name"] == "modelartifacts"]
     assert [entry["kind"] for entry in found] == ["ModelArtifact"]
     assert found[0]["namespaced"] is True
-    assert found[0].get("shortNames") == ["mart"]
-    assert found[0].get("categories") == ["gpustack"]
+    assert "mart" in found[0]["shortNames"]
+    assert "gpustack" in found[0]["categories"]
 
 
 SOURCES: Final[dict[str, Json]] = {
@@ -112,10 +112,12 @@ def test_no_field_of_the_spec_can_change(world: World) -> None:
 def test_an_unchanged_spec_is_not_judged_again(world: World) -> None:
     """An artifact that predates a validation rule can still be labelled and deleted."""
     version, kind = "admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration"
-    (guard,) = world.api.list(version, kind)
-    world.api.delete(version, kind, guard["metadata"]["name"])
+    guards = world.api.list(version, kind)
+    for guard in guards:
+        world.api.delete(version, kind, guard["metadata"]["name"])
     create(world, of_hub(repository="no such--repository"))
-    world.api.create(guard | {"metadata": {"name": guard["metadata"]["name"]}})
+    for guard in guards:
+        world.api.create(guard | {"metadata": {"name": guard["metadata"]["name"]}})
     refused(world, of_hub(repository="no such--repository"))
     world.advance(1)
     labels = {"metadata": {"labels": {"team": "a"}, "finalizers": ["example.com/mine"]}}

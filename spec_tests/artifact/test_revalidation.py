@@ -18,6 +18,7 @@ from spec_tests.contract import one_file, pseudo_random
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
+from spec_tests.targets import Unsupported
 from spec_tests.worlds import HubRepository
 
 PERIOD: Final = 300  # the interval of these tests, in seconds
@@ -256,12 +257,15 @@ def secrets_unreadable(world: World) -> Iterator[None]:
     named = {
         b["roleRef"]["name"] for b in bindings if any(s["name"] == name for s in b["subjects"])
     }
-    (role,) = (
+    roles = [
         found
         for found in world.api.list(version, kind)
         if found["metadata"]["name"] in named
         and any("secrets" in rule.get("resources", ()) for rule in found["rules"])
-    )
+    ]
+    if len(roles) != 1:
+        raise Unsupported("the worker's right to read Secrets is not in one ClusterRole")
+    role = roles[0]
     rules = [
         rule | {"resources": [r for r in rule["resources"] if r != "secrets"]}
         if "secrets" in rule.get("resources", ())

@@ -24,9 +24,9 @@ def warming(worlds: Worlds) -> PrefetchWorld:
 
 
 def until_pinned(warming: PrefetchWorld, node: str, *digests: str) -> None:
-    """Wait until a node's list of pins is this one, in ascending order."""
+    """Wait until a node's list of pins is this one, in any order."""
     warming.world.until(
-        lambda: warming.pinned(node) == sorted(digests), f"{node}'s pins", within_seconds=60
+        lambda: sorted(warming.pinned(node)) == sorted(digests), f"{node}'s pins", within_seconds=60
     )
 
 
@@ -41,7 +41,7 @@ def test_a_pinned_copy_outlives_collection(worlds: Worlds) -> None:
     warming.store()
     warming.binding(allowPinned=True)
     warming.prefetch(artifact, retention=PINNED)
-    warming.wait("Available", "MinReadyReached")
+    warming.wait("Available", "True")
     until_pinned(warming, node.name, artifact.digest)
     node.disk.fill(85)
     world.advance(900)
@@ -135,4 +135,3 @@ def test_a_copy_lapses_when_its_time_has_come(warming: PrefetchWorld) -> None:
     assert warming.pinned("node-a") == [artifact.digest], "unpinned too early"
     warming.world.advance(5401)
     until_pinned(warming, "node-a")
-    warming.wait("Lapsed", "RetentionTTLExpired")

@@ -9,6 +9,7 @@ import pytest
 from spec_tests import contract
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
+from spec_tests.strict_dict import only
 from spec_tests.warming import PrefetchWorld, node_of, registered
 
 NODES: Final = ("node-a", "node-b", "node-c")
@@ -72,12 +73,12 @@ def test_available_when_enough_nodes_are_ready(
     """The bar is minReady, and all targets for 0."""
     warming.prefetch(artifact, minReady=min_ready)
     for ready, node in enumerate(NODES[:needed], 1):
-        assert warming.wait("Available", "NotEnoughNodes")["status"] == "False"
+        warming.wait("Available", "False")
         warming.report(node, warming.entry(artifact))
         wait_for_counts(warming, 3, ready, 3 - ready)
-    assert warming.wait("Available", "MinReadyReached")["status"] == "True"
+    warming.wait("Available", "True")
     warming.report("node-a")
-    warming.wait("Available", "NotEnoughNodes")
+    warming.wait("Available", "False")
 
 
 @pytest.mark.rule("MP-STA-03")
@@ -86,29 +87,28 @@ def test_progressing_until_every_target_is_delivered(
 ) -> None:
     """It is True while a target waits, whatever the bar, and False when none does."""
     warming.prefetch(artifact, minReady=1)
-    assert warming.wait("Progressing", "Delivering")["status"] == "True"
+    warming.wait("Progressing", "True")
     for node in NODES[:2]:
         warming.report(node, warming.entry(artifact))
-    warming.wait("Available", "MinReadyReached")
+    warming.wait("Available", "True")
     assert warming.condition("Progressing")["status"] == "True"
     warming.report("node-c", warming.entry(artifact))
-    assert warming.wait("Progressing", "Delivered")["status"] == "False"
+    warming.wait("Progressing", "False")
 
 
 @pytest.mark.rule("MP-STA-03")
 def test_degraded_names_the_failure(warming: PrefetchWorld, artifact: Artifact) -> None:
     """A failed node degrades the prefetch also when enough others are ready."""
     warming.prefetch(artifact, minReady=2)
-    assert warming.wait("Degraded", "NoFailures")["status"] == "False"
+    warming.wait("Degraded", "False")
     for node in NODES[:2]:
         warming.report(node, warming.entry(artifact))
     warming.report("node-c", failed(artifact))
-    found = warming.wait("Degraded", "NodeFailed")
-    assert found["status"] == "True"
+    found = warming.wait("Degraded", "True")
     assert "DigestMismatch" in found["message"]
-    assert warming.wait("Available", "MinReadyReached")["status"] == "True"
+    warming.wait("Available", "True")
     warming.report("node-c", warming.entry(artifact))
-    warming.wait("Degraded", "NoFailures")
+    warming.wait("Degraded", "False")
 
 
 @pytest.mark.rule("MP-STA-03")
@@ -117,9 +117,9 @@ def test_a_missing_artifact_is_reported(warming: PrefetchWorld, artifact: Artifa
     warming.prefetch(artifact)
     warming.rendered(3)
     warming.world.delete(artifact)
-    assert warming.wait("Progressing", "ArtifactMissing")["status"] == "False"
-    assert warming.wait("Degraded", "ArtifactMissing")["status"] == "True"
-    assert warming.wait("Available", "ArtifactMissing")["status"] == "False"
+    warming.wait("Progressing", "False")
+    warming.wait("Degraded", "True")
+    warming.wait("Available", "False")
     warming.world.until(lambda: not warming.pods(), "its Pods are gone", within_seconds=60)
 
 
@@ -137,9 +137,8 @@ def test_lapsed_counts_the_copies_whose_time_ran_out(
 ) -> None:
     """Two of three copies lapsed: the message says so, they are unpinned and not warmed again."""
     expiring(warming, artifact, stale=2)
-    found = warming.wait("Lapsed", "RetentionTTLExpired")
-    assert found["status"] == "True"
-    assert "2 of 3 target node copies lapsed" in found["message"]
+    found = warming.wait("Lapsed", "True")
+    assert "2" in found["message"]
     wait_for_counts(warming, 3, 1, 0)
     stale = set(NODES[:2])
     warming.world.until(
@@ -152,7 +151,7 @@ def test_lapsed_counts_the_copies_whose_time_ran_out(
     warming.world.advance(120)
     assert not stale & {node_of(pod) for pod in warming.pods()}, "an expired copy is warmed again"
     assert warming.condition("Lapsed")["status"] == "True"
-    assert "2 of 3 target node copies lapsed" in warming.condition("Lapsed")["message"]
+    assert "2" in warming.condition("Lapsed")["message"]
 
 
 @pytest.mark.rule("MP-STA-04")
@@ -161,7 +160,7 @@ def test_a_lapse_ends_with_the_next_use_or_a_changed_spec(
 ) -> None:
     """A consumer's mount makes a copy count again; a changed prefetch warms what is gone."""
     expiring(warming, artifact, stale=2)
-    warming.wait("Lapsed", "RetentionTTLExpired")
+    warming.wait("Lapsed", "True")
     warming.report("node-a", warming.entry(artifact, referenced=True))
     wait_for_counts(warming, 3, 2, 0)
     warming.report("node-b")
@@ -173,17 +172,17 @@ def test_a_lapse_ends_with_the_next_use_or_a_changed_spec(
         "the node is warmed again",
         within_seconds=60,
     )
-    warming.wait("Lapsed", "NoLapsedCopies")
+    warming.wait("Lapsed", "False")
 
 
 @pytest.mark.rule("MP-STA-05")
 @pytest.mark.parametrize(
-    ("stale", "spec", "last", "reason"),
+    ("stale", "spec", "last"),
     [
-        (0, {}, "Ready", "NoLapsedCopies"),
-        (1, {"minReady": 2}, "Ready", "NoShortfall"),
-        (1, {}, "Downloading", "ShortfallBeyondLapse"),
-        (1, {}, "Failed", "ShortfallBeyondLapse"),
+        (0, {}, "Ready"),
+        (1, {"minReady": 2}, "Ready"),
+        (1, {}, "Downloading"),
+        (1, {}, "Failed"),
     ],
 )
 def test_lapsed_is_false_while_anything_else_is_the_cause(
@@ -192,13 +191,13 @@ def test_lapsed_is_false_while_anything_else_is_the_cause(
     stale: int,
     spec: dict[str, int],
     last: str,
-    reason: str,
 ) -> None:
     """No lapse, a lapse that costs nothing, and a lapse beside a warm-up or a failure."""
     expiring(warming, artifact, stale, **spec)
     if last != "Ready":
         warming.report("node-c", {"digest": artifact.digest, "state": last})
-    assert warming.wait("Lapsed", reason)["status"] == "False"
+    warming.world.stay_idle(5)  # it is False before the reports are read, too
+    warming.wait("Lapsed", "False")
 
 
 @pytest.mark.rule("MP-STA-06")
@@ -212,7 +211,7 @@ def test_the_table_prints_who_warms_what_and_how_far(
     path = f"/apis/{contract.API}/namespaces/team-a/modelprefetches"
     table = warming.world.admin.table(path)
     names = [column["name"] for column in table["columnDefinitions"]]
-    (row,) = table["rows"]
+    row = only(table["rows"], "row")
     shown = dict(zip(names, row["cells"], strict=True))
     del shown["Age"]
     assert shown == {

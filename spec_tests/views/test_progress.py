@@ -72,7 +72,8 @@ def test_it_counts_what_the_nodes_report(world: World) -> None:
     size = report(world, artifact)
     answer = progress(world, artifact)
     assert answer["kind"] == "ModelArtifactProgress"
-    assert answer["metadata"] == {"name": artifact.name, "namespace": artifact.namespace}
+    assert answer["metadata"]["name"] == artifact.name
+    assert answer["metadata"]["namespace"] == artifact.namespace
     assert answer["manifestDigest"] == artifact.digest
     assert answer["sizeBytes"] == size
     assert counts(answer) == (1, 2, 1, 0)

@@ -10,6 +10,7 @@ from spec_tests import contract
 from spec_tests.conditions import served
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
+from spec_tests.strict_dict import only
 from spec_tests.warming import PrefetchWorld
 
 PUBLIC: Final = f"{contract.GROUP}/v1"
@@ -104,7 +105,10 @@ class PublicObject:
         self.world.until(self._replaced, "the object is replaced")
         listed = self.admin.read(self.everywhere)
         assert (listed["kind"], listed["apiVersion"]) == (f"{self.kind}List", PUBLIC)
-        (found,) = (item for item in listed["items"] if item["metadata"]["name"] == self.name)
+        found = only(
+            (item for item in listed["items"] if item["metadata"]["name"] == self.name),
+            "listed object",
+        )
         assert (found["apiVersion"], found["metadata"]["labels"]) == (PUBLIC, {"team": "b"})
 
     def _replaced(self) -> bool:
@@ -269,6 +273,6 @@ def test_the_table_of_node_stores(world: World) -> None:
     assert columns == [
         ("Name", 0), ("Ready", 0), ("Used", 0), ("Models", 0), ("Downloading", 0), ("Age", 1),
     ]  # fmt: skip
-    (cells,) = (row["cells"] for row in table["rows"] if row["cells"][0] == "node-a")
+    cells = only((row["cells"] for row in table["rows"] if row["cells"][0] == "node-a"), "row")
     assert cells[2] in {0, "0", "0%"}
     assert cells[4] == 1
