@@ -19,7 +19,7 @@ from emulator.errors import ApiError
 from spec_tests import contract
 from spec_tests.observe import CsiAnswer, CsiSocket, MetricsPage, PublishCall, listing, read_metrics
 from spec_tests.pods import VOLUME, Artifact, Pod, PodWorld
-from spec_tests.strict_dict import StrictDict
+from spec_tests.strict_dict import StrictDict, only
 from spec_tests.targets import RunningPlugin, Unsupported
 
 _MOUNT_TRIES: Final = 130
@@ -208,7 +208,7 @@ class SpecNode:
 
     def tree(self, call: PublishCall) -> Path:
         """Return the directory that a mount shows."""
-        (mount,) = self.mounted(call)
+        mount = only(self.mounted(call), "mount on the target")
         # The kernel names a root within its filesystem, which need not be a path.
         root = Path(mount.root)
         return root if root.is_dir() else call.target
@@ -296,7 +296,7 @@ class SpecNode:
             for condition in status.get("conditions") or []
         ]
         parts += [
-            " ".join(str(model[key])[:15] for key in ("digest", "state", "reason") if key in model)
+            " ".join(str(model[key])[:20] for key in ("digest", "state", "reason") if key in model)
             for model in status.get("models") or []
         ]
         return f"{self.name}: {', '.join(parts[:8]) or 'no status'}"

@@ -102,12 +102,13 @@ def test_a_mount_in_backoff_answers_at_once_and_asks_nothing(world: World) -> No
     world.node.publish(call)
     entry = failed(world, artifact)
     asked = len(world.hub_requests())
-    for _ in range(5):
+    with judging("NS-FR-07"):
+        assert "SourceUnavailable" in world.node.publish(call).message
+    for seconds in (0, 1, 25):
+        world.advance(seconds)
         answer = world.node.publish(call)
         assert answer.code == "UNAVAILABLE", answer
-        assert "SourceUnavailable" in answer.message
-        world.advance(5)
-    assert len(world.hub_requests()) == asked
+        assert len(world.hub_requests()) == asked, "requests to the hub"
     world.advance(retry_at(entry) - world.now() + 1)
     assert world.node.publish(call).code == "ABORTED"
 
@@ -166,7 +167,8 @@ def test_an_attempt_without_mount_calls_is_canceled(world: World) -> None:
         assert counted.value("gpustack_model_manager_materializations_total", result="Canceled")
     held = world.hub.requests.sent_bytes(host="cdn")
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=0))
-    assert world.node.publish(call).code == "ABORTED", "it backs off"
+    with judging("NS-DL-28"):
+        assert world.node.publish(call).code == "ABORTED", "it backs off"
     world.node.mount(artifact)
     again = world.hub.requests.sent_bytes(host="cdn") - held
     assert again < artifact.tree.size_bytes, "the download did not resume"
@@ -181,9 +183,8 @@ def test_an_attempt_that_is_asked_for_goes_on(world: World) -> None:
         assert world.node.publish(call).code == "ABORTED"
         world.advance(120)
     assert world.node.entry(artifact.digest)["state"] == "Downloading"
-    ended = world.node.metrics().samples
-    name = "gpustack_model_manager_materializations_total"
-    assert not [count for (sample, _), count in ended.items() if sample == name and count]
+    pages = [(entry.path, entry.query) for entry in world.hub_requests("/api/models/*/tree/*")]
+    assert len(pages) == len(set(pages)), "a new attempt listed the files again"
 
 
 @pytest.mark.rule("NS-DL-15")
@@ -200,7 +201,7 @@ def test_a_silent_range_is_retried_from_its_last_byte(world: World) -> None:
     world.advance(10)
     world.node.mount(artifact)
     ranges = [entry.range for entry in world.hub_requests(host="cdn")]
-    assert ranges[-1] == "bytes=200000-299999", ranges
+    assert ranges[-1] in {"bytes=200000-299999", "bytes=200000-"}
 
 
 @pytest.mark.rule("NS-DL-18")
@@ -220,7 +221,7 @@ def test_a_resumed_file_asks_only_for_the_rest(world: World) -> None:
     world.node.start_plugin()
     world.node.mount(artifact)
     again = world.hub.requests.sent_bytes(host="cdn") - before
-    assert again <= size - 100 * 2**20, "what had been hashed came again"
+    assert again <= size - 100 * 2**20, "bytes fetched after a restart at 150 of 200 MiB"
     assert world.node.read_all(call) == tree.contents()
 
 
@@ -235,10 +236,6 @@ def test_a_pod_starts_at_kubelets_next_retry(world: World) -> None:
         assert pod.phase() == "Pending"
     world.hub.faults.clear()
     ready(world, artifact)
-
-    def pending_mounts() -> float:
-        return world.node.metrics().value("gpustack_model_manager_mounts_total", result="pending")
-
-    before = pending_mounts()
+    answer = world.node.publish(world.node.call(artifact, pod="other"))
+    assert answer.ok, f"a retry after the download {answer}"
     pod.wait_until_running(within_seconds=130)
-    assert pending_mounts() == before

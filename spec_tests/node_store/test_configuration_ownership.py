@@ -9,6 +9,7 @@ import pytest
 
 from spec_tests import contract
 from spec_tests.scenario import World, Worlds
+from spec_tests.strict_dict import only
 
 EXTRA: Final = "authentication.kubernetes.io"
 PLUGIN_ONLY: Final = "only the model-manager plugin writes a NodeModelStore's status"
@@ -85,7 +86,7 @@ def test_the_object_comes_with_the_driver(world: World) -> None:
 @pytest.mark.rule("NS-RES-02")
 def test_the_object_is_owned_by_its_node(world: World) -> None:
     """The owner reference names the Node and carries its UID."""
-    (owner,) = stored(world)["metadata"]["ownerReferences"]
+    owner = only(stored(world)["metadata"]["ownerReferences"], "owner")
     node = world.api.get("v1", "Node", "node-a")
     assert (owner["apiVersion"], owner["kind"], owner["name"]) == ("v1", "Node", "node-a")
     assert owner["uid"] == node["metadata"]["uid"]

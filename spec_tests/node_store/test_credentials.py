@@ -14,7 +14,7 @@ from emulator.hubs.wrong_answers import Delay, Redirect, Status
 from spec_tests.authorities import trust
 from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import one_file
-from spec_tests.observe import files_with_secret
+from spec_tests.judging import judging
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
@@ -38,7 +38,9 @@ def test_a_credential_is_never_written(world: World) -> None:
     answers = [world.node.publish(call)]
     stalled(world)
     answers.append(world.node.publish(call))
-    assert files_with_secret(world.node.cache_root, repository.token) == [], "the token is on disk"
+    with judging("NS-DL-22"):  # a file may be gone again when the attempt ends
+        written = world.leaks().get("NS-DL-22")
+        assert not written, written[0]
     world.hub.faults.remove(stall)
     world.hub.faults.add(Status(500), path="*")
     world.hub.faults.release()
@@ -47,10 +49,12 @@ def test_a_credential_is_never_written(world: World) -> None:
     failed(world, other)
     answers.append(world.node.publish(world.node.call(other)))
     for text in (answer.message for answer in answers):
-        assert repository.token not in text
-        assert other.token not in text
-        assert not HEADER.search(text)
-        assert "Signature=" not in text
+        with judging("NS-DL-22", "NS-FR-08"):
+            assert repository.token not in text
+            assert other.token not in text
+        with judging("NS-FR-08"):
+            assert not HEADER.search(text)
+            assert "Signature=" not in text
 
 
 @pytest.mark.rule("NS-DL-22")

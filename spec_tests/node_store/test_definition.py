@@ -7,6 +7,7 @@ import pytest
 from spec_tests import contract
 from spec_tests.scenario import World
 from spec_tests.stash import MANIFEST
+from spec_tests.strict_dict import only
 from spec_tests.targets import Unsupported
 from spec_tests.targets.objects import CRDS
 
@@ -44,5 +45,5 @@ def test_kubectl_would_print_ready_used_and_age(world: World) -> None:
     table = world.admin.table(f"/apis/{contract.API}/nodemodelstores")
     names = [column["name"] for column in table["columnDefinitions"]]
     assert names == ["Name", "Ready", "Used", "Age"]
-    (row,) = table["rows"]
+    row = only(table["rows"], "row")
     assert row["cells"][:-1] == [world.node.name, "True", 40]

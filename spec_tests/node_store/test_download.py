@@ -12,6 +12,7 @@ from emulator.hubs.broken_bodies import Stall
 from spec_tests import contract
 from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file
+from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.worlds import TINY
 
@@ -93,7 +94,7 @@ def test_the_listing_is_filtered_by_the_patterns(world: World) -> None:
     assert world.hub_requests(f"*/{MODEL}") == []
 
 
-@pytest.mark.rule("NS-DL-04", "NS-FR-04")
+@pytest.mark.rule("NS-DL-04", "NS-FR-04", "NS-FR-07")
 def test_a_listing_of_another_digest_downloads_nothing(world: World) -> None:
     """A listing that is not what the artifact resolved to fails before any file is asked for."""
     artifact = world.artifact(digest="sha256:" + "5" * 64)
@@ -101,8 +102,9 @@ def test_a_listing_of_another_digest_downloads_nothing(world: World) -> None:
     assert world.node.publish(call).code == "ABORTED"
     assert failed(world, artifact)["reason"] == "IntegrityMismatch"
     answer = world.node.publish(call)
-    assert answer.code == "UNAVAILABLE"
-    assert "IntegrityMismatch" in answer.message
+    assert not answer.ok
+    with judging("NS-FR-07"):
+        assert "IntegrityMismatch" in answer.message
     assert world.hub_requests("*/resolve/*") == []
 
 
@@ -152,7 +154,7 @@ def test_a_large_file_comes_as_parallel_ranges(world: World) -> None:
     call = world.node.call(artifact)
     assert world.node.publish(call).code == "ABORTED"
     stalled(world)
-    world.until(lambda: len(_ranges(world, size)) > 1, "others are asked for meanwhile")
+    world.until(lambda: len(_ranges(world, size)) > 1, "a second range is requested")
     world.hub.faults.release()
     world.node.mount(artifact)
     spans = sorted(_ranges(world, size))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from emulator.hubs.broken_bodies import Hangup
 from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import failed, invalid_request
 from spec_tests.judging import judging
@@ -22,6 +23,24 @@ def test_throttling_and_server_errors_are_source_unavailable(
     world.hub.faults.add(Status(status), **where)
     world.node.publish(world.node.call(artifact))
     assert failed(world, artifact)["reason"] == "SourceUnavailable"
+
+
+@pytest.mark.rule("NS-FR-03")
+def test_a_hub_that_hangs_up_is_source_unavailable(world: World) -> None:
+    """A hub that closes every connection without an answer is SourceUnavailable."""
+    artifact = world.artifact()
+    world.hub.faults.add(Hangup(), at="tree")
+    world.node.publish(world.node.call(artifact))
+    assert failed(world, artifact)["reason"] == "SourceUnavailable"
+
+
+@pytest.mark.rule("NS-FR-02")
+def test_a_forbidden_file_is_access_denied(world: World) -> None:
+    """A 403 for a file is AccessDenied, though the listing was allowed."""
+    artifact = world.artifact()
+    world.hub.faults.add(Status(403), path="config.json")
+    world.node.publish(world.node.call(artifact))
+    assert failed(world, artifact)["reason"] == "AccessDenied"
 
 
 @pytest.mark.rule("NS-FR-02")

@@ -155,7 +155,7 @@ def test_requests_take_the_proxy_unless_the_list_says_not(
             )
             tunnels = proxy.requests.entries(f"{NAME}:{port}", method="CONNECT")
     if delivered:
-        assert entry["state"] == "Ready"
+        assert entry["state"] == "Ready", world.node.summary()
         assert tunnels
         assert world.node.publish(call).ok
     else:

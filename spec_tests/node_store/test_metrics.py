@@ -22,7 +22,7 @@ def test_health_and_metrics_share_the_secure_port(world: World) -> None:
     """readyz, livez and metrics answer over HTTPS on one port."""
     assert "https:" in world.node.url
     for path in ("/readyz", "/livez", "/metrics"):
-        assert fetch(world.node.url + path)[0] == 200, path
+        assert fetch(world.node.url + path)[0] == 200, f"HTTP status of {path}"
 
 
 @pytest.mark.rule("NS-MET-02", "NS-MET-04", "NS-MET-05")
@@ -33,8 +33,9 @@ def test_a_publication_is_counted(world: World) -> None:
     began = world.now()
     world.node.publish(world.node.call(artifact))
     stalled(world)
+    running = world.now()
     world.advance(5)
-    least = world.now() - began
+    least = world.now() - running
     world.node.publish(world.node.call(artifact))
     world.hub.faults.clear()
     world.node.mount(artifact)

@@ -28,7 +28,9 @@ NOT_EPHEMERAL: Final[dict[str, Change]] = {
 
 def assert_refused(answer: CsiAnswer) -> None:
     """Check for a refusal, neither a mount nor one that comes later; its code is NS-AUT-12's."""
-    assert answer.code not in {"OK", "ABORTED", "UNAVAILABLE"}, answer
+    assert answer.code not in {"OK", "ABORTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}, (
+        f"not refused: {answer}"
+    )
 
 
 @pytest.mark.rule("NS-AUT-01")
@@ -239,7 +241,7 @@ def folders(world: World) -> set[str]:
 
 @pytest.mark.rule("NS-AUT-11", "NS-AUT-12")
 def test_a_refusal_leaves_no_trace(world: World) -> None:
-    """After every kind of refusal no directory, no mount and no hub request is there."""
+    """Every refusal is PermissionDenied, and leaves no directory, mount or hub request."""
     call = world.node.call(world.artifact())
     call.target.parent.mkdir(parents=True)
     before, mounts = folders(world), world.node.mounts.table()
@@ -273,7 +275,8 @@ def test_a_revocation_stops_new_mounts_only(world: World) -> None:
     mounted = world.node.mount(artifact)
     world.set_resolved(artifact, "False")
     assert_refused(world.node.publish(world.node.call(artifact, pod="late")))
-    assert world.node.publish(mounted).ok, "the repeated publish of a mounted volume failed"
+    again = world.node.publish(mounted)
+    assert again.ok, f"the repeated publish of a mounted volume {again}"
     assert len(world.node.mounted(mounted)) == 1, "a repeated publish stacked mounts"
     assert world.node.read_all(mounted) == artifact.tree.contents()
 

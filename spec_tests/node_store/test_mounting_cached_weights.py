@@ -10,6 +10,7 @@ import pytest
 
 from spec_tests import contract
 from spec_tests.scenario import World, Worlds
+from spec_tests.strict_dict import only
 from spec_tests.worlds import TINY
 
 
@@ -74,7 +75,7 @@ def test_the_tree_is_read_only_and_world_readable(world: World) -> None:
     """The mount is read-only; files are readable and folders passable to all."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
-    (mount,) = world.node.mounted(call)
+    mount = only(world.node.mounted(call), "mount on the target")
     assert mount.read_only
     root = world.node.tree(call)
     for path in (root, *root.rglob("*")):
@@ -91,7 +92,7 @@ def test_the_mount_is_read_only_whatever_is_asked(world: World) -> None:
     world.node.mount(artifact, pod="first")
     call = world.node.call(artifact, pod="second")
     assert world.node.publish(replace(call, read_only=False)).ok
-    (mount,) = world.node.mounted(call)
+    mount = only(world.node.mounted(call), "mount on the target")
     assert mount.read_only
 
 

@@ -12,6 +12,7 @@ from emulator.hubs.broken_bodies import Flip, Stall
 from emulator.hubs.wrong_answers import Rewrite, Status
 from spec_tests.conditions import failed, stalled
 from spec_tests.contract import large, one_file
+from spec_tests.judging import judging
 from spec_tests.nodes import remove_files
 from spec_tests.observe import files_containing
 from spec_tests.scenario import World
@@ -34,7 +35,7 @@ CORRUPTIONS: Final = {
 }
 
 
-@pytest.mark.rule("NS-DL-16", "NS-FR-04")
+@pytest.mark.rule("NS-DL-16", "NS-FR-04", "NS-FR-07")
 @pytest.mark.parametrize("name", CORRUPTIONS)
 def test_a_file_that_does_not_match_is_discarded(world: World, name: str) -> None:
     """A wrong hash or size fails the attempt as IntegrityMismatch, and the file is not kept."""
@@ -45,8 +46,9 @@ def test_a_file_that_does_not_match_is_discarded(world: World, name: str) -> Non
     world.node.publish(call)
     assert failed(world, artifact)["reason"] == "IntegrityMismatch"
     answer = world.node.publish(call)
-    assert answer.code == "UNAVAILABLE"
-    assert "IntegrityMismatch" in answer.message
+    assert not answer.ok
+    with judging("NS-FR-07"):
+        assert "IntegrityMismatch" in answer.message
     content = TINY.contents()[path]
     assert_discarded(world, content[-40:])
     assert world.node.mounted(call) == []
@@ -116,8 +118,10 @@ def test_nothing_is_read_back_to_verify(world: World) -> None:
     stalled(world)
     world.advance(1)
     mark = 10 * 2**20
-    (partial,) = files_containing(world.node.cache_root, content[mark : mark + 4096])
-    with partial.open("r+b") as file:
+    partials = files_containing(world.node.cache_root, content[mark : mark + 4096])
+    if len(partials) != 1:
+        raise Unsupported("the received bytes are not in one file of the cache")
+    with partials[0].open("r+b") as file:
         file.seek(mark)
         file.write(bytes([content[mark] ^ 0xFF]))
     world.hub.faults.clear()

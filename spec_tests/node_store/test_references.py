@@ -130,6 +130,7 @@ def test_an_unmount_during_a_restart_drops_the_reference(world: World) -> None:
     """What was unmounted while the plugin was away is not referenced when it comes back."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
+    world.until(lambda: referenced(world, artifact.digest), "the mounted digest is referenced")
     world.node.stop_plugin()
     world.node.mounts.unmount(call.target)
     shutil.rmtree(call.target.parent)

@@ -10,6 +10,7 @@ from emulator.contracts import DeleteOptions, Json
 from spec_tests import contract
 from spec_tests.consumers import deploy, instance, mount, pods_of, rendered, volumes
 from spec_tests.scenario import World, Worlds
+from spec_tests.strict_dict import only
 
 Consumer = Callable[[World, str], Json]
 
@@ -45,7 +46,7 @@ def test_a_hub_artifact_is_an_inline_volume(world: World, consumer: Consumer) ->
 def test_a_private_artifact_hands_its_secret_over(world: World, consumer: Consumer) -> None:
     """The volume names the artifact's own Secret."""
     artifact = world.artifact(repository=world.repository("acme/hidden", private=True))
-    (volume,) = volumes(rendered(world, consumer(world, artifact.name)), "csi")
+    volume = only(volumes(rendered(world, consumer(world, artifact.name)), "csi"), "CSI volume")
     assert volume.get("nodePublishSecretRef") == {"name": f"{artifact.name}-token"}
 
 

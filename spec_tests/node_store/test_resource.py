@@ -172,7 +172,7 @@ def test_a_tree_from_before_the_field_has_no_source(world: World) -> None:
 
 @pytest.mark.rule("NS-RES-13", "NS-RES-14", "NS-MET-08")
 def test_nothing_names_a_tenant(world: World) -> None:
-    """No namespace, artifact, Pod or repository stands in the object, whatever happened."""
+    """Object and metrics name no tenant; only the log names the file that failed."""
     repository = world.repository("secretive-owner/hidden-model")
     good = world.artifact("quiet-artifact", namespace="tenant-x", repository=repository)
     world.node.mount(good, pod="shy-pod")
@@ -275,7 +275,8 @@ def test_a_change_is_written_at_once_with_current_progress(world: World) -> None
 def test_a_changed_usage_is_written(world: World) -> None:
     """A change of usedPercent alone causes a status write."""
     world.until(lambda: world.node.store().get("status"), "a first status", within_seconds=30)
-    world.node.fill_disk(52)
+    world.node.disk.fill(52)
+    world.advance(301)  # not `fill_disk`: its restart would write the status anyway
     world.until(
         lambda: world.node.store()["status"]["capacity"]["usedPercent"] == 50,
         "the usage is reported",
@@ -288,9 +289,9 @@ def require_invalid(world: World) -> None:
         raise Unsupported("the plugin is ready under a spec whose CA bundle does not exist")
 
 
-@pytest.mark.rule("NS-RES-22", "NS-RES-23", "NS-GC-08", "NS-GC-09")
-def test_an_invalid_spec_stops_downloads_and_collection(world: World) -> None:
-    """Under a spec that fails the plugin's check nothing starts and nothing is collected."""
+@pytest.mark.rule("NS-RES-22", "NS-RES-23")
+def test_an_invalid_spec_stops_downloads(world: World) -> None:
+    """Under a spec that fails the plugin's check nothing starts, and cached trees mount."""
     held = world.artifact("held")
     world.node.unpublish(world.node.mount(held))
     tree = one_file("new.bin", b"new")
@@ -314,11 +315,19 @@ def test_an_invalid_spec_stops_downloads_and_collection(world: World) -> None:
         assert world.node.publish(world.node.call(held, pod="again")).ok, (
             "a cached tree did not mount"
         )
-    world.node.unpublish(world.node.call(held, pod="again"))
+
+
+@pytest.mark.rule("NS-RES-22", "NS-GC-08", "NS-GC-09")
+def test_an_invalid_spec_stops_collection(world: World) -> None:
+    """Under a spec that fails the plugin's check an unused tree survives a full disk."""
+    held = world.artifact()
+    world.node.unpublish(world.node.mount(held))
+    world.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
+    world.advance(30)
+    require_invalid(world)
     world.node.disk.fill(95)
-    with judging("NS-GC-08", "NS-GC-09"):
-        require_invalid(world)
-        world.advance(3600)
-        assert world.node.entry(held.digest)["state"] == "Ready", "the tree was collected"
+    world.advance(3600)
+    with judging("NS-RES-22", "NS-GC-08", "NS-GC-09"):
+        assert world.node.entry(held.digest).get("state") == "Ready", "the tree was collected"
     with judging("NS-GC-08"):
         assert "collection skipped" in world.node.condition("Ready")["message"]
