@@ -165,12 +165,12 @@ def test_an_attempt_without_mount_calls_is_canceled(world: World) -> None:
     with judging("NS-MET-04"):
         counted = world.node.metrics()
         assert counted.value("gpustack_model_manager_materializations_total", result="Canceled")
-    held = world.hub.requests.sent_bytes(host="cdn")
+    asked = len(world.hub_requests(host="cdn"))
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=0))
     with judging("NS-DL-28"):
         assert world.node.publish(call).code == "ABORTED", "it backs off"
     world.node.mount(artifact)
-    again = world.hub.requests.sent_bytes(host="cdn") - held
+    again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[asked:])
     assert again < artifact.tree.size_bytes, "the download did not resume"
 
 
@@ -217,10 +217,10 @@ def test_a_resumed_file_asks_only_for_the_rest(world: World) -> None:
     world.advance(1)
     world.node.stop_plugin()
     world.hub.faults.clear()
-    before = world.hub.requests.sent_bytes(host="cdn")
+    asked = len(world.hub_requests(host="cdn"))
     world.node.start_plugin()
     world.node.mount(artifact)
-    again = world.hub.requests.sent_bytes(host="cdn") - before
+    again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[asked:])
     assert again <= size - 100 * 2**20, "bytes fetched after a restart at 150 of 200 MiB"
     assert world.node.read_all(call) == tree.contents()
 

@@ -123,7 +123,9 @@ def behind_a_proxy(world: World, hub: HuggingFaceHub, hub_settings: Mapping[str,
 
 @pytest.mark.rule("NS-DL-11")
 @pytest.mark.parametrize(
-    ("no_proxy", "delivered"), [("", True), ("other.test", True), (NAME, False)]
+    ("no_proxy", "delivered"),
+    [("", True), ("other.test", True), (NAME, False)],
+    ids=["empty noProxy", "another host in noProxy", "the hub in noProxy"],
 )
 def test_requests_take_the_proxy_unless_the_list_says_not(
     world: World, no_proxy: str, *, delivered: bool
