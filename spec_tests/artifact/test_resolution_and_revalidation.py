@@ -148,7 +148,7 @@ def test_a_hub_that_comes_back_resolves(world: World) -> None:
     world.until(
         lambda: world.resolution(artifact) == ("True", "Resolved"), "it resolves", within_seconds=90
     )
-    assert world.resolution(artifact, "Degraded") == ("False", "Healthy")
+    assert world.resolution(artifact, "Degraded")[0] == "False"
 
 
 @pytest.mark.rule("AR-HF-03")

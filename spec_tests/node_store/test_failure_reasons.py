@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from emulator.errors import ApiError
 from emulator.hubs.broken_bodies import Hangup
 from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import failed, invalid_request
@@ -49,6 +50,18 @@ def test_a_masked_listing_is_a_refusal(world: World) -> None:
     artifact = world.artifact(repository=world.repository("acme/gated", gated=True))
     world.node.publish(world.node.call(artifact.with_token("")))
     assert failed(world, artifact)["reason"] == "AccessDenied"
+
+
+@pytest.mark.rule("NS-FR-01")
+@pytest.mark.parametrize("field", ["huggingFaceEndpoint", "httpsProxy"])
+def test_an_unusable_url_is_an_invalid_request(world: World, field: str) -> None:
+    """An endpoint or proxy without a host fails as InvalidRequest, not as an outage."""
+    artifact = world.artifact()
+    try:
+        world.reconfigure(lambda spec: spec["hub"].update({field: "http://"}))
+    except ApiError:
+        raise Unsupported("the CRD refuses such a URL") from None
+    assert invalid_request(world, artifact), f"no InvalidRequest; {world.node.summary()}"
 
 
 @pytest.mark.rule("NS-DL-28", "NS-FR-01")

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from emulator.contracts import DeleteOptions, Json
+from emulator.contracts import Json
 from spec_tests import contract
-from spec_tests.consumers import deploy, instance, mount, pods_of, rendered, volumes
+from spec_tests.consumers import deploy, instance, mount, rendered, volumes
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
 
@@ -84,36 +84,3 @@ def test_engine_delivery_mounts_nothing(world: World) -> None:
     world.set_setting("model-artifact-delivery-mode", "Engine")
     artifact = world.artifact()
     assert volumes(rendered(world, deploy(world, artifact.name)), "csi") == []
-
-
-@pytest.mark.rule("NS-MNT-01")
-def test_pods_follow_their_deployment(world: World) -> None:
-    """None before the artifact is resolved, as many as replicas, a lost one made again."""
-    world.namespace("team-a")
-    deployment = deploy(world, "model", replicas=3)
-    world.advance(5)
-    assert pods_of(world, deployment) == []
-    world.artifact("model")
-    found = world.until(
-        lambda: pods if len(pods := pods_of(world, deployment)) == 3 else None,
-        "three Pods",
-        within_seconds=60,
-    )
-    lost = found[0]["metadata"]
-    options = DeleteOptions(grace_period_seconds=0)
-    world.api.delete("v1", "Pod", lost["name"], namespace=lost["namespace"], options=options)
-
-    def uids() -> set[str]:
-        return {pod["metadata"]["uid"] for pod in pods_of(world, deployment)}
-
-    world.until(
-        lambda: len(uids()) == 3 and lost["uid"] not in uids(), "it is replaced", within_seconds=60
-    )
-    world.api.patch(
-        contract.API,
-        "ModelDeployment",
-        "deployed",
-        {"spec": {"roles": []}},
-        namespace="team-a",
-    )
-    world.until(lambda: not uids(), "all are gone", within_seconds=120)

@@ -55,11 +55,12 @@ def test_a_pinned_copy_outlives_collection(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("MP-PIN-01")
-def test_a_target_is_pinned_before_its_copy_is_there(warming: PrefetchWorld) -> None:
-    """The pin waits for the copy, so that nothing can be collected in between."""
+def test_every_target_is_pinned(warming: PrefetchWorld) -> None:
+    """Each copy is pinned until the retention is removed."""
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention=PINNED)
     for node in NODES:
+        warming.report(node, warming.entry(artifact))
         until_pinned(warming, node, artifact.digest)
     warming.change("ModelPrefetch", "warm", retention=None)
     for node in NODES:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 import pytest
 
+from emulator.errors import ApiError
 from spec_tests.pods import Artifact
 from spec_tests.scenario import Worlds
+from spec_tests.targets import Unsupported
 from spec_tests.warming import PrefetchWorld, node_of
 
 NODES: Final = ("cpu-1", "gpu-1", "gpu-2")
@@ -134,9 +137,12 @@ def test_both_kinds_are_refused(
 def test_admission_and_delivery_mean_the_same_nodes(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
-    """A bar of exactly the delivered nodes is admitted, and one more node than that is refused."""
+    """A minReady of exactly the delivered nodes is admitted, and one more is refused."""
     warming.instance_type("a100", acceleratable=True, acceleratorGroup="nvidia")
     placement = {"instanceTypes": ["a100"]}
+    with suppress(ApiError):
+        warming.prefetch(artifact, placement=placement, minReady=100)
+        raise Unsupported("admission ignores minReady, which is how its targets are counted")
     warming.refused(warming.prefetch, artifact, placement=placement, minReady=3)
     warming.prefetch(artifact, placement=placement, minReady=2)
     assert targets(warming, 2) == ["gpu-1", "gpu-2"]

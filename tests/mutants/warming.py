@@ -100,9 +100,8 @@ def ignores_the_image_setting(patch: Patch) -> None:
 
 @breaks("MP-PIN-01")
 @wrapping(prefetching, "pinned_nodes")
-def pins_only_ready_copies(original: Any, facts: Any, standings: Any) -> Any:
-    ready = {name: found for name, found in standings.items() if found is TargetState.READY}
-    return original(facts, ready)
+def pins_only_the_first_target(original: Any, *args: Any) -> Any:
+    return frozenset(sorted(original(*args))[:1])
 
 
 @breaks("MP-PIN-02")

@@ -16,6 +16,7 @@ from emulator.certificates import Authority, KeyPair
 from emulator.contracts import Json
 from emulator.faults import Delay
 from gpustack_delivery.worker.public_api import watching
+from spec_tests.observe import UserClient
 from spec_tests.waiting import eventually
 from tests.unit.installed.installation import (
     NAMESPACE,
@@ -234,3 +235,24 @@ def test_settings_support_metadata_only_requests(installation: Installation) -> 
     )
     assert (status, one) == (200, listed["items"][0])
     assert set(one) == {"apiVersion", "kind", "metadata"}
+
+
+def test_settings_follow_the_api_conventions(installation: Installation) -> None:
+    """Verbs, RBAC, validation, resourceVersion and watch, of which the contract says nothing."""
+    admin, reader = (UserClient(installation.cluster.kubeconfig(), u, {}) for u in ("", "reader"))
+    settings = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings"
+    name = "model-artifact-https-proxy"
+    path = f"{settings}/{name}"
+    before, version = admin.read(path), admin.read(settings)["metadata"]["resourceVersion"]
+    assert admin.ask("DELETE", path)[0] == admin.ask("POST", settings, before)[0] == 405
+    assert admin.ask("GET", f"{settings}/unknown")[0] == 404
+    assert reader.ask("GET", path)[0] == 403
+
+    status, message = admin.put(path, before | {"spec": {"value": "http://user:word@127.0.0.1"}})
+    assert (status, name in message, "user:word" in message) == (422, True, False)
+    assert admin.put(path, before | {"spec": {"value": "http://127.0.0.1:1"}})[0] == 200
+    assert admin.put(path, before | {"spec": {"value": "http://127.0.0.1:2"}})[0] == 409
+
+    query = f"watch=1&resourceVersion={version}&fieldSelector=metadata.name%3D{name}"
+    (event,) = admin.watched(f"{settings}?{query}", 1)
+    assert (event["type"], event["object"]["status"]["value"]) == ("MODIFIED", "http://127.0.0.1:1")
