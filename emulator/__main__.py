@@ -1,7 +1,7 @@
 """The emulator's command line.
 
 `up` starts a cluster, prints the path of a kubeconfig first and runs until it is interrupted. `hub
-serve DIR` does the same for a model hub alone. `fault FILE COMMAND` injects a fault into a running
+serve DIR` does the same for a standalone hub. `fault FILE COMMAND` injects a fault into a running
 cluster; FILE is the control file that `up` prints, and without COMMAND it lists the commands. An
 error is one line on standard error and exit status 2.
 """
@@ -36,7 +36,7 @@ from emulator.kinds.metadata import label_errors
 from emulator.terminal import Parser, one_line, plain, whole_number
 
 _STOP_SIGNALS = {signal.SIGINT, signal.SIGTERM}
-_MOST_NODES = 254
+_MAX_NODES = 254
 _FAULT_SECONDS = 60.0
 # A repository name that hub clients accept: NAME or ORG/NAME.
 _NAME = re.compile(r"(?:(?!\.)[\w.-]{1,96}/)?(?!\.)[\w.-]{1,96}", re.ASCII)
@@ -61,7 +61,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         with ExitStack() as stack:
             arguments.start(arguments, stack)
             sys.stdout.flush()
-            if arguments.stays:
+            if arguments.blocks:
                 signal.sigwait(_STOP_SIGNALS)
     except _EXPECTED as error:
         sys.stderr.write(f"emulator: {one_line(_message(error))}\n")
@@ -82,15 +82,17 @@ def _message(error: Exception) -> str:
 
 def _parser() -> Parser:
     parser = Parser(prog="python -m emulator", description=__doc__)
-    parser.set_defaults(stays=True)
+    parser.set_defaults(blocks=True)
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
-    _declare_up(commands.add_parser("up", help="start a cluster and stay until interrupted"))
-    fault = commands.add_parser("fault", help="break a running cluster, or list how")
-    fault.add_argument("file", type=_path, metavar="FILE", help="the control file that up names")
+    _declare_up(commands.add_parser("up", help="run a cluster until interrupted"))
+    fault = commands.add_parser("fault", help="inject a fault, or list the fault commands")
+    fault.add_argument("file", type=_path, metavar="FILE", help="the control file that up prints")
     fault.add_argument("command", nargs="*", metavar="COMMAND", help="such as 'api.restart'")
-    fault.set_defaults(start=_fault, stays=False)
-    hub = commands.add_parser("hub", help="a model hub alone").add_subparsers(required=True)
-    serve = hub.add_parser("serve", help="serve a folder as a repository and stay")
+    fault.set_defaults(start=_fault, blocks=False)
+    hub = commands.add_parser("hub", help="run a standalone model hub").add_subparsers(
+        required=True
+    )
+    serve = hub.add_parser("serve", help="serve a folder as a repository until interrupted")
     serve.add_argument("directory", type=_path, metavar="DIR")
     serve.add_argument(
         "--name", default="", metavar="ORG/NAME", help="local/ and the folder's name"
@@ -101,10 +103,10 @@ def _parser() -> Parser:
 
 def _declare_up(up: argparse.ArgumentParser) -> None:
     up.add_argument(
-        "--nodes", type=whole_number(1, _MOST_NODES), default=1, metavar="N", help="how many (1)"
+        "--nodes", type=whole_number(1, _MAX_NODES), default=1, metavar="N", help="node count (1)"
     )
     up.add_argument(
-        "--kubernetes", default="1.30", metavar="VERSION", help="the version it plays (1.30)"
+        "--kubernetes", default="1.30", metavar="VERSION", help="the version to emulate (1.30)"
     )
     up.add_argument("--gpu-labels", action="store_true", help="make the nodes look like GPU nodes")
     up.add_argument("--chart", type=_path, metavar="DIR", help="render a Helm chart and apply it")
@@ -115,15 +117,15 @@ def _declare_up(up: argparse.ArgumentParser) -> None:
         "--release", type=_label, default="gpustack-delivery", help="the chart's release name"
     )
     for flag, metavar, text in (
-        ("--values", "FILE", "lay a YAML file over the chart's values"),
-        ("--set", "KEY=VALUE", "then one value, such as worker.replicas=2, written as YAML"),
+        ("--values", "FILE", "override the chart's values with a YAML file"),
+        ("--set", "KEY=VALUE", "override one value, such as worker.replicas=2, written as YAML"),
         ("--hub", "DIR=ORG/NAME", "serve a folder as a repository of a hub"),
         (
             "--route",
             "NS/SERVICE=HOST:PORT",
             "the program behind a Service, for its webhooks and APIServices",
         ),
-        ("--fault", "COMMAND", "break something from the start, as `fault` does"),
+        ("--fault", "COMMAND", "inject a fault at startup, as `fault` does"),
     ):
         up.add_argument(
             flag,
@@ -137,7 +139,7 @@ def _declare_up(up: argparse.ArgumentParser) -> None:
         "--clock",
         type=_path,
         metavar="SOCKET",
-        help="let time stand still, and serve the clock that moves it on this socket",
+        help="use a manual clock and serve it on this socket",
     )
     up.set_defaults(start=_up)
 
@@ -152,7 +154,7 @@ def _up(arguments: argparse.Namespace, stack: ExitStack) -> None:
     objects = []
     values = given(arguments.values, arguments.set)
     if values and arguments.chart is None:
-        raise UsageError("--values and --set are a chart's: name it with --chart")
+        raise UsageError("--values and --set require --chart")
     if arguments.chart is not None:
         objects = render(
             arguments.chart,
@@ -217,7 +219,7 @@ def _fault(arguments: argparse.Namespace, _: ExitStack) -> None:
         _send(arguments.command, HTTPConnection(host, port, timeout=_FAULT_SECONDS), headers)
     except (OSError, HTTPException) as error:
         raise UsageError(
-            f"the cluster of {arguments.file} does not answer at {host}:{port}: {_message(error)}"
+            f"the cluster of {arguments.file} is unreachable at {host}:{port}: {_message(error)}"
         ) from None
 
 

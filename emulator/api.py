@@ -77,10 +77,10 @@ class Api:
         garbage = GarbageCollector(self._state, self._writes, self._deletion)
         background = (garbage, self._namespaces, self._definitions) if controllers else ()
         self._loop = Loop(self._state, background)
-        self._begin()
+        self._create_defaults()
         self._loop.start()
 
-    def _begin(self) -> None:
+    def _create_defaults(self) -> None:
         namespaces = self.resource("", "v1", "namespaces")
         for name in NAMESPACES:
             self.create(ADMIN, Target(namespaces), {"metadata": {"name": name}})

@@ -50,11 +50,11 @@ class Authenticator(Protocol):
 
 
 Connector = Callable[[Caller, Target, Route, Request], Response]
-"""Answers a subresource that is a connection, such as nodes/proxy or pods/log."""
+"""Handles a subresource that is a connection, such as nodes/proxy or pods/log."""
 
 
 class ApiServer:
-    """A handler for `http_server.Server`; stateless beyond the model it serves."""
+    """A handler for `http_server.Server`; all state is in the `Api`."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class ApiServer:
         self._api, self._authenticator = api, authenticator
         self._discovery, self._aggregation = discovery, aggregation
         self._connectors = connectors or {}
-        self._own = [
+        self._common_headers = [
             ("Cache-Control", "no-cache, private"),
             ("X-Kubernetes-Pf-Flowschema-Uid", str(uuid.uuid4())),
             ("X-Kubernetes-Pf-Prioritylevel-Uid", str(uuid.uuid4())),
@@ -78,27 +78,29 @@ class ApiServer:
     def handle(self, request: Request) -> Response:
         audit = request.headers.get("Audit-Id") or self._api.new_uid()
         try:
-            response = self._answer(request, audit)
+            response = self._dispatch(request, audit)
         except ApiError as error:
-            response = _refusal(error)
-        except Exception:  # noqa: BLE001 - a fault of ours is an answer, too: 500 and a log line
+            response = _error_response(error)
+        except Exception:  # noqa: BLE001 - log any bug and respond with 500
             _LOG.exception("method=%s path=%s the emulator failed", request.method, request.path)
-            response = _refusal(internal("Internal Server Error: the emulator failed, see its log"))
+            response = _error_response(
+                internal("Internal Server Error: the emulator failed, see its log")
+            )
         date = formatdate(self._api.clock.now(), usegmt=True)
-        response.headers[:0] = [("Audit-Id", audit), *self._own, ("Date", date)]
+        response.headers[:0] = [("Audit-Id", audit), *self._common_headers, ("Date", date)]
         return response
 
-    def _answer(self, request: Request, audit: str) -> Response:
-        known = self._authenticator
-        caller = known.authenticate(request) if known else ANONYMOUS
+    def _dispatch(self, request: Request, audit: str) -> Response:
+        authenticator = self._authenticator
+        caller = authenticator.authenticate(request) if authenticator else ANONYMOUS
         route = parse(request.method, request.path, request.query)
         self._api.authorize(route.access(caller))
-        behind = self._aggregation
-        forwarded = behind.forward(caller, request, audit) if behind else None
+        aggregation = self._aggregation
+        forwarded = aggregation.forward(caller, request, audit) if aggregation else None
         if forwarded is not None:
             return forwarded
         if not route.plural:
-            return self._outside(request)
+            return self._non_resource(request)
         resource = self._api.resource(route.group, route.version, route.plural)
         namespace = route.namespace if resource.namespaced else ""
         name = route.name if route.verb not in ("list", "watch") else ""
@@ -108,7 +110,7 @@ class ApiServer:
             return connector(caller, target, route, request)
         return self._resource(caller, target, route, request)
 
-    def _outside(self, request: Request) -> Response:
+    def _non_resource(self, request: Request) -> Response:
         response = self._discovery.handle(request) if self._discovery else None
         if response is not None:
             return response
@@ -119,27 +121,27 @@ class ApiServer:
 
     def _resource(self, caller: Caller, target: Target, route: Route, request: Request) -> Response:
         form = tables.accepted(request.headers.get("Accept"))
-        answer = _Answer(self._api, target, route, form)
+        encoder = _ResponseEncoder(self._api, target, route, form)
         _check_verb(target, route)
         self._api.check_verb(target, route.verb)
         match route.verb:
             case "get":
-                return answer.object(
+                return encoder.object(
                     Outcome(self._api.get(target, route.parameter("resourceVersion")))
                 )
             case "list":
-                return answer.page(self._api.list(target, list_options(route)))
+                return encoder.page(self._api.list(target, list_options(route)))
             case "watch":
-                return answer.stream(self._api.watch(target, list_options(route)))
+                return encoder.stream(self._api.watch(target, list_options(route)))
             case "deletecollection":
                 options = delete_options(route, request.body, _content_type(request))
-                return answer.page(
+                return encoder.page(
                     self._api.delete_collection(caller, target, list_options(route), options)
                 )
             case "delete":
                 options = delete_options(route, request.body, _content_type(request))
-                return answer.object(self._api.delete(caller, target, options))
-        return answer.object(self._write(caller, target, route, request))
+                return encoder.object(self._api.delete(caller, target, options))
+        return encoder.object(self._write(caller, target, route, request))
 
     def _write(self, caller: Caller, target: Target, route: Route, request: Request) -> Outcome:
         content_type = _content_type(request)
@@ -156,10 +158,10 @@ class ApiServer:
         return verb(caller, target, body, options)
 
 
-class _Answer:
+class _ResponseEncoder:
     """Encodes results in the format that the request accepts."""
 
-    def __init__(self, api: Api, target: Target, route: Route, form: tables.AnswerForm) -> None:
+    def __init__(self, api: Api, target: Target, route: Route, form: tables.ResponseFormat) -> None:
         self._api, self._target, self._form = api, target, form
         self._pretty = route.flag("pretty") is True
         self._tabulator: tables.Tabulator | None = None
@@ -170,7 +172,7 @@ class _Answer:
             )
 
     def object(self, outcome: Outcome) -> Response:
-        """Answer with one object, or with a Status as it is."""
+        """Encode one object; a Status is not converted."""
         body = outcome.object
         if body.get("kind") != "Status":
             if self._tabulator is not None:
@@ -269,7 +271,7 @@ def _plain_not_found() -> Response:
     )
 
 
-def _refusal(error: ApiError) -> Response:
+def _error_response(error: ApiError) -> Response:
     if error.plain:
         return _plain_not_found()
     headers = [("Content-Type", JSON), *_warning_headers(error.warnings)]

@@ -41,7 +41,7 @@ class Client:
         self, api_version: str, kind: str, name: str, *, namespace: str = "", subresource: str = ""
     ) -> Json:
         target = self._target(api_version, kind, namespace, name, subresource)
-        self._ask("get", target)
+        self._authorize("get", target)
         return copied(self.api.get(target))
 
     def list(
@@ -55,7 +55,7 @@ class Client:
     ) -> list[Json]:
         """Return all objects of a kind, in all namespaces unless one is given, by selectors."""
         target = self._target(api_version, kind, namespace)
-        self._ask("list", target, fields)
+        self._authorize("list", target, fields)
         options = ListOptions(label_selector=labels, field_selector=fields)
         return copied(list(self.api.list(target, options).items))
 
@@ -70,7 +70,7 @@ class Client:
         """Open a watch; close it, or use it in a `with` block."""
         target = self._target(api_version, kind, namespace)
         options = options or ListOptions()
-        self._ask("watch", target, options.field_selector)
+        self._authorize("watch", target, options.field_selector)
         return Watch(self.api.watch(target, options))
 
     # writing
@@ -87,20 +87,20 @@ class Client:
         """Create an object, or POST to the subresource of a named object."""
         target = self._target_of(object_, namespace)
         target = Target(target.resource, target.namespace, name if subresource else "", subresource)
-        self._ask("create", target)
+        self._authorize("create", target)
         outcome = self.api.create(self.caller, target, copied(object_), options or WriteOptions())
         return copied(outcome.object)
 
     def post(self, target: Target, body: Json) -> Json:
         """POST any body to a collection or subresource: reviews, tokens, bindings."""
-        self._ask("create", target)
+        self._authorize("create", target)
         return copied(self.api.create(self.caller, target, copied(body)).object)
 
     def update(self, object_: Json, *, subresource: str = "") -> Json:
         """Replace an object by its metadata's name and namespace."""
         target = self._target_of(object_)
         target = Target(target.resource, target.namespace, object_["metadata"]["name"], subresource)
-        self._ask("update", target)
+        self._authorize("update", target)
         return copied(self.api.update(self.caller, target, copied(object_)).object)
 
     def update_status(self, object_: Json) -> Json:
@@ -138,7 +138,7 @@ class Client:
     ) -> Json:
         """Patch an object; a mapping is a JSON merge patch."""
         target = self._target(api_version, kind, namespace, name, subresource)
-        self._ask("patch", target)
+        self._authorize("patch", target)
         sent = patch if isinstance(patch, Patch) else Patch(MERGE, copied(dict(patch)))
         return copied(self.api.patch(self.caller, target, sent).object)
 
@@ -153,7 +153,7 @@ class Client:
         """Apply an object by server-side apply; creates it when it is not there."""
         target = self._target_of(object_)
         target = Target(target.resource, target.namespace, object_["metadata"]["name"], subresource)
-        self._ask("patch", target)
+        self._authorize("patch", target)
         options = WriteOptions(field_manager=field_manager, force=force)
         outcome = self.api.patch(self.caller, target, Patch(APPLY, copied(object_)), options)
         return copied(outcome.object)
@@ -169,7 +169,7 @@ class Client:
     ) -> Json:
         """Delete an object; return a Status, or the object while it is terminating."""
         target = self._target(api_version, kind, namespace, name)
-        self._ask("delete", target)
+        self._authorize("delete", target)
         outcome = self.api.delete(self.caller, target, options or DeleteOptions())
         return copied(outcome.object)
 
@@ -189,7 +189,7 @@ class Client:
         given = object_["metadata"].get("namespace", "") or namespace
         return Target(resource, given if resource.namespaced else "")
 
-    def _ask(self, verb: str, target: Target, field_selector: str = "") -> None:
+    def _authorize(self, verb: str, target: Target, field_selector: str = "") -> None:
         self.api.authorize(Access.to(target, self.caller, verb, field_selector))
 
 

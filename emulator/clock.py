@@ -26,12 +26,12 @@ from emulator.idle import wait_until_idle
 def wait_until(
     clock: Clock,
     condition: threading.Condition,
-    holds: Callable[[], bool],
+    predicate: Callable[[], bool],
     seconds: float | None = None,
 ) -> bool:
     """Wait on a held condition until the predicate is true; return False on timeout."""
     deadline = None if seconds is None else clock.monotonic() + seconds
-    while not holds():
+    while not predicate():
         left = None if deadline is None else deadline - clock.monotonic()
         if left is not None and left <= 0:
             return False
@@ -82,16 +82,18 @@ class ClockFollower(Protocol):
 class ManualClock:
     """A clock that only `advance` moves. Deadlines are met exactly."""
 
-    def __init__(self, start: float = 1_767_225_600.0, *, patience_seconds: float = 10.0) -> None:
+    def __init__(
+        self, start: float = 1_767_225_600.0, *, idle_timeout_seconds: float = 10.0
+    ) -> None:
         """Start at `start` seconds since the epoch, by default at the beginning of 2026.
 
-        After `patience_seconds` of real time a step continues although a thread is still busy,
+        After `idle_timeout_seconds` of real time a step continues despite a busy thread,
         because a test may block a transfer on purpose.
         """
         self._epoch = start
         self._times: MutableSequence[float] | memoryview[float] = [0.0, math.inf]
         """The elapsed time and the earliest deadline."""
-        self._patience_seconds = patience_seconds
+        self._idle_timeout_seconds = idle_timeout_seconds
         self._lock = threading.Lock()
         self._advancing = threading.Lock()
         self._waiters: list[_Waiter] = []  # in the order in which they began to wait
@@ -137,9 +139,9 @@ class ManualClock:
             self._advance_to(self.monotonic() + seconds)
 
     def _advance_to(self, target: float) -> None:
-        while (moment := self._next_up_to(target)) is not None:
-            self._set_time(max(self.monotonic(), moment))
-            for follower in [one for one in self.followers if one.next_deadline() <= moment]:
+        while (deadline := self._next_up_to(target)) is not None:
+            self._set_time(max(self.monotonic(), deadline))
+            for follower in [one for one in self.followers if one.next_deadline() <= deadline]:
                 follower.wake()
                 self.wait_idle()
             self._wake_due()
@@ -156,8 +158,8 @@ class ManualClock:
     def _next_up_to(self, target: float) -> float | None:
         """Return the earliest deadline, None if it is after the target."""
         followers = list(self.followers)
-        moment = min([self._times[1], *(follower.next_deadline() for follower in followers)])
-        return moment if moment <= target else None
+        deadline = min([self._times[1], *(follower.next_deadline() for follower in followers)])
+        return deadline if deadline <= target else None
 
     def _set_time(self, elapsed: float) -> None:
         self._times[0] = elapsed
@@ -172,10 +174,10 @@ class ManualClock:
     def wait_idle(self) -> None:
         """Wait until this process and all its followers are idle at the same time.
 
-        Gives up after `patience_seconds`, so that a busy thread cannot stop time for good.
+        Gives up after `idle_timeout_seconds`, so that a busy thread cannot stop time for good.
         """
         wait_until_idle(
-            self._any_active, patience_seconds=self._patience_seconds, asleep=self.asleep
+            self._any_active, patience_seconds=self._idle_timeout_seconds, asleep=self.asleep
         )
 
     def asleep(self) -> frozenset[int]:

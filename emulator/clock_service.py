@@ -44,8 +44,8 @@ class _JsonConnection:
         if not hasattr(socket, "SO_PEERCRED"):
             return 0
         size = struct.calcsize("3i")
-        told = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
-        pid: int = struct.unpack("3i", told)[0]
+        credentials = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
+        pid: int = struct.unpack("3i", credentials)[0]
         return pid
 
     def shutdown(self) -> None:
@@ -87,8 +87,8 @@ class _Follower:
     neither.
     """
 
-    def __init__(self, line: _JsonConnection, pid: int, times: _SharedTimes) -> None:
-        self._line = line
+    def __init__(self, connection: _JsonConnection, pid: int, times: _SharedTimes) -> None:
+        self._connection = connection
         self._times = times
         self._tasks = f"/proc/{pid}/task"
         # Linux' name for the CPU time of all threads of a process: clock_getcpuclockid(3).
@@ -115,11 +115,11 @@ class _Follower:
 
     def wake(self) -> None:
         try:
-            self._line.send({"wake": self._times.numbers[0]})
-            answer = self._line.receive()
+            self._connection.send({"wake": self._times.numbers[0]})
+            response = self._connection.receive()
         except OSError:
-            answer = None
-        if answer is None:
+            response = None
+        if response is None:
             self.gone.set()
 
 
@@ -130,7 +130,7 @@ class ClockService:
         self._clock, self._path = clock, path
         self._listener: socket.socket | None = None
         self._lock = threading.Lock()
-        self._lines: dict[_JsonConnection, threading.Thread] = {}
+        self._connections: dict[_JsonConnection, threading.Thread] = {}
         self._followers: list[_Follower] = []
         self._served = 0
         self._acceptor: threading.Thread | None = None
@@ -165,12 +165,12 @@ class ClockService:
         if self._acceptor is not None:
             self._acceptor.join()
         with self._lock:
-            lines = dict(self._lines)
+            connections = dict(self._connections)
             for follower in self._followers:
                 follower.gone.set()
-        for line in lines:
-            line.shutdown()
-        for thread in lines.values():
+        for connection in connections:
+            connection.shutdown()
+        for thread in connections.values():
             thread.join()
 
     def _accept(self, listener: socket.socket) -> None:
@@ -179,43 +179,43 @@ class ClockService:
                 sock, _ = listener.accept()
             except OSError:
                 return
-            line = _JsonConnection(sock)
-            thread = threading.Thread(target=self._serve, args=(line,), name="clock-client")
+            connection = _JsonConnection(sock)
+            thread = threading.Thread(target=self._serve, args=(connection,), name="clock-client")
             with self._lock:
                 if self._stopped:
-                    line.close()
+                    connection.close()
                     continue
-                self._lines[line] = thread
+                self._connections[connection] = thread
             thread.start()
 
-    def _serve(self, line: _JsonConnection) -> None:
+    def _serve(self, connection: _JsonConnection) -> None:
         try:
-            hello = line.receive()
+            hello = connection.receive()
             if hello == {"role": "follower"}:
-                self._follow(line)
+                self._follow(connection)
             elif hello is not None:
-                self._serve_advances(line, hello)
+                self._serve_advances(connection, hello)
         except OSError:
-            pass  # it has gone
+            pass  # the client disconnected
         finally:
             with self._lock:
-                self._lines.pop(line, None)
-            line.close()
+                self._connections.pop(connection, None)
+            connection.close()
 
-    def _follow(self, line: _JsonConnection) -> None:
+    def _follow(self, connection: _JsonConnection) -> None:
         """Register a follower until it disconnects."""
         now, elapsed = self._clock.now(), self._clock.monotonic()
         with self._lock:
             self._served += 1
             file = self._path.with_name(f"{self._path.name}.{self._served}")
-        follower = _Follower(line, line.peer(), _SharedTimes.make(file, elapsed))
+        follower = _Follower(connection, connection.peer(), _SharedTimes.make(file, elapsed))
         with self._lock:
             self._followers.append(follower)
             if self._stopped:
                 follower.gone.set()
         self._clock.followers.append(follower)
         try:
-            line.send({"epoch": now - elapsed, "face": str(file)})
+            connection.send({"epoch": now - elapsed, "face": str(file)})
             follower.gone.wait()
         finally:
             self._clock.followers.remove(follower)
@@ -223,15 +223,15 @@ class ClockService:
             with self._lock:
                 self._followers.remove(follower)
 
-    def _serve_advances(self, line: _JsonConnection, asked: Any) -> None:
+    def _serve_advances(self, connection: _JsonConnection, request: Any) -> None:
         """Handle a connection's advance requests."""
-        while asked is not None:
+        while request is not None:
             try:
-                self._clock.advance(float(asked["advance"]))
-                line.send({"now": self._clock.now()})
+                self._clock.advance(float(request["advance"]))
+                connection.send({"now": self._clock.now()})
             except (KeyError, TypeError, ValueError) as error:
-                line.send({"error": str(error)})
-            asked = line.receive()
+                connection.send({"error": str(error)})
+            request = connection.receive()
 
 
 class RemoteClock(ManualClock):
@@ -240,44 +240,44 @@ class RemoteClock(ManualClock):
     def __init__(self, path: Path) -> None:
         """Follow the clock that is served at a path. Raises OSError when there is none."""
         self._path = path
-        self._line = _JsonConnection(_connected(path))
-        self._line.send({"role": "follower"})
-        hello = self._line.receive()
+        self._connection = _JsonConnection(_connected(path))
+        self._connection.send({"role": "follower"})
+        hello = self._connection.receive()
         super().__init__(hello["epoch"])
         self._times = _SharedTimes(Path(hello["face"])).numbers
         self._thread = threading.Thread(target=self._follow, name="clock-follower", daemon=True)
         # Block signals in this thread, or their default action could end a program that waits for
         # them with sigwait.
-        held = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         self._thread.start()
-        signal.pthread_sigmask(signal.SIG_SETMASK, held)
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
 
     def advance(self, seconds: float) -> None:
         """Ask the server to advance the clock.
 
         Raises:
-            ValueError: for a negative number, or when the server does not answer.
+            ValueError: for a negative number, or when the server does not respond.
         """
-        line = _JsonConnection(_connected(self._path))
+        connection = _JsonConnection(_connected(self._path))
         try:
-            line.send({"advance": seconds})
-            answer = line.receive()
+            connection.send({"advance": seconds})
+            response = connection.receive()
         finally:
-            line.close()
-        if answer is None or "error" in answer:
-            raise ValueError(f"the clock did not move: {answer and answer['error']}")
+            connection.close()
+        if response is None or "error" in response:
+            raise ValueError(f"the clock did not move: {response and response['error']}")
 
     def close(self) -> None:
         """Disconnect; time stands still in this process."""
-        self._line.shutdown()
+        self._connection.shutdown()
         self._thread.join()
-        self._line.close()
+        self._connection.close()
 
     def _follow(self) -> None:
         try:
-            while self._line.receive() is not None:
+            while self._connection.receive() is not None:
                 self._wake_due()
-                self._line.send({"woken": self.monotonic()})
+                self._connection.send({"woken": self.monotonic()})
         except OSError:
             return
 

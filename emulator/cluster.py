@@ -5,8 +5,8 @@
         cluster.apply(Path("objects.yaml"))
         cluster.settle()
 
-Everything lives in this process and in one private folder, and goes with `stop`. Several clusters
-live side by side. Real clients reach it with the file that `kubeconfig` writes.
+Everything lives in this process and in one private folder, until `stop`. Several clusters can
+run at once. Real clients reach it with the file that `kubeconfig` writes.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Cluster:
         """Prepare a cluster.
 
         Args:
-            kubernetes: the version it plays, such as 1.29.
+            kubernetes: the version to emulate, such as 1.29.
             clock: its time, the system's unless given.
             kernel_mounts: nodes mount for real, in a private mount namespace; needs root.
             translate: what nodes' disks and mounts raise in place of an OSError.
@@ -162,7 +162,7 @@ class Cluster:
 
         Raises:
             ValueError: the name is taken, or makes socket paths that are too long. A node that was
-                removed has given its name free: what comes is another machine.
+                removed frees its name for a new node.
         """
         if (before := self._nodes.get(name)) is not None:
             if not before.removed:
@@ -277,12 +277,12 @@ class Cluster:
         audiences: tuple[str, ...] = (),
         seconds: int = 3600,
     ) -> str:
-        """Return a token of a service account, as kubelet has one made for a projected volume.
+        """Return a token of a service account, like the one in a projected volume.
 
         Args:
             account: namespace and name.
             pod: the name of a Pod of that namespace that the token is bound to.
-            audiences: whom it is for, the API server unless given.
+            audiences: by default the API server.
 
         Raises:
             LookupError: the account or the Pod does not exist.
@@ -297,7 +297,7 @@ class Cluster:
         found = dump_lines(self.client, self.nodes, self._hubs, self.faults.rules())
         return "\n".join(found) + "\n"
 
-    def settle(self, patience_seconds: float = 30.0) -> bool:
+    def settle(self, timeout_seconds: float = 30.0) -> bool:
         """Wait until the cluster is idle; return False on timeout.
 
         Pending timers, such as a retry in half a second, do not count as activity.
@@ -310,7 +310,7 @@ class Cluster:
             return before != seen or not self.api.idle()
 
         wait = partial(
-            wait_until_idle, patience_seconds=patience_seconds, quiet_seconds=_QUIET_SECONDS
+            wait_until_idle, patience_seconds=timeout_seconds, quiet_seconds=_QUIET_SECONDS
         )
         if isinstance(clock := self.clock, ManualClock):
             clock.wait_idle()

@@ -163,7 +163,7 @@ class Access:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """An authorizer's answer; `reason` goes into the forbidden message or the review's status."""
+    """An authorizer's result; `reason` goes into the forbidden message or the review's status."""
 
     allowed: bool
     reason: str = ""
@@ -173,7 +173,7 @@ class Authorizer(Protocol):
     """Decides who may do what."""
 
     def decide(self, access: Access) -> Decision:
-        """Answer one question; never raises."""
+        """Authorize one request; never raises."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -72,8 +72,8 @@ class ControlPlane:
         self._lifecycle = NodeLifecycle(self._component("kube-controller-manager"), clock)
         pair = self.authority.issue("kube-apiserver", _HOSTS)
         context = server_context(pair, client_ca=self.authority.certificate_pem)
-        self._server = Server(self._answer, name="kube-apiserver", tls=context)
-        self._front: ApiServer | None = None
+        self._server = Server(self._handle, name="kube-apiserver", tls=context)
+        self._api_server: ApiServer | None = None
 
     def start(self) -> Self:
         self._server.start()
@@ -81,7 +81,7 @@ class ControlPlane:
         discovery = Discovery(
             self.api, self._kubernetes, address, self.security.signer, self.aggregation
         )
-        self._front = ApiServer(
+        self._api_server = ApiServer(
             self.api,
             self.security.authenticator,
             discovery,
@@ -102,13 +102,13 @@ class ControlPlane:
 
     def start_server(self) -> None:
         """Serve again after `stop_server`, at the same address."""
-        self.request_faults.gate.shut = True
+        self.request_faults.gate.enabled = True
         self.api.store.mark_restarted()
         self._server.start()
 
     def stop_server(self) -> None:
         """Close all connections and refuse new ones; controllers and the store keep running."""
-        self.request_faults.gate.shut = False
+        self.request_faults.gate.enabled = False
         self.request_faults.gate.open()
         self._server.stop(drain_seconds=0.0)
 
@@ -142,10 +142,10 @@ class ControlPlane:
         bound = pod[1] if pod is not None else ""
         return self.security.account_token(namespace, name, pod=bound, seconds=_TOKEN_SECONDS)
 
-    def _answer(self, request: Request) -> Response:
-        if self._front is None:  # a client that guesses the port is faster than `start`
+    def _handle(self, request: Request) -> Response:
+        if self._api_server is None:  # a client that guesses the port is faster than `start`
             return Response(503, [("Retry-After", "1")])
-        return self.request_faults.respond(request, self._front.handle)
+        return self.request_faults.respond(request, self._api_server.handle)
 
     def user_of(self, request: Request) -> str:
         """Return the name of a request's user, "" if authentication fails."""

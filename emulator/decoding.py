@@ -27,7 +27,7 @@ from emulator.write_steps import APPLY
 JSON = "application/json"
 YAML = "application/yaml"
 PROTOBUF = "application/vnd.kubernetes.protobuf"
-LARGEST_BYTES = 3 * 1024 * 1024
+MAX_BODY_BYTES = 3 * 1024 * 1024
 
 
 def media_type(header: str | None) -> str:
@@ -37,8 +37,8 @@ def media_type(header: str | None) -> str:
 
 def check_size(body: bytes) -> None:
     """Raise ApiError 413 for a body that is too large."""
-    if len(body) > LARGEST_BYTES:
-        text = f"Request entity too large: limit is {LARGEST_BYTES}"
+    if len(body) > MAX_BODY_BYTES:
+        text = f"Request entity too large: limit is {MAX_BODY_BYTES}"
         raise failure(413, "RequestEntityTooLarge", text)
 
 
@@ -222,7 +222,7 @@ def read_delete_options(sent: Json) -> DeleteOptions:
     """Return delete parameters from their wire form. Raises ApiError 400, 422."""
     wire = {name: part for name, part in sent.items() if name not in ("kind", "apiVersion")}
     if not isinstance(wire.get("gracePeriodSeconds"), int | None):
-        raise bad_request("DeleteOptions.gracePeriodSeconds is to be a number of seconds")
+        raise bad_request("DeleteOptions.gracePeriodSeconds must be a number of seconds")
     errors = [*_dry_run_errors(tuple(wire.get("dryRun") or ()))]
     if wire.get("propagationPolicy") is not None and wire.get("orphanDependents") is not None:
         text = "orphanDependents and deletionPropagation cannot be both set"
@@ -261,7 +261,7 @@ def list_options(route: Route) -> ListOptions:
     timeout = route.parameter("timeoutSeconds")
     limit = route.parameter("limit")
     selectors = [route.parameter("fieldSelector")]
-    if route.name and route.verb == "watch":  # the path names the object, as it did in old times
+    if route.name and route.verb == "watch":  # the legacy /watch/ path names the object
         selectors.append(f"metadata.name={route.name}")
     return ListOptions(
         label_selector=route.parameter("labelSelector"),

@@ -104,14 +104,14 @@ class Deletion:
         store, key = self._state.store, collection_of(kind.resource)
         marked = copied(stored)
         self._mark(kind, options, marked)
-        held = kind.prepare_for_delete(marked, self._state.now())
+        delayed = kind.prepare_for_delete(marked, self._state.now())
         if options.dry_run:
             return (
                 kind.convert(marked)
-                if held or not kind.can_be_removed(marked)
-                else _answer(kind, stored)
+                if delayed or not kind.can_be_removed(marked)
+                else _response_body(kind, stored)
             )
-        if not held and kind.can_be_removed(marked):
+        if not delayed and kind.can_be_removed(marked):
             return self._removed(kind, stored, marked, review)
         if marked == stored:
             return kind.convert(stored)
@@ -132,7 +132,7 @@ class Deletion:
             metadata = stored["metadata"]
             if store.get(key, metadata["namespace"], metadata["name"]) is None:
                 gone = stored  # its kubelet deleted it first
-        return None if gone is None else _answer(kind, gone)
+        return None if gone is None else _response_body(kind, gone)
 
     def _mark(self, kind: Kind, options: DeleteOptions, object_: Json) -> None:
         """Mark a private copy as being deleted; a second delete can only shorten the grace."""
@@ -151,7 +151,7 @@ class Deletion:
 
 
 def _skip_admission(_: Json) -> None:
-    """Ask nobody."""
+    """Admit every deletion."""
 
 
 def _set_finalizers(metadata: Json, policy: str) -> None:
@@ -168,7 +168,7 @@ def _set_finalizers(metadata: Json, policy: str) -> None:
         metadata.pop("finalizers", None)
 
 
-def _answer(kind: Kind, gone: Json) -> Json:
+def _response_body(kind: Kind, gone: Json) -> Json:
     if kind.returns_deleted:
         return kind.convert(gone)
     metadata, resource = gone["metadata"], kind.resource

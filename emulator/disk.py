@@ -87,17 +87,17 @@ class EmulatedDisk:
 
     def usage(self, path: Path) -> EmulatedUsage:
         """Return the usage of the filesystem that holds a path."""
-        if (failure := self._planned("usage", path)) is not None:
+        if (failure := self._injected_failure("usage", path)) is not None:
             raise self._translate(failure) from failure
         with self._lock:
-            filesystem = self._holding(path)
+            filesystem = self._filesystem_of(path)
             used_bytes = filesystem.other_bytes + self._stored_bytes(filesystem)
             return EmulatedUsage(filesystem.total_bytes, min(used_bytes, filesystem.total_bytes))
 
     def device(self, path: Path) -> str:
         """Return the `major:minor` of the filesystem that holds a path."""
         with self._lock:
-            return self._holding(path).device
+            return self._filesystem_of(path).device
 
     def sync_file(self, path: Path) -> None:
         """Make a regular file's bytes durable on the real disk."""
@@ -116,7 +116,7 @@ class EmulatedDisk:
             ValueError: when the cache already takes more.
         """
         with self._lock:
-            filesystem = self._holding(path or self._cache_root)
+            filesystem = self._filesystem_of(path or self._cache_root)
             wanted_bytes = round(filesystem.total_bytes * percent / 100)
             if (other_bytes := wanted_bytes - self._stored_bytes(filesystem)) < 0:
                 raise ValueError(
@@ -127,7 +127,7 @@ class EmulatedDisk:
     def resize(self, total_bytes: int, path: Path | None = None) -> None:
         """Give a filesystem another size; other data keeps its bytes."""
         with self._lock:
-            self._holding(path or self._cache_root).total_bytes = total_bytes
+            self._filesystem_of(path or self._cache_root).total_bytes = total_bytes
 
     def place(self, root: Path, device: str, total_bytes: int = DEFAULT_SIZE_BYTES) -> None:
         """Add a separate filesystem at a folder."""
@@ -159,16 +159,16 @@ class EmulatedDisk:
         with self._lock:
             self._failures.clear()
 
-    def _holding(self, path: Path) -> _Filesystem:
+    def _filesystem_of(self, path: Path) -> _Filesystem:
         """Return the filesystem that contains a path, by default the first."""
         above = [f for f in self._filesystems if path.absolute().is_relative_to(f.root)]
         return max(above, key=lambda f: len(f.root.parts), default=self._filesystems[0])
 
     def _stored_bytes(self, filesystem: _Filesystem) -> int:
-        if self._holding(self._cache_root) is not filesystem:
+        if self._filesystem_of(self._cache_root) is not filesystem:
             return 0
         taken = dict(
-            _taken_bytes(Path(folder, name))
+            _file_usage(Path(folder, name))
             for folder, _, files in os.walk(self._cache_root)
             for name in files
         )
@@ -176,7 +176,7 @@ class EmulatedDisk:
 
     def _sync(self, operation: str, path: Path, flags: int) -> None:
         try:
-            if (failure := self._planned(operation, path)) is not None:
+            if (failure := self._injected_failure(operation, path)) is not None:
                 raise failure
             descriptor = os.open(path, flags)
             try:
@@ -184,15 +184,15 @@ class EmulatedDisk:
             finally:
                 os.close(descriptor)
         except OSError as error:
-            self._note(Sync(operation, path, failed=True))
+            self._log_sync(Sync(operation, path, failed=True))
             raise self._translate(error) from error
-        self._note(Sync(operation, path))
+        self._log_sync(Sync(operation, path))
 
-    def _note(self, sync: Sync) -> None:
+    def _log_sync(self, sync: Sync) -> None:
         with self._lock:
             self.syncs.append(sync)
 
-    def _planned(self, operation: str, path: Path) -> OSError | None:
+    def _injected_failure(self, operation: str, path: Path) -> OSError | None:
         """Return the injected failure for an operation, and count it."""
         with self._lock:
             for failure in self._failures:
@@ -206,7 +206,7 @@ class EmulatedDisk:
         return None
 
 
-def _taken_bytes(path: Path) -> tuple[int, int]:
+def _file_usage(path: Path) -> tuple[int, int]:
     """Return a file's inode and usage: its size, less if it is sparse, 0 if it is gone."""
     try:
         facts = path.lstat()

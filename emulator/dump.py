@@ -36,8 +36,8 @@ def dump_lines(
     counts = {
         resource.plural: len(store.all(resource.collection)) for resource in client.api.resources()
     }
-    held = ", ".join(f"{count} {plural}" for plural, count in sorted(counts.items()) if count)
-    yield f"{time(client.api.clock.now())}, version {store.version}: {held}"
+    summary = ", ".join(f"{count} {plural}" for plural, count in sorted(counts.items()) if count)
+    yield f"{time(client.api.clock.now())}, version {store.version}: {summary}"
     registered = {one["metadata"]["name"]: one for one in client.list("v1", "Node")}
     for node in nodes:
         yield from _node(node, registered.get(node.name))
@@ -76,8 +76,8 @@ def _pod(pod: Json) -> str:
         for one in status.get("conditions") or ()
         if one["status"] != "True"
     ]
-    said = f": {', '.join(not_true)}" if not_true else ""
-    return f"pod {metadata['namespace']}/{metadata['name']} {phase} on {place}{said}"
+    conditions = f": {', '.join(not_true)}" if not_true else ""
+    return f"pod {metadata['namespace']}/{metadata['name']} {phase} on {place}{conditions}"
 
 
 def _event(event: Json) -> str:
@@ -89,10 +89,10 @@ def _event(event: Json) -> str:
 
 
 def _rule(rule: RequestRule) -> str:
-    usual = {one.name: one.default for one in fields(rule)}
+    defaults = {one.name: one.default for one in fields(rule)}
     chosen = [
         f"{name}={getattr(rule, name)}"
-        for name, default in usual.items()
+        for name, default in defaults.items()
         if name not in {"effect", "hits"} and getattr(rule, name) != default
     ]
     return " ".join([type(rule.effect).__name__.lower(), *chosen])

@@ -231,17 +231,17 @@ def expired(message: str) -> ApiError:
     return failure(410, "Expired", message)
 
 
-def version_ahead(asked: int, current: int) -> ApiError:
+def version_ahead(requested: int, current: int) -> ApiError:
     """504: the resourceVersion is in the future."""
     cause = {"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}
-    message = f"Timeout: Too large resource version: {asked}, current: {current}"
+    message = f"Timeout: Too large resource version: {requested}, current: {current}"
     error = failure(504, "Timeout", message, {"causes": [cause], "retryAfterSeconds": 1})
     error.retry_after_seconds = 1
     return error
 
 
 def internal(message: str) -> ApiError:
-    """500 without a reason, as storage answers."""
+    """500 without a reason, like a storage error."""
     return failure(500, "", message)
 
 

@@ -53,7 +53,7 @@ class Recorder:
         self._lock = threading.Lock()
         self._similar: dict[Key, _Similar] = {}
         self._written: dict[Key, Json] = {}
-        self._allowances: dict[str, _TokenBucket] = {}
+        self._buckets: dict[str, _TokenBucket] = {}
 
     def normal(self, obj: Json, reason: str, message: str, field_path: str = "") -> None:
         self._record("Normal", self._reference(obj, field_path), reason, message)
@@ -75,24 +75,24 @@ class Recorder:
         }
         return {key: value for key, value in parts.items() if value}
 
-    def _record(self, kind: str, about: Json, reason: str, message: str) -> None:
+    def _record(self, kind: str, involved: Json, reason: str, message: str) -> None:
         now = self._clock.now()
         with self._lock:
             alike = (
                 kind,
                 reason,
-                *(about.get(part, "") for part in ("kind", "namespace", "name", "uid")),
+                *(involved.get(part, "") for part in ("kind", "namespace", "name", "uid")),
             )
             key, message = self._combined(alike, message, now)
-            key = (*key, about.get("fieldPath", ""))
+            key = (*key, involved.get("fieldPath", ""))
             earlier = self._written.get(key)
-            if not self._allowed(f"{about.get('uid')}/{about['name']}", now):
+            if not self._allowed(f"{involved.get('uid')}/{involved['name']}", now):
                 return
             try:
                 if earlier is not None:
                     self._written[key] = self._count(earlier, message, now)
                 else:
-                    self._written[key] = self._write(kind, about, reason, message)
+                    self._written[key] = self._write(kind, involved, reason, message)
             except ApiError:
                 # Events are best effort; the namespace may be terminating.
                 self._written.pop(key, None)
@@ -111,16 +111,16 @@ class Recorder:
         return alike, _COMBINED + message
 
     def _allowed(self, subject: str, now: float) -> bool:
-        allowance = self._allowances.setdefault(subject, _TokenBucket(_BURST, now))
-        refilled = allowance.left + (now - allowance.since) * _REFILL_PER_SECOND
-        allowance.left, allowance.since = min(refilled, _BURST), now
-        if allowance.left < 1:
+        bucket = self._buckets.setdefault(subject, _TokenBucket(_BURST, now))
+        refilled = bucket.left + (now - bucket.since) * _REFILL_PER_SECOND
+        bucket.left, bucket.since = min(refilled, _BURST), now
+        if bucket.left < 1:
             return False
-        allowance.left -= 1
+        bucket.left -= 1
         return True
 
     def _count(self, earlier: Json, message: str, now: float) -> Json:
-        """Raise the count of an event that was written before; write it anew when it is gone."""
+        """Increment an event's count, or recreate the event if it was deleted."""
         metadata = earlier["metadata"]
         changes: Mapping[str, object] = {
             "count": earlier["count"] + 1,
@@ -134,16 +134,16 @@ class Recorder:
         except ApiError as error:
             if error.code != 404:
                 raise
-            about = earlier["involvedObject"]
-            return self._write(earlier["type"], about, earlier["reason"], message)
+            involved = earlier["involvedObject"]
+            return self._write(earlier["type"], involved, earlier["reason"], message)
 
-    def _write(self, kind: str, about: Json, reason: str, message: str) -> Json:
+    def _write(self, kind: str, involved: Json, reason: str, message: str) -> Json:
         now = self._clock.now()
         event: Json = {
             "apiVersion": "v1",
             "kind": "Event",
-            "metadata": {"name": "", "namespace": about.get("namespace") or "default"},
-            "involvedObject": about,
+            "metadata": {"name": "", "namespace": involved.get("namespace") or "default"},
+            "involvedObject": involved,
             "reason": reason,
             "message": message,
             "source": self._source,
@@ -156,7 +156,7 @@ class Recorder:
         }
         moment = int(now * 1e9)  # names the event; time may stand still, and others write too
         while True:
-            event["metadata"]["name"] = f"{about['name']}.{moment:x}"
+            event["metadata"]["name"] = f"{involved['name']}.{moment:x}"
             try:
                 return self._client.create(event)
             except ApiError as error:

@@ -1,7 +1,7 @@
 """A small threaded HTTP/1.1 server, plain or TLS, for trusted clients: it has no limits.
 
 Each connection has a thread, on which its TLS handshake happens too. The API server, the hubs, the
-proxy and the control endpoint stand on it.
+proxy and the control endpoint use it.
 
     with Server(handler, name="hub") as server:
         requests.get(server.url)
@@ -122,7 +122,7 @@ class Server:
         thread.start()
 
     def _serve(self, connection: socket.socket, client: tuple[str, int]) -> None:
-        """Answer a connection's requests until either side ends it."""
+        """Handle a connection's requests until either side ends it."""
         try:
             certificate = None
             if isinstance(connection, ssl.SSLSocket):
@@ -130,23 +130,23 @@ class Server:
                 certificate = connection.getpeercert() or None
             with connection.makefile("rb") as reader:
                 while request := read_request(connection, reader, client, certificate):
-                    if not self._answer(connection, request):
+                    if not self._respond(connection, request):
                         break
         except ConnectionResetError:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
         except OSError:
             pass  # the client left, or the body broke the connection off
-        except Exception:  # noqa: BLE001 - no HTTP, or a fault of a body: it ends one connection
+        except Exception:  # noqa: BLE001 - a bad request or body ends only this connection
             _log.exception("the connection of %s failed", client)
         finally:
             del self._connections[connection]
             connection.close()
 
-    def _answer(self, connection: socket.socket, request: Request) -> bool:
+    def _respond(self, connection: socket.socket, request: Request) -> bool:
         """Handle one request; return whether to keep the connection."""
         try:
             response = self._handler(request)
-        except Exception:  # noqa: BLE001 - a handler's fault is an answer, never a dead thread
+        except Exception:  # noqa: BLE001 - log any bug and respond with 500
             _log.exception("%s %s failed", request.method, request.path)
             response = Response(500, body=b"this request failed; the log says why\n")
         close: Callable[[], object] = getattr(response.body, "close", bool)

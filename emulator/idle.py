@@ -41,10 +41,10 @@ def wait_until_idle(
     The process must stay idle for `quiet_seconds`. `asleep` returns the native ids of threads that
     `busy` already covers.
     """
-    give_up = time.monotonic() + patience_seconds
+    deadline = time.monotonic() + patience_seconds
     pause = _PAUSE_SECONDS
     cpu_time = _others_cpu_seconds()
-    while time.monotonic() < give_up:
+    while time.monotonic() < deadline:
         if _is_idle(busy, asleep, cpu_time):
             if not quiet_seconds:
                 return True
@@ -70,7 +70,7 @@ def _is_idle(
     return (
         _others_cpu_seconds() - cpu_time < _NOISE_SECONDS
         and not busy()
-        and not runnable(_TASKS, but={threading.get_native_id(), *asleep()})
+        and not runnable(_TASKS, exclude={threading.get_native_id(), *asleep()})
         and not busy()
         and _others_cpu_seconds() - cpu_time < _NOISE_SECONDS
     )
@@ -81,11 +81,11 @@ def _others_cpu_seconds() -> float:
     return time.process_time() - time.thread_time()
 
 
-def runnable(tasks: str, *, but: Collection[int] = frozenset()) -> bool:
-    """Return whether a /proc task folder has a runnable thread outside `but`; False without it."""
+def runnable(tasks: str, *, exclude: Collection[int] = frozenset()) -> bool:
+    """Return whether a /proc task folder has a runnable thread outside `exclude`."""
     try:
         with os.scandir(tasks) as found:
-            others = [task.path for task in found if int(task.name) not in but]
+            others = [task.path for task in found if int(task.name) not in exclude]
     except OSError:
         return False
     return any(_state(task) in _RUNNABLE for task in others)

@@ -12,7 +12,7 @@ from emulator.contracts import Clock, Json, ListOptions, Target, copied
 
 
 class Informer:
-    """Calls `seen` with the event type and the object, on its own thread.
+    """Calls `on_event` with the event type and the object, on its own thread.
 
     After a relist it reports the differences, deleted objects in their last known state.
     """
@@ -21,7 +21,7 @@ class Informer:
         self,
         client: Client,
         kind: tuple[str, str],
-        seen: Callable[[str, Json], None],
+        on_event: Callable[[str, Json], None],
         *,
         name: str,
         namespace: str = "",
@@ -29,7 +29,7 @@ class Informer:
     ) -> None:
         self._client = client
         self._kind = kind
-        self._seen = seen
+        self._on_event = on_event
         self._namespace = namespace
         self._fields = fields
         self._known: dict[str, Json] = {}
@@ -96,7 +96,7 @@ class Informer:
             self._known.pop(uid, None)
         else:
             self._known[uid] = obj
-        self._seen(kind, obj)
+        self._on_event(kind, obj)
 
 
 class InformerController(ABC):

@@ -71,7 +71,7 @@ class MountTable:
             self._mounts.append(mount)
 
     def unmount(self, target: Path) -> None:
-        """Take the topmost mount off a target; one that is not mounted is no error."""
+        """Unmount the topmost mount at a target, if there is one."""
         try:
             self._may_fail()
         except OSError as error:
@@ -132,7 +132,7 @@ class NodeKernelMounts:
             raise self._translate(error) from error
 
     def unmount(self, target: Path) -> None:
-        """Take the topmost mount off a target; one that is not mounted is no error."""
+        """Unmount the topmost mount at a target, if there is one."""
         try:
             _unmount(target)
         except OSError as error:

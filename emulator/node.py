@@ -147,8 +147,8 @@ class Node:
     def shorten_deadline(self, method: str, seconds: float, *, times: int = 1) -> None:
         """Let kubelet give up the next calls of a CSI method after so many seconds.
 
-        The plugin goes on with what it was asked. kubelet holds the mount for uncertain: it asks
-        again, and unpublishes when the Pod goes.
+        The plugin keeps working on the call. kubelet marks the mount as uncertain: it retries,
+        and unpublishes when the Pod is deleted.
 
         Args:
             method: as CSI names it, such as NodePublishVolume.
@@ -168,7 +168,7 @@ class Node:
                 raise
 
     def unmount_all(self) -> None:
-        """Take every mount away, stacked ones too."""
+        """Unmount everything, including stacked mounts."""
         for mount in reversed(self.mounts.table()):
             self.mounts.unmount(mount.target)
 
@@ -190,7 +190,7 @@ class Node:
         Raises:
             LookupError: nothing is mounted there.
         """
-        return self._look(self.target(pod, volume))
+        return self._mount_at(self.target(pod, volume))
 
     def read_file(self, target: Path, path: str) -> bytes:
         """Return a file's content as seen through the mount at a target.
@@ -198,9 +198,9 @@ class Node:
         Raises:
             LookupError: nothing is mounted there.
         """
-        return self._look(target).read(path)
+        return self._mount_at(target).read(path)
 
-    def _look(self, target: Path) -> PodMount:
+    def _mount_at(self, target: Path) -> PodMount:
         mount = self.mounts.seen_at(target)
         if mount is None:
             raise LookupError(f"nothing is mounted at {target}")

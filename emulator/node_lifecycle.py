@@ -35,9 +35,9 @@ class NodeLifecycle(InformerController):
         super().__init__(
             clock,
             "node-lifecycle",
-            Informer(client, ("v1", "Node"), self._node_seen, name="lifecycle:nodes"),
-            Informer(client, ("v1", "Pod"), self._pod_seen, name="lifecycle:pods"),
-            Informer(client, leases, self._lease_seen, name="lifecycle:leases", namespace=space),
+            Informer(client, ("v1", "Node"), self._on_node, name="lifecycle:nodes"),
+            Informer(client, ("v1", "Pod"), self._on_pod, name="lifecycle:pods"),
+            Informer(client, leases, self._on_lease, name="lifecycle:leases", namespace=space),
         )
         self._client = client
         self._node_events = Recorder(client, clock, "node-controller")
@@ -51,7 +51,7 @@ class NodeLifecycle(InformerController):
         self._evicted: set[str] = set()  # uids of evicted Pods that still exist
         self._missing: dict[str, float] = {}  # since when a Pod's node has not existed
 
-    def _node_seen(self, kind: str, node: Json) -> None:
+    def _on_node(self, kind: str, node: Json) -> None:
         name = node["metadata"]["name"]
         with self._condition:
             if kind == "DELETED":
@@ -65,7 +65,7 @@ class NodeLifecycle(InformerController):
                 self._nodes[name] = node
             self._wake()
 
-    def _lease_seen(self, kind: str, lease: Json) -> None:
+    def _on_lease(self, kind: str, lease: Json) -> None:
         if kind == "DELETED":
             return
         with self._condition:
@@ -76,7 +76,7 @@ class NodeLifecycle(InformerController):
             if changed:  # a timely renewal needs no reconcile
                 self._wake()
 
-    def _pod_seen(self, kind: str, pod: Json) -> None:
+    def _on_pod(self, kind: str, pod: Json) -> None:
         with self._condition:
             if kind == "DELETED":
                 self._pods.pop(pod["metadata"]["uid"], None)

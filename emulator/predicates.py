@@ -16,7 +16,7 @@ AFFINITY = "node(s) didn't match Pod's node affinity/selector"
 UNSCHEDULABLE_TAINT = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
 
 
-def why_not(pod: Json, node: Json) -> list[str]:
+def unfit_reasons(pod: Json, node: Json) -> list[str]:
     """Return why a Pod does not fit a node, in the scheduler's own words; nothing when it fits."""
     if not selected(pod, node):
         return [AFFINITY]
@@ -76,10 +76,12 @@ def unavailable(reasons: Mapping[str, Sequence[str]]) -> str:
     if not reasons:
         return "no nodes available to schedule pods"
     counted = Counter(reason for why in reasons.values() for reason in why)
-    said = ", ".join(sorted(f"{count} {reason}" for reason, count in counted.items()))
+    summary = ", ".join(sorted(f"{count} {reason}" for reason, count in counted.items()))
     total = len(reasons)
     head = f"0/{total} nodes are available"
-    return f"{head}: {said}. preemption: {head}: {total} Preemption is not helpful for scheduling."
+    return (
+        f"{head}: {summary}. preemption: {head}: {total} Preemption is not helpful for scheduling."
+    )
 
 
 def finished(pod: Json) -> bool:

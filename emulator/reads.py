@@ -64,7 +64,7 @@ class Reads:
         page = self._page(target, options)
         limit = max(options.limit, 0)
         if options.resource_version == "0":
-            limit = 0  # the real server answers this from its cache, whole
+            limit = 0  # the real server serves this from its cache, unpaginated
         with state.store.lock:
             collection = state.store.collection(collection_of(target.resource))
             if collection is None:

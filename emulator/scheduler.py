@@ -30,14 +30,16 @@ class Scheduler(InformerController):
             clock,
             "scheduler",
             Informer(
-                client, ("v1", "Node"), partial(self._note, self._nodes), name="scheduler:nodes"
+                client, ("v1", "Node"), partial(self._on_event, self._nodes), name="scheduler:nodes"
             ),
-            Informer(client, ("v1", "Pod"), partial(self._note, self._pods), name="scheduler:pods"),
+            Informer(
+                client, ("v1", "Pod"), partial(self._on_event, self._pods), name="scheduler:pods"
+            ),
         )
         self._client = client
         self._recorder = Recorder(client, clock, _NAME)
 
-    def _note(self, known: dict[str, Json], kind: str, obj: Json) -> None:
+    def _on_event(self, known: dict[str, Json], kind: str, obj: Json) -> None:
         with self._condition:
             uid = obj["metadata"]["uid"]
             if kind == "DELETED":
@@ -51,22 +53,22 @@ class Scheduler(InformerController):
             pods, nodes = list(self._pods.values()), list(self._nodes.values())
         for pod in sorted(pods, key=_waiting_since):
             if _is_pending(pod):
-                self._place(pod, nodes, pods)
+                self._schedule(pod, nodes, pods)
 
-    def _place(self, pod: Json, nodes: list[Json], pods: list[Json]) -> None:
+    def _schedule(self, pod: Json, nodes: list[Json], pods: list[Json]) -> None:
         """Bind a Pod, or say why it cannot be bound."""
         constraint = predicates.unsupported(pod)
         if constraint:
             text = f"the emulator's scheduler does not support {constraint}"
-            self._refuse(pod, f"{text}: take it out, or set spec.nodeName")
+            self._mark_unschedulable(pod, f"{text}: take it out, or set spec.nodeName")
             return
-        reasons = {node["metadata"]["name"]: predicates.why_not(pod, node) for node in nodes}
+        reasons = {node["metadata"]["name"]: predicates.unfit_reasons(pod, node) for node in nodes}
         fit = [name for name, why in reasons.items() if not why]
         if fit:
             load = Counter(other["spec"].get("nodeName") for other in pods)
             self._bind(pod, min(fit, key=lambda name: (load[name], name)))
         else:
-            self._refuse(pod, predicates.unavailable(reasons))
+            self._mark_unschedulable(pod, predicates.unavailable(reasons))
 
     def _bind(self, pod: Json, node: str) -> None:
         metadata = pod["metadata"]
@@ -79,8 +81,8 @@ class Scheduler(InformerController):
         text = f"Successfully assigned {metadata['namespace']}/{metadata['name']} to {node}"
         self._recorder.normal(pod, "Scheduled", text)
 
-    def _refuse(self, pod: Json, message: str) -> None:
-        """Write the condition and the event of a Pod that fits nowhere, unless said already."""
+    def _mark_unschedulable(self, pod: Json, message: str) -> None:
+        """Write the condition and the event of an unschedulable Pod, unless unchanged."""
         condition = new_condition(
             "PodScheduled", "False", "Unschedulable", message, time(self._clock.now())
         )

@@ -26,7 +26,7 @@ HOP_BY_HOP = frozenset(
         "te", "trailer", "transfer-encoding", "upgrade",
     }
 )  # fmt: skip
-"""Header fields that are for the next program alone, and not passed on."""
+"""Headers that a proxy does not forward."""
 
 
 class ServiceError(Exception):

@@ -16,17 +16,17 @@ _SHAPES = ("Table", "PartialObjectMetadata", "PartialObjectMetadataList")
 
 
 @dataclass(frozen=True, slots=True)
-class AnswerForm:
+class ResponseFormat:
     """The negotiated media type and conversion ("" for none)."""
 
     media: str = JSON
     shape: str = ""
 
 
-def accepted(header: str | None) -> AnswerForm:
+def accepted(header: str | None) -> ResponseFormat:
     """Return the first form of an Accept header that is served. Raises ApiError 406."""
     if not header:
-        return AnswerForm()
+        return ResponseFormat()
     for clause in header.split(","):
         media, *parameters = (part.strip() for part in clause.split(";"))
         given = dict(part.partition("=")[::2] for part in parameters)
@@ -36,9 +36,9 @@ def accepted(header: str | None) -> AnswerForm:
         ):
             continue
         if media in (JSON, YAML) or (media == PROTOBUF and shape.startswith("Partial")):
-            return AnswerForm(media, shape)
+            return ResponseFormat(media, shape)
         if media in ("*/*", "application/*"):
-            return AnswerForm(JSON, shape)
+            return ResponseFormat(JSON, shape)
     raise not_acceptable()
 
 

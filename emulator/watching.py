@@ -42,7 +42,7 @@ class ServerWatch:
         self._on_close = on_close
         self._wake = threading.Condition()
         self._queue: deque[Event] = deque()
-        self._over = False
+        self._finished = False
         self._after = 0
         self._collection: ObjectCollection | None = None
         timeout = options.timeout_seconds or DEFAULT_TIMEOUT_SECONDS
@@ -68,7 +68,7 @@ class ServerWatch:
         elif version and version < collection.oldest:
             text = f"too old resource version: {version} ({collection.oldest})"
             self._queue.append(Event("ERROR", expired(text).status))
-            self._over = True
+            self._finished = True
             return
         else:
             self._after = version or store.version
@@ -87,10 +87,10 @@ class ServerWatch:
         """Handle a change under the store's lock. None means the collection is gone."""
         with self._wake:
             if change is None:
-                self._over = True
+                self._finished = True
             elif change.version > self._after:
                 self._enqueue(change)
-            if self._over or self._queue:
+            if self._finished or self._queue:
                 self._wake.notify_all()
 
     def _enqueue(self, change: Change) -> None:
@@ -126,14 +126,14 @@ class ServerWatch:
         try:
             while True:
                 with self._wake:
-                    while not self._queue and not self._over:
+                    while not self._queue and not self._finished:
                         now = clock.monotonic()
                         if now >= min(self._deadline, bookmark_at):
                             break
                         clock.wait(self._wake, min(self._deadline, bookmark_at) - now)
                     if self._queue:
                         event = self._queue.popleft()
-                    elif self._over or clock.monotonic() >= self._deadline:
+                    elif self._finished or clock.monotonic() >= self._deadline:
                         return
                     else:
                         event = None
@@ -156,7 +156,7 @@ class ServerWatch:
     def _due_bookmark(self) -> Event | None:
         """Return a bookmark at the current version, unless a change came in the meantime."""
         with self._state.store.lock, self._wake:
-            if self._queue or self._over or not self._sends_bookmarks():
+            if self._queue or self._finished or not self._sends_bookmarks():
                 return None
             return self._bookmark({})
 
@@ -172,7 +172,7 @@ class ServerWatch:
             if self._collection is not None:
                 self._collection.unlisten(self._interest, self._on_change)
         with self._wake:
-            self._over = True
+            self._finished = True
             self._wake.notify_all()
         self._on_close(self)
 

@@ -53,14 +53,14 @@ class Writes:
         write = Write(caller, target, self._state.kind(target.resource), options, [])
         object_, field_errors = write.kind.decode(body)
         self._steps.report_field_errors(write, [*options.field_errors, *field_errors])
-        _place(target, object_)
+        _check_identity(target, object_)
         return self._creation(write, object_)
 
     def update(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
         kind = self._state.kind(target.resource)
         write = Write(caller, target, kind, options, [], "UPDATE")
         object_, field_errors = kind.decode(body)
-        _place(target, object_)
+        _check_identity(target, object_)
         self._steps.report_field_errors(write, [*options.field_errors, *field_errors])
 
         def attempt() -> Json | None:
@@ -89,7 +89,7 @@ class Writes:
             patched, field_errors = kind.decode(
                 copied(self._steps.patched(write, patch, kind.convert(stored)))
             )
-            _place(target, patched)
+            _check_identity(target, patched)
             self._steps.report_field_errors(write, field_errors)
             return self._updated(write, stored, patched)
 
@@ -132,7 +132,7 @@ class Writes:
             raise conflict(target.resource.group, target.resource.plural, target.name, text)
         object_, field_errors = write.kind.decode(self._steps.patched(write, patch, None))
         self._steps.report_field_errors(write, field_errors)
-        _place(target, object_)
+        _check_identity(target, object_)
         return self._creation(write, object_)
 
     def _creation(self, write: Write, object_: Json) -> Outcome:
@@ -240,7 +240,7 @@ class Writes:
         return None if put is None else kind.convert(put)
 
 
-def _place(target: Target, object_: Json) -> None:
+def _check_identity(target: Target, object_: Json) -> None:
     """Check the body's name and namespace against the URL and fill them in. Raises ApiError."""
     metadata = object_["metadata"]
     namespace = metadata.get("namespace", "")
@@ -289,7 +289,7 @@ def _check_version(kind: Kind, target: Target, given: Json, old: Json) -> None:
 
 
 def _same(old: Json, new: Json) -> bool:
-    """Return whether a write changes nothing; times in managedFields alone are no change."""
+    """Return whether a write is a no-op, ignoring the times in managedFields."""
     if old == new:
         return True
     if {**old, "metadata": None} != {**new, "metadata": None}:

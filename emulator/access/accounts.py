@@ -58,15 +58,17 @@ class ServiceAccounts:
         self._signer, self._features = signer, features
         self._clock, self._objects = state.clock, state.store
 
-    def issue(self, grant: TokenRequest) -> tuple[str, float]:
+    def issue(self, token_request: TokenRequest) -> tuple[str, float]:
         """Return a signed token and when it expires, in seconds since the epoch."""
         now = int(self._clock.now())
-        private: Json = {"namespace": grant.namespace}
-        private |= {kind: reference.to_claim() for kind, reference in sorted(grant.bound.items())}
-        private["serviceaccount"] = grant.account.to_claim()
+        private: Json = {"namespace": token_request.namespace}
+        private |= {
+            kind: reference.to_claim() for kind, reference in sorted(token_request.bound.items())
+        }
+        private["serviceaccount"] = token_request.account.to_claim()
         claims: Json = {
-            "aud": list(grant.audiences),
-            "exp": now + grant.seconds,
+            "aud": list(token_request.audiences),
+            "exp": now + token_request.seconds,
             "iat": now,
             "iss": self._signer.issuer,
         }
@@ -75,9 +77,9 @@ class ServiceAccounts:
         claims |= {
             "kubernetes.io": private,
             "nbf": now,
-            "sub": f"{PREFIX}{grant.namespace}:{grant.account.name}",
+            "sub": f"{PREFIX}{token_request.namespace}:{token_request.account.name}",
         }
-        return self._signer.sign(claims), float(now + grant.seconds)
+        return self._signer.sign(claims), float(now + token_request.seconds)
 
     def verify(self, token: str, audiences: Sequence[str]) -> VerifiedToken:
         """Return the token's user. Raises TokenError unless it is valid for an audience."""

@@ -73,7 +73,7 @@ class RequestAuthenticator:
     def __init__(
         self, credentials: Credentials, authorizer: Authorizer, features: Features
     ) -> None:
-        """The authorizer is asked whether a caller may impersonate."""
+        """The authorizer decides whether a caller may impersonate."""
         self._credentials, self._authorizer = credentials, authorizer
         self._features = features
 
@@ -81,7 +81,7 @@ class RequestAuthenticator:
         """Return the caller, impersonation applied.
 
         Raises:
-            ApiError: 401 for a credential that does not hold, 403 for impersonation that is not
+            ApiError: 401 for an invalid credential, 403 for impersonation that is not
                 allowed, 500 for impersonation headers that name no user.
         """
         agent = request.headers.get("User-Agent") or ""
@@ -132,8 +132,8 @@ class RequestAuthenticator:
             return access_denied(access, reason)
         route = parse(request.method, request.path, request.query)
         mode = {"serviceaccounts": "serviceaccount"}.get(access.plural, "user-info")
-        asked = replace(route.access(caller), verb=f"impersonate-on:{mode}:{route.verb}")
-        return access_denied(asked, reason)
+        requested = replace(route.access(caller), verb=f"impersonate-on:{mode}:{route.verb}")
+        return access_denied(requested, reason)
 
 
 def _impersonated_extra(headers: Headers) -> dict[str, tuple[str, ...]]:
@@ -152,20 +152,20 @@ def _impersonations(caller: Caller, wanted: Caller) -> list[Access]:
         namespace, colon, name = account.partition(":")
         if not colon:
             raise bad_request(f"{wanted.name} is not the name of a service account")
-        asked = [
+        requested = [
             Access(caller, "impersonate", plural="serviceaccounts", namespace=namespace, name=name)
         ]
     else:
-        asked = [Access(caller, "impersonate", plural="users", name=wanted.name)]
+        requested = [Access(caller, "impersonate", plural="users", name=wanted.name)]
     for group in wanted.groups:
-        asked.append(Access(caller, "impersonate", plural="groups", name=group))
+        requested.append(Access(caller, "impersonate", plural="groups", name=group))
     if wanted.uid:
         uid = Access(caller, "impersonate", _AUTHENTICATION, "v1", "uids", name=wanted.uid)
-        asked.append(uid)
+        requested.append(uid)
     for key, values in wanted.extra.items():
         extras = Access(caller, "impersonate", _AUTHENTICATION, "v1", "userextras", key)
-        asked += [replace(extras, name=value) for value in values]
-    return asked
+        requested += [replace(extras, name=value) for value in values]
+    return requested
 
 
 def certificate_caller(certificate: Mapping[str, Any], features: Features) -> Caller:

@@ -123,10 +123,10 @@ def objects() -> Iterator[Json]:
     )
     yield _role("system:monitoring", [_urls(("/healthz", "/livez", "/metrics", "/readyz"))])
     yield _binding("system:monitoring", "system:monitoring")
-    yield from _people()
+    yield from _user_facing_roles()
 
 
-def _people() -> Iterator[Json]:
+def _user_facing_roles() -> Iterator[Json]:
     for name in ("admin", "edit", "view"):
         role = _role(name, None)
         offered = {f"rbac.authorization.k8s.io/aggregate-to-{name}": "true"}

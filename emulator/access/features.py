@@ -23,7 +23,7 @@ class Features:
         match = _VERSION.fullmatch(kubernetes)
         if match is None or not OLDEST_MINOR <= int(match[1]) <= NEWEST_MINOR:
             raise ValueError(
-                f"not a Kubernetes version that can be played: {kubernetes!r}; choose one from "
+                f"unsupported Kubernetes version: {kubernetes!r}; choose one from "
                 f"1.{OLDEST_MINOR} to 1.{NEWEST_MINOR}"
             )
         return cls(int(match[1]))
@@ -55,7 +55,7 @@ class Features:
 
     @property
     def constrained_impersonation(self) -> bool:
-        """Say whether impersonation can be granted for single verbs, which changes the refusal."""
+        """Return whether impersonation can be granted for single verbs, which changes the 403."""
         return self.minor >= 36
 
 

@@ -22,7 +22,7 @@ class Granted:
     """A rule that applies to a caller and its binding; `error` is set if the role is missing."""
 
     rule: Json
-    because: str
+    binding_text: str
     error: str = ""
 
 
@@ -41,7 +41,7 @@ class Rbac:
             if granted.error:
                 errors.append(granted.error)
             elif covers(granted.rule, access):
-                return Decision(allowed=True, reason=f"RBAC: allowed by {granted.because}")
+                return Decision(allowed=True, reason=f"RBAC: allowed by {granted.binding_text}")
         if not errors:
             return Decision(allowed=False)
         listed = errors[0] if len(errors) == 1 else "[" + ", ".join(errors) + "]"
@@ -50,12 +50,12 @@ class Rbac:
     def granted(self, caller: Caller, namespace: str) -> Iterator[Granted]:
         """Yield the caller's cluster-wide rules, then those of the namespace."""
         for binding in self._objects.all((GROUP, "clusterrolebindings")):
-            yield from self._through(binding, caller, "ClusterRoleBinding", "")
+            yield from self._granted_by(binding, caller, "ClusterRoleBinding", "")
         if namespace:
             for binding in self._objects.all((GROUP, "rolebindings"), namespace):
-                yield from self._through(binding, caller, "RoleBinding", namespace)
+                yield from self._granted_by(binding, caller, "RoleBinding", namespace)
 
-    def _through(
+    def _granted_by(
         self, binding: Json, caller: Caller, kind: str, namespace: str
     ) -> Iterator[Granted]:
         subject = _matching(binding.get("subjects") or (), caller, namespace)
@@ -64,14 +64,14 @@ class Rbac:
         role = binding["roleRef"]
         name = binding["metadata"]["name"] + (f"/{namespace}" if namespace else "")
         subject_text = _described(subject, namespace)
-        because = f'{kind} "{name}" of {role["kind"]} "{role["name"]}" to {subject_text}'
+        binding_text = f'{kind} "{name}" of {role["kind"]} "{role["name"]}" to {subject_text}'
         rules = self._rules(role, namespace)
         if rules is None:
             error = f'{role["kind"].lower()}.{GROUP} "{role["name"]}" not found'
-            yield Granted({}, because, error)
+            yield Granted({}, binding_text, error)
             return
         for rule in rules:
-            yield Granted(rule, because)
+            yield Granted(rule, binding_text)
 
     def _rules(self, role: Json, namespace: str) -> Sequence[Json] | None:
         if role["kind"] == "Role":
@@ -129,8 +129,8 @@ def _matching(subjects: Sequence[Json], caller: Caller, namespace: str) -> Json 
         if kind == "Group" and name in caller.groups:
             return subject
         if kind == "ServiceAccount":
-            home = subject.get("namespace") or namespace
-            if caller.name == f"{PREFIX}{home}:{name}":
+            account_namespace = subject.get("namespace") or namespace
+            if caller.name == f"{PREFIX}{account_namespace}:{name}":
                 return subject
     return None
 

@@ -95,10 +95,10 @@ class Reviews:
             causes.append(invalid_value("spec.user", "", detail))
         if target.resource.namespaced:
             review["metadata"] = {"namespace": target.namespace, **review["metadata"]}
-            asked = (spec.get("resourceAttributes") or {}).get("namespace", "")
-            if asked != target.namespace:
+            requested = (spec.get("resourceAttributes") or {}).get("namespace", "")
+            if requested != target.namespace:
                 field = "spec.resourceAttributes.namespace"
-                causes = [invalid_value(field, asked, "must match metadata.namespace")]
+                causes = [invalid_value(field, requested, "must match metadata.namespace")]
         if causes:
             raise invalid(AUTHORIZATION, "", "", causes)
         extra = {key.lower(): tuple(values) for key, values in (spec.get("extra") or {}).items()}
@@ -179,14 +179,14 @@ def _access(user: Caller, spec: Json) -> Access:
     path = spec.get("nonResourceAttributes")
     if path:
         return Access(user, path.get("verb", ""), path=path.get("path", ""))
-    asked = spec["resourceAttributes"]
+    requested = spec["resourceAttributes"]
     return Access(
         user,
-        asked.get("verb", ""),
-        asked.get("group", ""),
-        asked.get("version", ""),
-        asked.get("resource", ""),
-        asked.get("subresource", ""),
-        asked.get("namespace", ""),
-        asked.get("name", ""),
+        requested.get("verb", ""),
+        requested.get("group", ""),
+        requested.get("version", ""),
+        requested.get("resource", ""),
+        requested.get("subresource", ""),
+        requested.get("namespace", ""),
+        requested.get("name", ""),
     )

@@ -89,8 +89,8 @@ class Security:
             if node and self.features.token_names_node:
                 bound["node"] = BoundObject(node, self._found("nodes", "", node)["metadata"]["uid"])
         owner = BoundObject(name, account["metadata"]["uid"])
-        grant = TokenRequest(namespace, owner, audiences or self.audiences, seconds, bound)
-        return self.accounts.issue(grant)[0]
+        token_request = TokenRequest(namespace, owner, audiences or self.audiences, seconds, bound)
+        return self.accounts.issue(token_request)[0]
 
     def user_token(self, user: str) -> str:
         """Return a new static token for a user; `admin` is the cluster administrator."""

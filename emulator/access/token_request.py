@@ -24,11 +24,11 @@ from emulator.timestamps import time
 
 GROUP = "authentication.k8s.io"
 RESOURCE = Resource(GROUP, "v1", "tokenrequests", "TokenRequest")
-_SHORTEST_SECONDS = 600
-_LONGEST_SECONDS = 1 << 32
+_MIN_SECONDS = 600
+_MAX_SECONDS = 1 << 32
 _DEFAULT_SECONDS = 3600
 _SERVICE_ACCOUNTS = Resource("", "v1", "serviceaccounts", "ServiceAccount")
-_ANOTHER_UID = (
+_UID_MISMATCH = (
     "the UID in the bound object reference ({}) does not match the UID in record. "
     "The object might have been deleted and then recreated"
 )
@@ -74,9 +74,9 @@ class TokenRequests:
         bound = self._bound(spec["boundObjectRef"], target)
         owner = BoundObject(target.name, account["metadata"]["uid"])
         seconds = int(spec["expirationSeconds"])
-        grant = TokenRequest(target.namespace, owner, spec["audiences"], seconds, bound)
+        token_request = TokenRequest(target.namespace, owner, spec["audiences"], seconds, bound)
         if not options.dry_run:
-            token, expires = self._accounts.issue(grant)
+            token, expires = self._accounts.issue(token_request)
             request["status"] = {"token": token, "expirationTimestamp": time(expires)}
         return Outcome(request, 201, warnings)
 
@@ -141,7 +141,7 @@ class TokenRequests:
             )
         uid = found["metadata"]["uid"]
         if reference.get("uid") not in {None, uid}:
-            raise conflict("", kind, name, _ANOTHER_UID.format(reference["uid"]))
+            raise conflict("", kind, name, _UID_MISMATCH.format(reference["uid"]))
         bound = {kind.lower(): BoundObject(name, uid)}
         node = found["spec"].get("nodeName") if kind == "Pod" else ""
         if node and self._features.token_names_node:
@@ -153,9 +153,9 @@ class TokenRequests:
 def _validate(spec: Json) -> None:
     seconds = spec["expirationSeconds"]
     detail = ""
-    if seconds < _SHORTEST_SECONDS:
+    if seconds < _MIN_SECONDS:
         detail = "may not specify a duration less than 10 minutes"
-    elif seconds > _LONGEST_SECONDS:
+    elif seconds > _MAX_SECONDS:
         detail = "may not specify a duration larger than 2^32 seconds"
     if detail:
         cause = invalid_value("spec.expirationSeconds", seconds, detail)

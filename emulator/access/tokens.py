@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from emulator.contracts import Json
 
-_MOST_CHECKED = 4096
+_MAX_CACHED = 4096
 
 
 class TokenError(Exception):
@@ -34,8 +34,8 @@ class Signer:
         """Tokens of any other issuer are rejected."""
         self.issuer = issuer
         self._lock = threading.Lock()
-        self._made: rsa.RSAPrivateKey | None = None
-        self._checked: dict[str, Json] = {}
+        self._private_key: rsa.RSAPrivateKey | None = None
+        self._cache: dict[str, Json] = {}
 
     def sign(self, claims: Json) -> str:
         """Return a token that carries the claims."""
@@ -52,13 +52,13 @@ class Signer:
         token with every request.
         """
         with self._lock:
-            known = self._checked.get(token)
+            known = self._cache.get(token)
         if known is None:
             known = self._verified(token)
             with self._lock:
-                if len(self._checked) >= _MOST_CHECKED:
-                    self._checked.clear()
-                self._checked[token] = known
+                if len(self._cache) >= _MAX_CACHED:
+                    self._cache.clear()
+                self._cache[token] = known
         return known
 
     def _verified(self, token: str) -> Json:
@@ -92,9 +92,9 @@ class Signer:
 
     def _key(self) -> rsa.RSAPrivateKey:
         with self._lock:
-            if self._made is None:
-                self._made = _signing_key()
-            return self._made
+            if self._private_key is None:
+                self._private_key = _signing_key()
+            return self._private_key
 
 
 def unverified_claims(token: str) -> Json:

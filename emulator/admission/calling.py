@@ -29,7 +29,7 @@ class WebhookClient:
         self._reader, self._routes = reader, routes
 
     def post(self, client: Json, review: Json, timeout_seconds: int) -> Any:
-        """Return the JSON that a webhook answers. Raises WebhookError with the reason otherwise."""
+        """Return the webhook's JSON response. Raises WebhookError."""
         url = f"{_url(client)}?timeout={timeout_seconds}s"
         address = self._address(client, url)
         try:

@@ -13,15 +13,15 @@ _PLURALS = frozenset({"mutatingwebhookconfigurations", "validatingwebhookconfigu
 _DESIRED = "desired format: https://host[/path]"
 
 
-def refusal(attributes: Attributes) -> ApiError | None:
+def validation_error(attributes: Attributes) -> ApiError | None:
     """Return the 422 for an invalid webhook configuration, else None."""
     resource = attributes.target.resource
     if resource.group != GROUP or resource.plural not in _PLURALS or attributes.object is None:
         return None
     causes = [
         cause
-        for place, webhook in enumerate(attributes.object.get("webhooks") or ())
-        for cause in _errors(f"webhooks[{place}]", webhook)
+        for index, webhook in enumerate(attributes.object.get("webhooks") or ())
+        for cause in _errors(f"webhooks[{index}]", webhook)
     ]
     if not causes:
         return None
@@ -36,11 +36,11 @@ def _errors(field: str, webhook: Json) -> Iterator[Cause]:
     url = (webhook.get("clientConfig") or {}).get("url")
     if url is not None:
         yield from _url_errors(f"{field}.clientConfig.url", url)
-    for place, condition in enumerate(webhook.get("matchConditions") or ()):
-        wrong = compile_error(condition.get("expression", ""))
-        if wrong:
-            where = f"{field}.matchConditions[{place}].expression"
-            yield invalid_value(where, condition["expression"], f"compilation failed: {wrong}")
+    for index, condition in enumerate(webhook.get("matchConditions") or ()):
+        error = compile_error(condition.get("expression", ""))
+        if error:
+            where = f"{field}.matchConditions[{index}].expression"
+            yield invalid_value(where, condition["expression"], f"compilation failed: {error}")
 
 
 def _url_errors(field: str, url: str) -> Iterator[Cause]:

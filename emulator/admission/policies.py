@@ -104,15 +104,15 @@ class Policies:
         """Return the variables of a policy's expressions."""
         sent = review.request(attributes, match.resource, "")["request"]
         target = attributes.target
-        holder = None
+        namespace = None
         if target.resource.namespaced:
-            holder = self._state.store.get(("", "namespaces"), "", target.namespace)
+            namespace = self._state.store.get(("", "namespaces"), "", target.namespace)
         variables: dict[str, Any] = {}
         scope = {
             "object": sent["object"],
             "oldObject": sent["oldObject"],
             "request": sent,
-            "namespaceObject": holder,
+            "namespaceObject": namespace,
             "variables": variables,
         }
         for variable in policy["spec"].get("variables") or ():
@@ -155,12 +155,12 @@ class Policies:
             raise not_emulated(
                 "validatingadmissionpolicies spec.matchConstraints.excludeResourceRules"
             )
-        errors = [Cause(f, "FieldValueInvalid", text) for f, text in _uncompiled(spec)]
+        errors = [Cause(f, "FieldValueInvalid", text) for f, text in _compile_errors(spec)]
         if errors:
             raise invalid(resource.group, resource.kind, attributes.target.name, errors)
 
 
-def _uncompiled(spec: Json) -> Iterator[tuple[str, str]]:
+def _compile_errors(spec: Json) -> Iterator[tuple[str, str]]:
     """Yield the field and the error of each expression that does not compile."""
     parts = (
         ("variables", "expression"),

@@ -59,15 +59,15 @@ def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
     return {"kind": "AdmissionReview", "apiVersion": _API_VERSION, "request": review}
 
 
-def verdict(answer: Any, uid: str, *, mutating: bool) -> Verdict:
+def verdict(body: Any, uid: str, *, mutating: bool) -> Verdict:
     """Parse a webhook's response. Raises WebhookError if it violates the protocol."""
-    response = answer.get("response") if isinstance(answer, dict) else None
+    response = body.get("response") if isinstance(body, dict) else None
     if not isinstance(response, dict):
         raise _invalid("webhook response was absent")
     if response.get("uid") != uid:
         raise _invalid(f"expected response.uid={shown(uid)}, got {shown(response.get('uid', ''))}")
-    if answer.get("apiVersion") != _API_VERSION or answer.get("kind") != "AdmissionReview":
-        found = f"{answer.get('apiVersion', '')}, Kind={answer.get('kind', '')}"
+    if body.get("apiVersion") != _API_VERSION or body.get("kind") != "AdmissionReview":
+        found = f"{body.get('apiVersion', '')}, Kind={body.get('kind', '')}"
         raise _invalid(
             f"expected webhook response of {_API_VERSION}, Kind=AdmissionReview, got {found}"
         )
@@ -129,7 +129,7 @@ def _resource(resource: Resource) -> Json:
 
 
 def _in_version(content: Json | None, wanted: Resource, own: Resource) -> Json | None:
-    # Versions of one resource differ by name alone here: conversion webhooks are not emulated.
+    # Versions of one resource differ only by name here: conversion webhooks are not emulated.
     if content is None or wanted == own or content.get("apiVersion") != own.api_version:
         return content
     return {**content, "apiVersion": wanted.api_version}

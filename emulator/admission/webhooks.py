@@ -32,7 +32,7 @@ class Webhooks:
         """`routes` stand in for Services: (namespace, name) to (host, port)."""
         self.routes = Routes()
         self._state = state
-        self._caller = WebhookClient(state.store, self.routes)
+        self._client = WebhookClient(state.store, self.routes)
 
     def mutate(self, attributes: Attributes, warn: Callable[[str], None]) -> Json | None:
         """Return the object as the webhooks patched it, None when none did. Raises ApiError."""
@@ -56,17 +56,17 @@ class Webhooks:
 
         A webhook configuration itself is never shown to webhooks; it is checked here instead.
         """
-        unsound = configuration.refusal(attributes)
-        if unsound is not None:
-            raise unsound
-        refusals: list[ApiError] = []
+        error = configuration.validation_error(attributes)
+        if error is not None:
+            raise error
+        denials: list[ApiError] = []
         for match in self._matching(_VALIDATING, attributes):
             try:
-                self._ask(match, attributes, warn, mutating=False)
-            except ApiError as refusal:
-                refusals.append(refusal)
-        if refusals:
-            raise refusals[0]
+                self._invoke(match, attributes, warn, mutating=False)
+            except ApiError as denial:
+                denials.append(denial)
+        if denials:
+            raise denials[0]
 
     def _matching(self, key: tuple[str, str], attributes: Attributes) -> list[Match]:
         configurations = self._state.store.all(key)
@@ -75,7 +75,7 @@ class Webhooks:
     def _mutated(
         self, match: Match, attributes: Attributes, warn: Callable[[str], None]
     ) -> Json | None:
-        verdict = self._ask(match, attributes, warn, mutating=True)
+        verdict = self._invoke(match, attributes, warn, mutating=True)
         if verdict is None or not verdict.patch or attributes.object is None:
             return None
         try:
@@ -84,7 +84,7 @@ class Webhooks:
             raise _internal(error.message) from None
         return None if patched == attributes.object else patched
 
-    def _ask(
+    def _invoke(
         self, match: Match, attributes: Attributes, warn: Callable[[str], None], *, mutating: bool
     ) -> Verdict | None:
         """Return a webhook's response, None if it is skipped or its failure is ignored."""
@@ -107,8 +107,8 @@ class Webhooks:
         uid = str(uuid.uuid4())
         sent = review.request(attributes, match.resource, uid)
         timeout = int(match.webhook.get("timeoutSeconds") or DEFAULT_TIMEOUT_SECONDS)
-        answer = self._caller.post(match.webhook["clientConfig"], sent, timeout)
-        return review.verdict(answer, uid, mutating=mutating)
+        response = self._client.post(match.webhook["clientConfig"], sent, timeout)
+        return review.verdict(response, uid, mutating=mutating)
 
 
 def _internal(message: str) -> ApiError:

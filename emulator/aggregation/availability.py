@@ -44,8 +44,8 @@ class AvailabilityController:
         self._store: ObjectStore = client.api.store
         self._routes = routes
         self._wake = threading.Condition()
-        self._due: dict[str, float] = {}  # name to when it is looked at next
-        self._pauses: dict[str, float] = {}
+        self._due: dict[str, float] = {}  # the next check time, by name
+        self._backoffs: dict[str, float] = {}
         self._stopped = False
         self._served: dict[str, list[Json]] = {}
         self._thread = threading.Thread(target=self._run, name="apiservices", daemon=True)
@@ -54,7 +54,7 @@ class AvailabilityController:
         self._store.observers.append(self._on_change)
         self._routes.listeners.append(lambda service: self._enqueue_service(*service))
         for definition in self._store.all(DEFINITIONS):
-            self._enqueue(self._local.concerned(definition))
+            self._enqueue(self._local.names_for(definition))
         self._thread.start()
 
     def stop(self) -> None:
@@ -74,12 +74,12 @@ class AvailabilityController:
             return
         metadata = change.object["metadata"]
         if change.collection == DEFINITIONS:
-            self._enqueue(self._local.concerned(change.object))
+            self._enqueue(self._local.names_for(change.object))
         elif change.collection != API_SERVICES:
             self._enqueue_service(metadata["namespace"], metadata["name"])
         elif change.type == "DELETED":
             with self._wake:
-                for table in (self._due, self._pauses, self._served):
+                for table in (self._due, self._backoffs, self._served):
                     table.pop(metadata["name"], None)
         elif change.object["spec"].get("service") and _spec_changed(change):
             self._enqueue([metadata["name"]])
@@ -97,7 +97,7 @@ class AvailabilityController:
         with self._wake:
             for name in chosen:
                 self._due[name] = self._clock.monotonic()
-                self._pauses.pop(name, None)
+                self._backoffs.pop(name, None)
             self._wake.notify_all()
 
     def _run(self) -> None:
@@ -108,13 +108,13 @@ class AvailabilityController:
                 reached = False  # a conflict; the retry reads it again
             with self._wake:
                 if name in self._due or not self._is_remote(name):
-                    continue  # something changed meanwhile, or nothing will by itself
-                pause = min(
-                    self._pauses.get(name, _FIRST_RETRY_SECONDS) * 2, _LONGEST_RETRY_SECONDS
+                    continue  # already queued again, or needs no periodic check
+                backoff = min(
+                    self._backoffs.get(name, _FIRST_RETRY_SECONDS) * 2, _LONGEST_RETRY_SECONDS
                 )
-                self._pauses[name] = _FIRST_RETRY_SECONDS if reached else pause
+                self._backoffs[name] = _FIRST_RETRY_SECONDS if reached else backoff
                 resync = _RESYNC_HEARTBEATS * self._client.api.heartbeat_seconds
-                wait = resync if reached else pause
+                wait = resync if reached else backoff
                 self._due[name] = self._clock.monotonic() + wait
 
     def _is_remote(self, name: str) -> bool:
@@ -137,7 +137,7 @@ class AvailabilityController:
         """Update an APIService's condition; return False if the check should be retried."""
         found = self._store.get(API_SERVICES, "", name)
         if found is None or not self._is_remote(name):
-            self._local.keep(name)
+            self._local.reconcile(name)
             return True
         reason, message = self._state(found["spec"], name)
         condition = new_condition(
@@ -159,7 +159,7 @@ class AvailabilityController:
         try:
             address = self._backends.address(spec)
             url = f"https://{address.host}:{address.port}{path}"
-            status, body = self._backends.ask(spec, path)
+            status, body = self._backends.get(spec, path)
         except ServiceError as error:
             return "FailedDiscoveryCheck", str(error)
         except BackendError as error:
@@ -227,7 +227,7 @@ def _spec_changed(change: Change) -> bool:
 
 
 def _resources(body: bytes) -> list[Json]:
-    """Return the resources of an APIResourceList; none when the answer is something else."""
+    """Return the resources of an APIResourceList; empty for any other body."""
     try:
         listed: Any = json.loads(body)
     except ValueError:

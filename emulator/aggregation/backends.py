@@ -77,7 +77,7 @@ class Backends:
         )
         return Address(host, port, server_name(namespace, name))
 
-    def ask(self, spec: Json, path: str, caller: Caller = CHECKER) -> tuple[int, bytes]:
+    def get(self, spec: Json, path: str, caller: Caller = CHECKER) -> tuple[int, bytes]:
         """GET a path; return status and body. Raises BackendError or ServiceError."""
         address = self.address(spec)
         headers = (("Accept", "application/json"), *self._proxy.headers(caller))
@@ -147,7 +147,7 @@ def _context(bundle: str | None, proxy: FrontProxy) -> ssl.SSLContext:
         context.verify_mode = ssl.CERT_NONE
     elif bundle:
         context.load_verify_locations(cadata=base64.b64decode(bundle).decode())
-    return context  # without a bundle the system's CAs would count, and have signed nothing here
+    return context  # no system CAs: they cannot have signed an emulated server
 
 
 class StreamedBody:
@@ -156,7 +156,7 @@ class StreamedBody:
     def __init__(self, opened: _BackendResponse) -> None:
         self._opened = opened
         self._reading = threading.Lock()
-        opened.socket.settimeout(None)  # a watch may be silent for as long as it likes
+        opened.socket.settimeout(None)  # a watch may be idle indefinitely
 
     def __iter__(self) -> StreamedBody:
         return self
@@ -166,7 +166,7 @@ class StreamedBody:
             try:
                 piece = self._opened.response.read1(65536)
             except (OSError, ValueError, http.client.HTTPException):
-                piece = b""  # broken off there, or closed here
+                piece = b""  # closed by either side
             if not piece:
                 self._opened.close()
                 raise StopIteration

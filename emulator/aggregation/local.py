@@ -27,12 +27,12 @@ class LocalServices:
             if priority:
                 self._create(group, version, "onstart", (priority, 15 if group else 1))
 
-    def concerned(self, definition: Json) -> list[str]:
+    def names_for(self, definition: Json) -> list[str]:
         """Return the names of the APIServices of a CRD."""
         spec = definition["spec"]
         return [f"{one['name']}.{spec['group']}" for one in spec["versions"]]
 
-    def keep(self, name: str) -> None:
+    def reconcile(self, name: str) -> None:
         """Create or delete the APIService of a definition's version. Raises ApiError."""
         version, _, group = name.partition(".")
         found = self._store.get(("apiregistration.k8s.io", "apiservices"), "", name)

@@ -37,9 +37,9 @@ class OpenApiAggregator:
         """Return the entries of the other servers in the index of version 3."""
         found = {}
         with self._fetching:
-            for spec, answer in self._answers("/openapi/v3"):
+            for spec, document in self._documents("/openapi/v3"):
                 key = f"apis/{spec['group']}/{spec['version']}"
-                entry = (answer.get("paths") or {}).get(key)
+                entry = (document.get("paths") or {}).get(key)
                 if entry is not None:
                     found[key] = entry
         return found
@@ -55,31 +55,31 @@ class OpenApiAggregator:
 
     def _swaggers(self) -> Iterator[Json]:
         """Yield each server's document of version 2, with nothing but its group version's paths."""
-        for spec, answer in self._answers("/openapi/v2"):
+        for spec, document in self._documents("/openapi/v2"):
             prefix = f"/apis/{spec['group']}/{spec['version']}/"
             paths = {
                 path: item
-                for path, item in (answer.get("paths") or {}).items()
+                for path, item in (document.get("paths") or {}).items()
                 if path.startswith(prefix)
             }
-            definitions = _used(paths, answer.get("definitions") or {})
+            definitions = _used(paths, document.get("definitions") or {})
             yield {"paths": paths, "definitions": definitions}
 
-    def _answers(self, path: str) -> Iterator[tuple[Json, Json]]:
+    def _documents(self, path: str) -> Iterator[tuple[Json, Json]]:
         for service, available in self._services():
             name = service["metadata"]["name"], path
-            answer = self._fetch(service["spec"], path) if available else None
+            document = self._fetch(service["spec"], path) if available else None
             with self._lock:
-                if answer is not None:
-                    self._last_good[name] = answer
-                answer = self._last_good.get(name)
-            if answer is not None:
-                yield service["spec"], answer
+                if document is not None:
+                    self._last_good[name] = document
+                document = self._last_good.get(name)
+            if document is not None:
+                yield service["spec"], document
 
     def _fetch(self, spec: Json, path: str) -> Json | None:
         """Fetch a document; return None on failure."""
         try:
-            status, body = self._backends.ask(spec, path, caller=AGGREGATOR)
+            status, body = self._backends.get(spec, path, caller=AGGREGATOR)
             found = json.loads(body) if status == 200 else {} if status == 404 else None
         except (BackendError, ServiceError, ValueError):
             return None
@@ -115,19 +115,21 @@ def _used(root: Any, definitions: Mapping[str, Any]) -> Json:
 
 
 def _references(value: Any) -> Iterator[str]:
-    held = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    for below in held:
-        yield from _references(below)
+    children = (
+        value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    )
+    for child in children:
+        yield from _references(child)
     if isinstance(value, dict) and isinstance(value.get("$ref"), str):
         yield value["$ref"].removeprefix(_DEFINITIONS)
 
 
 def _renamed(value: Any, names: Mapping[str, str]) -> Any:
     if isinstance(value, list):
-        return [_renamed(below, names) for below in value]
+        return [_renamed(child, names) for child in value]
     if not isinstance(value, dict):
         return value
-    found = {key: _renamed(below, names) for key, below in value.items()}
+    found = {key: _renamed(child, names) for key, child in value.items()}
     reference = value.get("$ref")
     if isinstance(reference, str):
         name = reference.removeprefix(_DEFINITIONS)

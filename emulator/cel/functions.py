@@ -14,17 +14,17 @@ class EvaluationError(Exception):
     """A runtime error, such as a missing key or overload."""
 
 
-def truth(value: Any) -> bool:
+def as_bool(value: Any) -> bool:
     """Return a boolean; any other type is an error."""
     if not isinstance(value, bool):
         raise EvaluationError("no such overload")
     return value
 
 
-def field_of(held: Any, name: str) -> Any:
+def field_of(value: Any, name: str) -> Any:
     """Return a field that must be there."""
-    if isinstance(held, dict) and name in held:
-        return held[name]
+    if isinstance(value, dict) and name in value:
+        return value[name]
     raise EvaluationError(f"no such key: {name}")
 
 
@@ -32,11 +32,11 @@ def indexed(operand: Eval, index: Eval) -> Eval:
     """Return the evaluation of operand[index]."""
 
     def evaluate(scope: Scope) -> Any:
-        held, key = operand(scope), index(scope)
+        value, key = operand(scope), index(scope)
         try:
-            if isinstance(held, list) and isinstance(key, int) and key < 0:
+            if isinstance(value, list) and isinstance(key, int) and key < 0:
                 raise EvaluationError(f"index out of bounds: {key}")
-            return held[key]
+            return value[key]
         except (LookupError, TypeError):
             raise EvaluationError(f"no such key: {key}") from None
 
@@ -46,13 +46,13 @@ def indexed(operand: Eval, index: Eval) -> Eval:
 def _shortcut(left: Eval, right: Eval, decides: bool) -> Eval:  # noqa: FBT001 - true for ||, false for &&
     def evaluate(scope: Scope) -> bool:
         try:
-            first = truth(left(scope))
+            first = as_bool(left(scope))
         except EvaluationError:
             # CEL's logical operators are commutative: the other operand can absorb the error.
-            if truth(right(scope)) == decides:
+            if as_bool(right(scope)) == decides:
                 return decides
             raise
-        return first if first == decides else truth(right(scope))
+        return first if first == decides else as_bool(right(scope))
 
     return evaluate
 
@@ -125,24 +125,26 @@ def call(name: str, function: Callable[..., Any], arguments: list[Eval]) -> Eval
 
 def _walk(operand: Eval, variable: str, body: Eval) -> Callable[[Scope], list[tuple[Any, Any]]]:
     def pairs(scope: Scope) -> list[tuple[Any, Any]]:
-        held = operand(scope)
-        if not isinstance(held, list | dict):
+        value = operand(scope)
+        if not isinstance(value, list | dict):
             raise EvaluationError("expression of this type cannot be range of a comprehension")
-        return [(element, body({**scope, variable: element})) for element in held]
+        return [(element, body({**scope, variable: element})) for element in value]
 
     return pairs
 
 
 MACROS: Mapping[str, Callable[[Eval, str, Eval], Eval]] = {
-    "all": lambda o, v, b: lambda scope: all(truth(held) for _, held in _walk(o, v, b)(scope)),
-    "exists": lambda o, v, b: lambda scope: any(truth(held) for _, held in _walk(o, v, b)(scope)),
+    "all": lambda o, v, b: lambda scope: all(as_bool(value) for _, value in _walk(o, v, b)(scope)),
+    "exists": lambda o, v, b: (
+        lambda scope: any(as_bool(value) for _, value in _walk(o, v, b)(scope))
+    ),
     "exists_one": lambda o, v, b: (
-        lambda scope: sum(truth(held) for _, held in _walk(o, v, b)(scope)) == 1
+        lambda scope: sum(as_bool(value) for _, value in _walk(o, v, b)(scope)) == 1
     ),
     "filter": lambda o, v, b: (
-        lambda scope: [one for one, held in _walk(o, v, b)(scope) if truth(held)]
+        lambda scope: [one for one, value in _walk(o, v, b)(scope) if as_bool(value)]
     ),
-    "map": lambda o, v, b: lambda scope: [held for _, held in _walk(o, v, b)(scope)],
+    "map": lambda o, v, b: lambda scope: [value for _, value in _walk(o, v, b)(scope)],
 }
 
 METHODS: Mapping[str, Callable[..., Any]] = {

@@ -19,11 +19,11 @@ from emulator.cel.functions import (
     METHODS,
     Eval,
     Scope,
+    as_bool,
     call,
     combine,
     field_of,
     indexed,
-    truth,
 )
 from emulator.contracts import Json
 
@@ -142,7 +142,7 @@ class _CelParser:
         self.expect(":")
         no = self.ternary()
         test, then, otherwise = condition.eval, yes.eval, no.eval
-        return CompiledNode(lambda scope: then(scope) if truth(test(scope)) else otherwise(scope))
+        return CompiledNode(lambda scope: then(scope) if as_bool(test(scope)) else otherwise(scope))
 
     def binary(self, level: int) -> CompiledNode:
         """One level of binary operators."""
@@ -160,7 +160,7 @@ class _CelParser:
         """! and -"""
         if self.take("!"):
             inner = self.unary().eval
-            return CompiledNode(lambda scope: not truth(inner(scope)))
+            return CompiledNode(lambda scope: not as_bool(inner(scope)))
         if self.take("-"):
             inner = self.unary().eval
             return CompiledNode(lambda scope: -inner(scope))
@@ -290,8 +290,8 @@ class _CelParser:
         evaluate = operand.eval
 
         def present(scope: Scope) -> bool:
-            held = evaluate(scope)
-            return isinstance(held, dict) and held.get(field) is not None
+            value = evaluate(scope)
+            return isinstance(value, dict) and value.get(field) is not None
 
         return CompiledNode(present)
 

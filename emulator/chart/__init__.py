@@ -41,12 +41,12 @@ def render(
     values: Mapping[str, Value] | None = None,
     kubernetes: str = "1.30",
 ) -> list[Json]:
-    """Return a chart's objects: its CRDs first, then what its templates say, in install order.
+    """Return a chart's objects: its CRDs first, then its rendered templates, in install order.
 
     Args:
         chart: the chart's folder.
-        values: laid over the chart's own values.yaml, map by map; None takes a key away.
-        kubernetes: the server version that `.Capabilities` tells.
+        values: deep-merged into the chart's values.yaml; None removes a key.
+        kubernetes: the server version that `.Capabilities` reports.
 
     Raises:
         ChartError: what is missing, unreadable, not supported or outside the chart's schema, and
@@ -63,7 +63,7 @@ def render(
         for obj in _documents(path.name, path.read_text("utf-8"))
     ]
     objects = [obj for name, text in _texts(chart, root) for obj in _documents(name, text)]
-    return crds + sorted((obj for obj in objects if not _is_later(obj)), key=_install_rank)
+    return crds + sorted((obj for obj in objects if not _is_delete_hook(obj)), key=_install_rank)
 
 
 def _root(
@@ -118,9 +118,7 @@ def _documents(name: str, text: str) -> Iterator[Json]:
         if document is None:
             continue
         if not isinstance(document, dict) or "kind" not in document or "apiVersion" not in document:
-            raise ChartError(
-                f"{name} holds something that is no object: apiVersion or kind is missing"
-            )
+            raise ChartError(f"{name} holds an invalid object: apiVersion or kind is missing")
         yield document
 
 
@@ -141,7 +139,7 @@ def _content(chart: Path, name: str) -> str:
     return path.read_text("utf-8")
 
 
-def _is_later(obj: Json) -> bool:
+def _is_delete_hook(obj: Json) -> bool:
     """Return whether an object is a delete hook. Raises ChartError for any other hook."""
     hooks = (obj.get("metadata", {}).get("annotations") or {}).get("helm.sh/hook", "")
     if set(hooks.split(",")) - {"", "pre-delete", "post-delete"}:

@@ -14,7 +14,7 @@ from emulator.chart.errors import ChartError
 from emulator.chart.functions import Value
 from emulator.contracts import Json
 
-# libyaml's where the wheel has it: every installation reads the chart anew.
+# libyaml's where the wheel has it: every installation parses the chart.
 LOADER = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 
 
@@ -50,10 +50,10 @@ def mapping(path: Path) -> Json:
     return content
 
 
-def merge_values(base: Json, over: Mapping[str, Value], *, keep_none: bool = False) -> Json:
-    """Deep-merge `over` into a copy of `base`; None removes a key unless `keep_none`."""
+def merge_values(base: Json, overrides: Mapping[str, Value], *, keep_none: bool = False) -> Json:
+    """Deep-merge `overrides` into a copy of `base`; None removes a key unless `keep_none`."""
     result = dict(base)
-    for key, value in over.items():
+    for key, value in overrides.items():
         if value is None and not keep_none:
             result.pop(key, None)
         elif isinstance(value, Mapping) and isinstance(result.get(key), dict):
@@ -84,7 +84,7 @@ def _setting(text: str) -> Json:
     try:
         content: Any = yaml.safe_load(value) if value else ""
     except (ValueError, yaml.YAMLError, RecursionError):
-        raise ChartError(f"{text!r}: the value is no YAML: quote it") from None
+        raise ChartError(f"{text!r}: the value is not valid YAML: quote it") from None
     for word in reversed(words):
         content = {word: content}
     result: Json = content

@@ -87,7 +87,7 @@ def fail_mount(cluster: Cluster, node: str, error: str) -> None:
     """Let the next mount or unmount on a node fail with an error such as EIO."""
     mounts: Any = find_node(cluster, node).mounts
     if not hasattr(mounts, "fail_next"):
-        raise ValueError("this cluster mounts with the kernel, which fails when it likes")
+        raise ValueError("faults cannot be injected into kernel mounts")
     mounts.fail_next(_number(error))
 
 

@@ -57,7 +57,7 @@ _HUB_FAULTS: Mapping[str, Callable[..., Any]] = {
     "hub.expired-url": actions.expired_url,
     "hub.masked-digests": actions.masked_digests,
 }
-_PLACES = {"at": "str", "path": "str", "method": "str", "times": "int", "skip": "int"}
+_HUB_SELECTION = {"at": "str", "path": "str", "method": "str", "times": "int", "skip": "int"}
 _ALIASES = {"service.mend": "service.restore", "relay.mend": "relay.restore"}
 _SETTABLE = ("int", "float", "str", "bool", "bytes")
 
@@ -98,10 +98,10 @@ def run(cluster: Cluster, text: str) -> str:
         for key, value in given.items()
     }
     try:
-        said = command.do(cluster, **arguments)
+        output = command.do(cluster, **arguments)
     except (LookupError, ValueError, OSError) as error:
         raise CommandError(f"{name}: {error}") from None
-    return f"done: {text.strip()}" + (f": {said}" if isinstance(said, str) else "")
+    return f"done: {text.strip()}" + (f": {output}" if isinstance(output, str) else "")
 
 
 def usage() -> Iterator[str]:
@@ -153,14 +153,14 @@ def _effect(kind: type) -> _Command:
 
 def _hub_fault(kind: Callable[..., Any]) -> _Command:
     own, needed = _parameters(kind)
-    places = {key: type_ for key, type_ in _PLACES.items() if key not in own}
+    selection = {key: type_ for key, type_ in _HUB_SELECTION.items() if key not in own}
 
     def do(cluster: Cluster, **given: Any) -> None:
         for hub in actions.hubs(cluster):
             fault = kind(**{key: value for key, value in given.items() if key in own})
             hub.faults.add(fault, **{k: v for k, v in given.items() if k not in own})
 
-    return _Command({**own, **places}, needed, _summary(kind), do)
+    return _Command({**own, **selection}, needed, _summary(kind), do)
 
 
 def _call(

@@ -2,7 +2,7 @@
 
 GET  /        the commands
 GET  /faults  the rules for API requests, and their hits
-POST /do      one command a line; the first that cannot be done ends it
+POST /do      one command a line; stops at the first error
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Endpoint:
     def __init__(self, cluster: Cluster) -> None:
         self.token = secrets.token_urlsafe(32)
         self._cluster = cluster
-        self._server = Server(self._answer, name="control")
+        self._server = Server(self._handle, name="control")
 
     @property
     def url(self) -> str:
@@ -44,7 +44,7 @@ class Endpoint:
         path.touch(mode=0o600)
         path.write_text(json.dumps({"url": self.url, "token": self.token}), encoding="utf-8")
 
-    def _answer(self, request: Request) -> Response:
+    def _handle(self, request: Request) -> Response:
         given = (request.headers.get("Authorization") or "").removeprefix("Bearer ")
         if not secrets.compare_digest(given.encode(), self.token.encode()):
             return _text(401, "send the token of this cluster's control file as a bearer token")

@@ -50,8 +50,8 @@ class DefinitionController:
         ]
         target = Target(self._resource, "", name, "status")
 
-        def change(held: Json) -> None:
-            held["status"] = {
+        def change(current: Json) -> None:
+            current["status"] = {
                 "conditions": conditions,
                 "acceptedNames": dict(accepted),
                 "storedVersions": stored,
@@ -116,9 +116,11 @@ class DefinitionController:
         known = {one["type"]: one for one in before}
         conditions = []
         for type_, status, reason, message in wanted:
-            held = known.pop(type_, None)
-            same = held is not None and held["status"] == status
-            since = held["lastTransitionTime"] if held is not None and same else self._state.now()
+            current = known.pop(type_, None)
+            same = current is not None and current["status"] == status
+            since = (
+                current["lastTransitionTime"] if current is not None and same else self._state.now()
+            )
             conditions.append(new_condition(type_, status, reason, message, since))
         return [*conditions, *known.values()]
 
@@ -146,14 +148,14 @@ class DefinitionController:
             status = Target(self._resource, "", name, "status")
             now = self._state.now()
             self._writes.modify(
-                CONTROLLER, status, lambda held: terminate(held, now, *_IN_PROGRESS)
+                CONTROLLER, status, lambda current: terminate(current, now, *_IN_PROGRESS)
             )
             target = Target(served[0].resource)
             self._deletion.delete_collection(CONTROLLER, target, ListOptions(), DeleteOptions())
 
-        def release(held: Json) -> None:
-            left = [one for one in held["metadata"].get("finalizers", ()) if one != CLEANUP]
-            held["metadata"]["finalizers"] = left
+        def release(current: Json) -> None:
+            left = [one for one in current["metadata"].get("finalizers", ()) if one != CLEANUP]
+            current["metadata"]["finalizers"] = left
 
         with self._state.store.lock:
             if self._state.store.all(key):

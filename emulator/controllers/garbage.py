@@ -19,7 +19,7 @@ COLLECTOR = Caller(
     user_agent="kube-controller-manager/emulator",
 )
 
-Place = tuple[tuple[str, str], str, str]  # collection, namespace, name
+ObjectKey = tuple[tuple[str, str], str, str]  # collection, namespace, name
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class _Owners:
     solid: int
     dangling: tuple[str, ...]
     waiting: int
-    elsewhere: tuple[Json, ...] = ()  # owners that exist in another namespace, which cannot be
+    elsewhere: tuple[Json, ...] = ()  # invalid owners in another namespace
 
 
 class GarbageCollector:
@@ -37,7 +37,7 @@ class GarbageCollector:
 
     def __init__(self, state: State, writes: Writes, deletion: Deletion) -> None:
         self._state, self._writes, self._deletion = state, writes, deletion
-        self._places: dict[str, Place] = {}  # uid -> where it is
+        self._keys: dict[str, ObjectKey] = {}  # uid -> where it is
         self._dependents: dict[str, set[str]] = {}  # owner's uid -> uids
         self.work = WorkQueue("garbage")  # uids
 
@@ -49,12 +49,12 @@ class GarbageCollector:
         for reference in before:
             self._dependents.get(reference["uid"], set()).discard(uid)
         if change.type == "DELETED":
-            self._places.pop(uid, None)
+            self._keys.pop(uid, None)
             self.work.add(*sorted(self._dependents.get(uid, ())))
             # An owner that waits for its dependents has one less.
             self.work.add(*(reference["uid"] for reference in before))
             return
-        self._places[uid] = (change.collection, metadata.get("namespace", ""), metadata["name"])
+        self._keys[uid] = (change.collection, metadata.get("namespace", ""), metadata["name"])
         owners = metadata.get("ownerReferences", ())
         for reference in owners:
             self._dependents.setdefault(reference["uid"], set()).add(uid)
@@ -69,7 +69,7 @@ class GarbageCollector:
             self._collect(*found)
 
     def _object(self, uid: str) -> tuple[Target, Json] | None:
-        place = self._places.get(uid)
+        place = self._keys.get(uid)
         if place is None:
             return None
         (group, plural), namespace, name = place
@@ -107,7 +107,7 @@ class GarbageCollector:
             owner = self._state.store.get(collection_of(kind.resource), place, reference["name"])
             if owner is None or owner["metadata"]["uid"] != reference["uid"]:
                 dangling.append(reference["uid"])
-                if reference["uid"] in self._places:
+                if reference["uid"] in self._keys:
                     elsewhere.append(reference)
                 continue
             owner_metadata = owner["metadata"]

@@ -111,11 +111,11 @@ def _is_relevant(change: Change) -> bool:
 
 
 _LOG = logging.getLogger(__name__)
-_RACES = 5  # lost in a row before a key has to wait
+_MAX_CONFLICTS = 5  # immediate retries before a key backs off
 
 
 class WorkQueue:
-    """An ordered set of keys; used on the controllers' thread alone."""
+    """An ordered set of keys; used only on the controllers' thread."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -127,15 +127,15 @@ class WorkQueue:
 
     def drain(self, reconcile: Callable[[str], None]) -> None:
         """Reconcile until the queue is empty; keep failed keys for a retry."""
-        races: Counter[str] = Counter()
+        conflicts: Counter[str] = Counter()
         while self._keys:
             key = next(iter(self._keys))
             del self._keys[key]
             try:
                 reconcile(key)
             except ApiError as error:
-                races[key] += 1
-                if error.code in (404, 409) and races[key] < _RACES:
+                conflicts[key] += 1
+                if error.code in (404, 409) and conflicts[key] < _MAX_CONFLICTS:
                     self._keys[key] = None  # lost a race: retry at once
                     continue
                 _LOG.info("controller=%s key=%s refused=%s", self._name, key, error.message)

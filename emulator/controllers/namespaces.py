@@ -81,8 +81,8 @@ class NamespaceController:
             if change.type != "DELETED" and change.object["metadata"].get("deletionTimestamp"):
                 self.work.add(change.object["metadata"]["name"])
         elif change.namespace:
-            holder = self._state.store.get(("", "namespaces"), "", change.namespace)
-            if holder is not None and holder["metadata"].get("deletionTimestamp"):
+            namespace = self._state.store.get(("", "namespaces"), "", change.namespace)
+            if namespace is not None and namespace["metadata"].get("deletionTimestamp"):
                 self.work.add(change.namespace)
 
     def reconcile(self, name: str) -> None:
@@ -96,7 +96,7 @@ class NamespaceController:
             try:
                 self._deletion.delete_collection(CONTROLLER, target, ListOptions(), DeleteOptions())
             except ApiError as error:
-                if error.code != 404:  # its definition went meanwhile, and took all along
+                if error.code != 404:  # 404: its CRD was deleted, with all objects
                     raise
         conditions = self._conditions(name)
         target = Target(self._resource, "", name)

@@ -24,7 +24,7 @@ from emulator.openapi.documents import Documents
 _AGGREGATED = "application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList"
 _OPENAPI_V2_PROTOBUF = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
 # kubectl and older clients send the form with `@`, which is not a valid Content-Type.
-_OPENAPI_V2_PROTOBUF_ASKED = {
+_OPENAPI_V2_PROTOBUF_TYPES = {
     _OPENAPI_V2_PROTOBUF,
     "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
 }
@@ -61,7 +61,7 @@ class Discovery:
         if request.method not in {"GET", "HEAD"}:
             return None
         head, *rest = request.path.strip("/").split("/")
-        answer = {
+        handler = {
             "": self._root,
             ".well-known": self._issuer,
             "api": self._core,
@@ -73,7 +73,7 @@ class Discovery:
             "readyz": self._health,
             "version": self._version,
         }.get(head)
-        return answer(rest, request) if answer is not None else None
+        return handler(rest, request) if handler is not None else None
 
     def _root(self, rest: Sequence[str], request: Request) -> Response | None:
         paths = {"/.well-known/openid-configuration", "/api", "/api/v1", "/apis", "/apis/"}
@@ -141,7 +141,7 @@ class Discovery:
 
     def _openapi(self, rest: Sequence[str], request: Request) -> Response | None:
         if rest == ["v2"]:
-            if not _OPENAPI_V2_PROTOBUF_ASKED.isdisjoint(_accepted(request)):
+            if not _OPENAPI_V2_PROTOBUF_TYPES.isdisjoint(_accepted(request)):
                 return _cacheable(self._documents.swagger_protobuf(), _OPENAPI_V2_PROTOBUF, request)
             swagger = self._documents.swagger()
             if self._aggregation is not None:
@@ -243,11 +243,11 @@ def _not_acceptable(media_type: str) -> ApiError:
 
 
 def _aggregated(request: Request, groups: Sequence[Group]) -> Response | None:
-    """Return aggregated discovery when the client asks for it before anything else."""
-    for asked in _accepted(request):
+    """Return aggregated discovery if the Accept header prefers it."""
+    for requested in _accepted(request):
         for version in ("v2", "v2beta1"):
             media_type = _AGGREGATED.format(version=version)
-            if asked == media_type:
+            if requested == media_type:
                 listed = [group.discovered() for group in groups]
                 content = {
                     "kind": "APIGroupDiscoveryList",
@@ -256,6 +256,6 @@ def _aggregated(request: Request, groups: Sequence[Group]) -> Response | None:
                     "items": listed,
                 }
                 return _cacheable(msgspec.json.encode(content), media_type, request)
-        if asked.partition(";")[0] in {"application/json", "*/*"} and "as=" not in asked:
+        if requested.partition(";")[0] in {"application/json", "*/*"} and "as=" not in requested:
             return None
     return None

@@ -40,7 +40,7 @@ _SUBRESOURCES: dict[tuple[str, str], tuple[str, str, str, tuple[str, ...]]] = {
 }
 _VERSION = re.compile(r"v(\d+)(?:(alpha|beta)(\d+))?")
 _READ_WRITE = ("get", "patch", "update")
-_ANSWERED = {
+_VIRTUAL = {
     "pods": {"binding", "eviction"},
     "serviceaccounts": {"token"},
 }  # subresources without a state
@@ -76,13 +76,13 @@ def version_rank(version: str) -> tuple[int, int, int, str]:
 
 
 def _subresources(resource: Resource) -> list[tuple[str, tuple[str, str, str], tuple[str, ...]]]:
-    """Return each subresource: its name, the (group, version, kind) it answers with, and its verbs.
+    """Return each subresource: its name, its response's (group, version, kind), and its verbs.
 
     Group and version are empty when they are the resource's own.
     """
     # A custom resource lists status before scale, built-in kinds sort by name.
-    answered = set() if resource.group else _ANSWERED.get(resource.plural, set())
-    names = sorted(resource.subresources | answered, reverse=resource.custom)
+    virtual = set() if resource.group else _VIRTUAL.get(resource.plural, set())
+    names = sorted(resource.subresources | virtual, reverse=resource.custom)
     found = []
     for name in names:
         default = ("autoscaling", "v1", "Scale") if name == "scale" else ("", "", "")

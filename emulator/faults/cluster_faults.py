@@ -12,7 +12,7 @@ from emulator.faults.requests import RequestFaults
 
 
 class ClusterFaults(RequestFaults):
-    """Faults of one cluster; `clear` takes all of them away. Thread-safe."""
+    """Faults of one cluster; `clear` removes them. Thread-safe."""
 
     def __init__(self, plane: ControlPlane, renew: Callable[[Path], None]) -> None:
         """`renew` puts a new token into a kubeconfig."""
@@ -47,7 +47,7 @@ class ClusterFaults(RequestFaults):
         self._plane.security.credentials.revoke(_token_in(kubeconfig))
 
     def rotate_token(self, kubeconfig: Path) -> None:
-        """Put a new token into a kubeconfig; the one before works on until it expires."""
+        """Put a new token into a kubeconfig; the old one stays valid until it expires."""
         self._renew(kubeconfig)
 
     # Services
@@ -56,12 +56,12 @@ class ClusterFaults(RequestFaults):
         """Refuse connections to a Service: its webhooks and APIServices are down.
 
         Raises:
-            LookupError: no route stands for the Service.
+            LookupError: there is no route for the Service.
         """
         service = (namespace, name)
         route = self._routes.get(service)
         if route is None:
-            raise LookupError(f"no route stands for service {name} in {namespace}: set one first")
+            raise LookupError(f"there is no route for service {name} in {namespace}: set one first")
         if service in self._cut:
             return
         closed_port = socket.socket()  # bound to reserve the port, but never listening
@@ -91,7 +91,7 @@ class ClusterFaults(RequestFaults):
 
     def close(self) -> None:
         """Release blocked requests and sockets when the cluster stops."""
-        self.gate.shut = False
+        self.gate.enabled = False
         super().clear()
         for _, closed_port in self._cut.values():
             closed_port.close()

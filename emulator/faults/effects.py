@@ -15,7 +15,7 @@ from emulator.hubs.gate import Gate
 from emulator.objects import encoded_event
 from emulator.routes import Route
 
-Answer = Callable[[], Response]
+Handler = Callable[[], Response]
 _JSON = ("Content-Type", "application/json")
 _REASONS = {
     400: "BadRequest",
@@ -35,8 +35,8 @@ _REASONS = {
 class Effect(Protocol):
     """A fault of one request."""
 
-    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
-        """Return the response; `answer` handles the request normally."""
+    def apply(self, route: Route, handle: Handler, gate: Gate) -> Response:
+        """Return the response; `handle` handles the request normally."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,12 +50,12 @@ class Refuse:
 
     code: int = 500
     reason: str = ""
-    message: str = "a fault that was asked for"
+    message: str = "injected fault"
     retry_after: int = 0
 
-    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, handle: Handler, gate: Gate) -> Response:
         reason = self.reason or _REASONS.get(self.code, "")
-        response = _refusal(failure(self.code, reason, self.message, {}))
+        response = _error_response(failure(self.code, reason, self.message, {}))
         if self.retry_after:
             response.headers.append(("Retry-After", str(self.retry_after)))
         return response
@@ -65,12 +65,12 @@ class Refuse:
 class Conflict:
     """A write fails with 409 Conflict."""
 
-    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, handle: Handler, gate: Gate) -> Response:
         text = (
             "the object has been modified; please apply your changes to the latest version and "
             "try again"
         )
-        return _refusal(conflict(route.group, route.plural, route.name, text))
+        return _error_response(conflict(route.group, route.plural, route.name, text))
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,20 +79,20 @@ class Delay:
 
     seconds: float | None = None
 
-    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, handle: Handler, gate: Gate) -> Response:
         gate.wait(self.seconds)
-        return answer()
+        return handle()
 
 
 @dataclass(frozen=True, slots=True)
 class Hangup:
-    """The connection closes without an answer; with `done`, after the request was carried out."""
+    """The connection closes without a response; with `done`, after handling the request."""
 
     done: bool = False
 
-    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, handle: Handler, gate: Gate) -> Response:
         if self.done:
-            answer()
+            handle()
         return Response(body=lambda _: None)
 
 
@@ -100,19 +100,19 @@ class Hangup:
 class Gone:
     """A list or watch fails with 410 Expired."""
 
-    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, handle: Handler, gate: Gate) -> Response:
         version = route.parameter("resourceVersion") or "0"
         error = expired(f"too old resource version: {version} ({int(version or 0) + 1})")
         if route.verb == "watch":
             return Response(200, [_JSON], encoded_event("ERROR", error.status))
-        return _refusal(error)
+        return _error_response(error)
 
 
 @dataclass(frozen=True, slots=True)
 class Silence:
     """A watch stays open and sends no events."""
 
-    def apply(self, route: Route, answer: Answer, gate: Gate) -> Response:
+    def apply(self, route: Route, handle: Handler, gate: Gate) -> Response:
         return Response(200, [_JSON], _Silent(gate), live=True)
 
 
@@ -128,10 +128,10 @@ class _Silent:
         return self
 
     def __next__(self) -> bytes:
-        self._gate.wait(None, self._over)
+        self._gate.wait(None, self._finished)
         raise StopIteration
 
-    def _over(self) -> bool:
+    def _finished(self) -> bool:
         return self._closed.is_set() or self._gate.openings != self._openings
 
     def close(self) -> None:
@@ -140,5 +140,5 @@ class _Silent:
         self._gate.wake()
 
 
-def _refusal(error: ApiError) -> Response:
+def _error_response(error: ApiError) -> Response:
     return Response(error.code, [_JSON], msgspec.json.encode(error.status) + b"\n")

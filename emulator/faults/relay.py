@@ -4,7 +4,7 @@
         ...                      # give relay.address to the client in the peer's place
         relay.cut(after_bytes=1_000_000)
 
-What passes is not looked at, so TLS goes through untouched.
+The data is not inspected, so TLS passes through.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Relay:
         self._changed = threading.Condition()
         self._down = False
         self._held = False
-        self._allowance: int | None = None
+        self._bytes_until_cut: int | None = None
         self._stopped = True
         self._listener: socket.socket | None = None
         self._threads: dict[_RelayedConnection, threading.Thread] = {}
@@ -72,7 +72,7 @@ class Relay:
     def cut(self, after_bytes: int = 0) -> None:
         """Reset every connection, and every new one, after so many more bytes to clients."""
         with self._changed:
-            self._allowance = after_bytes or None
+            self._bytes_until_cut = after_bytes or None
             self._down = not after_bytes
         if not after_bytes:
             self._reset_all()
@@ -86,7 +86,7 @@ class Relay:
         """Undo a cut or a hold."""
         with self._changed:
             self._down = self._held = False
-            self._allowance = None
+            self._bytes_until_cut = None
             self._changed.notify_all()
 
     mend = restore  # its name in the first release
@@ -140,10 +140,10 @@ class Relay:
             if piece[0] is not connection.client:
                 return True
             size = len(piece[1])
-            if self._allowance is not None:
-                passing = min(size, self._allowance)
-                self._allowance -= passing
-                self._down = self._allowance == 0
+            if self._bytes_until_cut is not None:
+                passing = min(size, self._bytes_until_cut)
+                self._bytes_until_cut -= passing
+                self._down = self._bytes_until_cut == 0
                 if passing < size:
                     self.passed_bytes += passing
                     connection.send((connection.client, piece[1][:passing]))

@@ -1,7 +1,7 @@
 """Faults within a body: bytes wrong, missing, late or too many, and connections that break.
 
-Offsets are positions in the file, not in the answer: `Reset(offset=1000)` breaks whichever answer
-carries byte 1000, just before it. For answers that are no file, position and offset are the same.
+Offsets are positions in the file, not in the response: `Reset(offset=1000)` breaks the response
+with byte 1000, just before that byte. For other responses they are positions in the body.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ class FaultAtOffset:
     offset: int = 0
 
     def applies_to(self, request: Request, reply: HubReply) -> bool:
-        holds = reply.start <= self.offset < reply.start + reply.length
-        return holds and request.method == "GET" and reply.status in {200, 206}
+        contains = reply.start <= self.offset < reply.start + reply.length
+        return contains and request.method == "GET" and reply.status in {200, 206}
 
     def before(self, reply: HubReply) -> Iterator[bytes]:
         """Yield the part of the body in front of the byte."""
@@ -127,7 +127,7 @@ class _Stalled:
 
 @dataclass(frozen=True)
 class Overrun(UnconditionalFault):
-    """More bytes than the Content-Length says; they look like the next answer's beginning."""
+    """More bytes than the Content-Length says; they corrupt the next response."""
 
     extra: bytes = b"overrun"
 

@@ -91,10 +91,10 @@ class DiskFile(Content):
 
 
 class GeneratedFile(Content):
-    """A file that exists nowhere: one block, over and over.
+    """A generated file that repeats one block.
 
     Args:
-        size_bytes: how large it seems.
+        size_bytes: its size.
         block: what it repeats.
         sha256: its digest where it is known; else listing it computes one, at a second or so for
             each gigabyte.
@@ -107,7 +107,7 @@ class GeneratedFile(Content):
         self.size_bytes = size_bytes
         # Long enough that a piece is one slice of it, wherever the piece begins.
         self._period = len(block)
-        self._stretch = block * (_PIECE_BYTES // len(block) + 2)
+        self._buffer = block * (_PIECE_BYTES // len(block) + 2)
         known = {"sha256": sha256, "git_sha1": git_sha1}
         self.__dict__.update({name: value for name, value in known.items() if value})
 
@@ -119,5 +119,5 @@ class GeneratedFile(Content):
         while start < end:
             size = min(end - start, _PIECE_BYTES)
             phase = start % self._period
-            yield self._stretch[phase : phase + size]
+            yield self._buffer[phase : phase + size]
             start += size

@@ -32,7 +32,7 @@ class ContentHost:
         self._lock = threading.Lock()
         self._contents: dict[str, Content] = {}
 
-    def offer(self, file: CommittedFile) -> str:
+    def signed_path(self, file: CommittedFile) -> str:
         """Return a freshly signed path and query for a file."""
         digest = file.content.sha256
         with self._lock:
@@ -42,23 +42,25 @@ class ContentHost:
         signature = self._signature(path, expires)
         return f"{path}?Expires={expires}&Signature={signature}&Key-Pair-Id=EMULATOR"
 
-    def answer(self, request: Request) -> tuple[HubReply, Subject]:
+    def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
         digest, _, name = request.path.removeprefix(_PREFIX).partition("/")
         subject = Subject(frozenset({"cdn", "bytes"}), unquote(name, errors="replace"))
         return self._reply(request, digest), subject
 
     def _reply(self, request: Request, digest: str) -> HubReply:
         if request.method not in {"GET", "HEAD"}:
-            return _refusal(405, "MethodNotAllowed", "Only GET and HEAD are served here")
-        if objection := self._signature_error(request):
-            return _refusal(403, *objection)
+            return _error_reply(405, "MethodNotAllowed", "Only GET and HEAD are served here")
+        if error := self._signature_error(request):
+            return _error_reply(403, *error)
         with self._lock:
             content = self._contents.get(digest)
         if content is None:
-            return _refusal(404, "NoSuchKey", "The specified key does not exist")
+            return _error_reply(404, "NoSuchKey", "The specified key does not exist")
         whole = request.method == "GET" and "Range" not in request.headers
         if whole and content.size_bytes > _RANGE_FROM_BYTES:
-            return _refusal(400, "InvalidRequest", "A file this large is given out in ranges only")
+            return _error_reply(
+                400, "InvalidRequest", "A file this large is given out in ranges only"
+            )
         return content_reply(content, digest, request)
 
     def _signature_error(self, request: Request) -> tuple[str, str] | None:
@@ -67,8 +69,8 @@ class ContentHost:
         expires, signature = query.get("Expires", [""])[0], query.get("Signature", [""])[0]
         if not re.fullmatch(r"[0-9]{1,12}", expires):
             return "AccessDenied", "The URL is not signed"
-        right = self._signature(request.path, int(expires))
-        if not hmac.compare_digest(right.encode(), signature.encode()):
+        expected = self._signature(request.path, int(expires))
+        if not hmac.compare_digest(expected.encode(), signature.encode()):
             return "SignatureDoesNotMatch", "The signature does not match"
         if self._clock.now() > int(expires):
             return "AccessDenied", "Request has expired"
@@ -78,7 +80,7 @@ class ContentHost:
         return hmac.new(self._key, f"{path}\n{expires}".encode(), hashlib.sha256).hexdigest()
 
 
-def _refusal(status: int, code: str, message: str) -> HubReply:
+def _error_reply(status: int, code: str, message: str) -> HubReply:
     text = (
         '<?xml version="1.0" encoding="UTF-8"?>\n'
         f"<Error><Code>{code}</Code><Message>{message}</Message></Error>"

@@ -12,12 +12,12 @@ from emulator.contracts import Clock
 
 
 class Gate:
-    """Blocks responses, while `shut`, until a timeout or until a test opens it."""
+    """Blocks responses, while `enabled`, until a timeout or until a test opens it."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._condition = threading.Condition()
-        self.shut = True
+        self.enabled = True
         self._opened = 0
         self._waiting = 0
 
@@ -38,11 +38,11 @@ class Gate:
             self._condition.notify_all()
 
     def wake(self) -> None:
-        """Make all waiters recheck `given_up`."""
+        """Make all waiters recheck `cancelled`."""
         with self._condition:
             self._condition.notify_all()
 
-    def wait(self, seconds: float | None, given_up: Callable[[], bool] = lambda: False) -> None:
+    def wait(self, seconds: float | None, cancelled: Callable[[], bool] = lambda: False) -> None:
         """Wait until opened, given up, or `seconds` have passed on the clock (None: for ever)."""
         with self._condition:
             opened = self._opened
@@ -51,7 +51,7 @@ class Gate:
                 wait_until(
                     self._clock,
                     self._condition,
-                    lambda: not self.shut or self._opened != opened or given_up(),
+                    lambda: not self.enabled or self._opened != opened or cancelled(),
                     seconds,
                 )
             finally:

@@ -24,7 +24,7 @@ def packet(line: str) -> bytes:
 
 
 def advertisement(refs: Mapping[str, Ref], head: str) -> HubReply:
-    """Return the answer to `GET /{repo}.git/info/refs?service=git-upload-pack`.
+    """Return the response to `GET /{repo}.git/info/refs?service=git-upload-pack`.
 
     Args:
         refs: by full name.

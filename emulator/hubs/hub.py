@@ -23,7 +23,7 @@ from emulator.hubs.repository import CommittedFile, Files, LfsRule, Repository
 from emulator.hubs.request_log import RequestLog
 
 NAME = "hub.test"
-"""A name that stands in a hub's certificate and in no DNS: only a proxy can know where it leads."""
+"""A name in the hub's certificate that is not in DNS, so only a proxy can resolve it."""
 
 
 class Hub(ABC):
@@ -53,9 +53,9 @@ class Hub(ABC):
         self._authority = authority
         hosts = [host, content_host, "localhost", NAME]
         tls = server_context(authority.issue("hub", hosts)) if authority else None
-        self._hub = Server(self._serve("hub", self.answer), name="hub", host=host, tls=tls)
+        self._hub = Server(self._serve("hub", self.reply_to), name="hub", host=host, tls=tls)
         self._cdn = Server(
-            self._serve("cdn", self.content.answer), name="cdn", host=content_host, tls=tls
+            self._serve("cdn", self.content.reply_to), name="cdn", host=content_host, tls=tls
         )
 
     @property
@@ -118,7 +118,7 @@ class Hub(ABC):
     def start(self) -> Self:
         """Listen; a restart keeps the ports."""
         with self._lifecycle_lock:
-            self.faults.gate.shut = True
+            self.faults.gate.enabled = True
             self._cdn.start()
             try:
                 self._hub.start()
@@ -130,7 +130,7 @@ class Hub(ABC):
     def stop(self) -> None:
         """Close open connections and refuse new ones."""
         with self._lifecycle_lock:
-            self.faults.gate.shut = False
+            self.faults.gate.enabled = False
             self.faults.release()
             self._hub.stop(drain_seconds=0.0)
             self._cdn.stop(drain_seconds=0.0)
@@ -150,8 +150,8 @@ class Hub(ABC):
         self.stop()
 
     @abstractmethod
-    def answer(self, request: Request) -> tuple[HubReply, Subject]:
-        """Answer a request to the hub itself."""
+    def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
+        """Handle a request to the hub's API host."""
 
     def find_repository(self, name: str) -> Repository | None:
         return self._repositories.get(name)
@@ -159,17 +159,17 @@ class Hub(ABC):
     def find_user(self, token: str) -> str | None:
         return self._users.get(token)
 
-    def offer(self, file: CommittedFile) -> str:
+    def signed_url(self, file: CommittedFile) -> str:
         """Return a signed URL of a file on the content host."""
-        return self._cdn.url + self.content.offer(file)
+        return self._cdn.url + self.content.signed_path(file)
 
     def _serve(
-        self, host: str, answer: Callable[[Request], tuple[HubReply, Subject]]
+        self, host: str, reply_to: Callable[[Request], tuple[HubReply, Subject]]
     ) -> Callable[[Request], Response]:
         def handle(request: Request) -> Response:
             entry = self.requests.begin(host, request)
             try:
-                reply, subject = answer(request)
+                reply, subject = reply_to(request)
                 response = self.faults.respond(request, subject, reply)
             except BaseException:
                 self.requests.end(entry, 0)

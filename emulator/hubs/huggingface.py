@@ -45,7 +45,7 @@ class HuggingFaceHub(Hub):
 
     page_entries = 1000  # per page of a tree
 
-    def answer(self, request: Request) -> tuple[HubReply, Subject]:
+    def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
         try:
             if request.method not in {"GET", "HEAD"}:
                 raise Problem(405, "", "Only downloads are emulated")
@@ -173,7 +173,7 @@ class HuggingFaceHub(Hub):
             raise Problem(404, "EntryNotFound", "Entry not found", commit=commit.id)
         places = {"resolve"}
         if file.lfs:
-            reply = redirect_reply(302, self.offer(file))
+            reply = redirect_reply(302, self.signed_url(file))
             reply.headers.append(("X-Linked-Size", str(file.size_bytes)))
             reply.headers.append(("X-Linked-Etag", f'"{file.etag}"'))
         else:

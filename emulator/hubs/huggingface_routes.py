@@ -20,7 +20,7 @@ class Problem(Exception):
         self.commit = commit
 
     def reply(self) -> HubReply:
-        """Return the error as it is answered: JSON, and headers that clients read."""
+        """Return the error response: JSON, and headers that clients read."""
         message = str(self)
         reply = json_reply({"error": message}, self.status)
         if self.code:
@@ -55,7 +55,7 @@ def parse(segments: list[str]) -> HubPath:
     in_api = segments[:2] == API
     segments = segments[2:] if in_api else segments
     verbs = {"revision", "tree"} if in_api else {"resolve"}
-    for size in (2, 1):  # owner and name, or a name alone
+    for size in (2, 1):  # owner and name, or only a name
         name, rest = "/".join(segments[:size]), segments[size:]
         if rest and rest[0] in verbs:
             revision, path = _revision(rest[1:])

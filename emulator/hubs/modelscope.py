@@ -4,7 +4,7 @@
 - `GET /api/v1/models/{repo}/repo/files?Revision=[&Root=][&Recursive=]`: files and folders
 - `HEAD, GET /api/v1/models/{repo}/repo?Revision=&FilePath=`: a file's bytes, or a redirect
 - `GET /openapi/v1/users/me`: whether a token is known
-- `GET /{repo}.git/info/refs?service=git-upload-pack`: the refs, as git tells them
+- `GET /{repo}.git/info/refs?service=git-upload-pack`: the refs, in git's format
 
 Every JSON response is an envelope with its own code. Like the real hub, it silently truncates a
 listing at 3000 entries and can resolve an unknown ref to the default branch.
@@ -44,7 +44,7 @@ class ModelScopeQuirks:
 
     Args:
         listing_entries: where a listing is cut.
-        unknown_ref_is_default: an unknown ref is answered with the default branch's commit.
+        unknown_ref_is_default: an unknown ref resolves to the default branch's commit.
     """
 
     listing_entries: int = 3000
@@ -79,7 +79,7 @@ class ModelScopeHub(Hub):
         super().__init__(**options)
         self._quirks = quirks or ModelScopeQuirks()
 
-    def answer(self, request: Request) -> tuple[HubReply, Subject]:
+    def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
         query = {name: values[0] for name, values in parse_qs(request.query).items()}
         path = query.get("FilePath", query.get("Root", ""))
         place, action = self._route(request)
@@ -162,7 +162,7 @@ class ModelScopeHub(Hub):
         if file is None:
             raise _Problem(404, 404, "the file does not exist")
         if file.lfs:
-            return redirect_reply(302, self.offer(file))
+            return redirect_reply(302, self.signed_url(file))
         return content_reply(file.content, file.etag, request)
 
     def _me(self, request: Request, query: Mapping[str, str]) -> HubReply:

@@ -75,7 +75,7 @@ class Proxy:
             if target.scheme == "http":
                 response = self._forward(request, target.netloc)
             else:
-                response = _refusal(400, "this proxy wants CONNECT or an http:// URL")
+                response = _error_response(400, "this proxy wants CONNECT or an http:// URL")
         entry.status = response.status
         if not callable(response.body):
             response.done = lambda sent_bytes: self.requests.end(entry, sent_bytes)
@@ -97,7 +97,7 @@ class Proxy:
             upstream = socket.create_connection(address, _CONNECT_SECONDS)
             upstream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except (OSError, ValueError):
-            return _refusal(502, "the proxy cannot connect there")
+            return _error_response(502, "the proxy cannot connect there")
 
         def run(client: socket.socket) -> None:
             received = 0
@@ -122,21 +122,21 @@ class Proxy:
                 if name.lower() not in HOP_BY_HOP
             }
             connection.request(request.method, path, request.body or None, headers)
-            answer = connection.getresponse()
+            response = connection.getresponse()
         except (OSError, ValueError, http.client.HTTPException):
-            return _refusal(502, "the proxy cannot connect there")
-        kept = [pair for pair in answer.getheaders() if pair[0].lower() not in HOP_BY_HOP]
-        if request.method == "HEAD" or answer.status in {204, 304}:
+            return _error_response(502, "the proxy cannot connect there")
+        kept = [pair for pair in response.getheaders() if pair[0].lower() not in HOP_BY_HOP]
+        if request.method == "HEAD" or response.status in {204, 304}:
             connection.close()
-            return Response(answer.status, kept)
-        return Response(answer.status, kept, _body(connection, answer))
+            return Response(response.status, kept)
+        return Response(response.status, kept, _body(connection, response))
 
 
 def _body(
-    connection: http.client.HTTPConnection, answer: http.client.HTTPResponse
+    connection: http.client.HTTPConnection, response: http.client.HTTPResponse
 ) -> Iterator[bytes]:
-    with closing(connection), answer:
-        while piece := answer.read1(_PIECE_BYTES):
+    with closing(connection), response:
+        while piece := response.read1(_PIECE_BYTES):
             yield piece
 
 
@@ -157,5 +157,5 @@ def _pump(client: socket.socket, upstream: socket.socket) -> Iterator[int]:
                 yield len(data)
 
 
-def _refusal(status: int, message: str) -> Response:
+def _error_response(status: int, message: str) -> Response:
     return Response(status, [("Content-Type", "text/plain")], f"{message}\n".encode())

@@ -20,7 +20,7 @@ _RANGE = re.compile(r"bytes=[ \t]*([0-9]{0,18})-([0-9]{0,18})[ \t]*")
 
 @dataclass(slots=True)
 class HubReply:
-    """An answer: the body is `length` bytes of `content` from `start` on."""
+    """A response: the body is `length` bytes of `content` from `start` on."""
 
     status: int
     headers: list[tuple[str, str]]
@@ -39,7 +39,7 @@ class HubReply:
             self.headers.append((name, value))
 
     def response(self) -> Response:
-        """Return the answer as the server sends it."""
+        """Return the HTTP response."""
         body = self.content.part(self.start, self.length)
         headers = list(self.headers)
         if not isinstance(body, bytes):
@@ -52,7 +52,7 @@ class Subject:
     """The endpoint and file of a request, which fault rules select by.
 
     `places` are the names that faults aim at: `info`, `tree`, `resolve`, `whoami`, `cdn`, and
-    `bytes` for whichever answer carries a file's content. `path` is the file's within its
+    `bytes` for any response with a file's content. `path` is the file's within its
     repository, or empty.
     """
 
@@ -81,10 +81,9 @@ def json_reply(value: Any, status: int = 200) -> HubReply:
 
 
 def content_reply(content: Content, etag: str, request: Request) -> HubReply:
-    """Return a file's content, or the range of it that was asked for.
+    """Return a file's content, or the requested range.
 
-    A range that makes no sense, several of them, and one whose If-Range is about other content
-    are ignored, as the standard has it; one beyond the end is answered 416.
+    Malformed or multiple ranges and a stale If-Range are ignored; a range past the end gets 416.
     """
     headers = [
         ("Content-Type", "application/octet-stream"),

@@ -19,9 +19,9 @@ from emulator.http_server import Headers, Request
 class LoggedRequest:
     """One request and its outcome.
 
-    `host` is the server that was asked: `hub`, `cdn` or `proxy`. `path` is percent-decoded. Times
-    are the injected clock's, `ended` None while the answer is under way. `in_flight` counts
-    the requests under way when this one came, itself included.
+    `host` is the receiving server: `hub`, `cdn` or `proxy`. `path` is percent-decoded. Times
+    are the injected clock's, `ended` None until the response ends. `in_flight` counts
+    the requests in flight when this one came, itself included.
     """
 
     host: str
@@ -42,11 +42,11 @@ class LoggedRequest:
 
     @property
     def authorized(self) -> bool:
-        """Whether any credential came along."""
+        """Whether the request had a credential."""
         return "Authorization" in self.headers
 
     def carries(self, secret: str) -> bool:
-        """Return whether a secret stands anywhere in the request's target or headers."""
+        """Return whether a secret appears in the request's target or headers."""
         values = [value for _, value in self.headers.items()]
         return any(secret in text for text in (self.path, self.query, *values))
 
@@ -55,10 +55,10 @@ class LoggedRequest:
         query = f"?{_WITHHELD}" if "signature" in self.query.lower() else ""
         query = query or (f"?{self.query}" if self.query else "")
         credential = f" authorization={_WITHHELD}" if self.authorized else ""
-        asked = f" range={self.range}" if self.range else ""
+        requested = f" range={self.range}" if self.range else ""
         target = "".join(_printable(character) for character in self.path + query)
         return (
-            f"{self.started:.3f} {self.host} {self.method} {target}{asked}{credential}"
+            f"{self.started:.3f} {self.host} {self.method} {target}{requested}{credential}"
             f" -> {self.status} {self.sent_bytes}B"
         )
 
@@ -104,7 +104,7 @@ class RequestLog:
 
     @property
     def in_flight(self) -> int:
-        """How many requests are being answered now."""
+        """The number of requests in flight."""
         return self._in_flight
 
     def entries(
@@ -122,11 +122,11 @@ class RequestLog:
         ]
 
     def sent_bytes(self, path: str = "*", *, host: str = "*") -> int:
-        """Return how many body bytes were sent in answer to matching requests."""
+        """Return how many body bytes were sent for matching requests."""
         return sum(entry.sent_bytes for entry in self.entries(path, host=host))
 
     def peak(self, path: str = "*", *, host: str = "*") -> int:
-        """Return the most requests that were under way when a matching one came."""
+        """Return the most requests that were in flight when a matching one came."""
         return max((entry.in_flight for entry in self.entries(path, host=host)), default=0)
 
     def clear(self) -> None:

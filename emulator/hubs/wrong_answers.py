@@ -29,7 +29,7 @@ class UnconditionalFault:
 
 @dataclass(frozen=True)
 class Status(UnconditionalFault):
-    """A status instead of the answer.
+    """A status instead of the normal response.
 
     Args:
         retry_after: seconds, a time that is sent as an HTTP date, or the header as it is.
@@ -85,7 +85,7 @@ class Delay(UnconditionalFault):
 
 
 class IgnoreRange:
-    """200 and the whole file, whatever range was asked for."""
+    """200 and the whole file, ignoring the Range header."""
 
     def applies_to(self, request: Request, reply: HubReply) -> bool:
         return reply.status == 206
@@ -184,4 +184,4 @@ EXPIRED_URL = Status(
     "<Message>Request has expired</Message></Error>",
     headers=(("X-Cache", "Error from cdn"),),
 )
-"""What a content host answers to a signed URL past its time."""
+"""The content host's response to an expired signed URL."""

@@ -1,11 +1,11 @@
 """Kubernetes protobuf: reading the bodies that clients send in it, and writing metadata.
 
-kubectl and Go clients send built-in kinds as protobuf without asking first, and do not fall back.
-The emulator reads the kinds of `kubernetes.proto` and `workloads.proto`; other kinds get an honest
-415. It answers whole objects in JSON, which every such client accepts, and metadata in protobuf
+kubectl and Go clients send built-in kinds as protobuf without negotiation, and do not fall back.
+The emulator reads the kinds of `kubernetes.proto` and `workloads.proto`; other kinds get
+415. It sends whole objects in JSON, which every such client accepts, and metadata in protobuf
 where the client names that first: Go's controllers do, for custom resources too.
 
-`plugins.proto` has what kubelet and node plugins say to each other.
+`plugins.proto` has the messages between kubelet and node plugins.
 """
 
 from emulator.k8s_wire.reading import MEDIA_TYPE, decode, openapi_v2_document

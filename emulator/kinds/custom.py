@@ -203,7 +203,7 @@ class Custom(Kind):
 
 
 def missing_kind(resource: Resource, text: str) -> str:
-    """Return what the server says of a body without a kind, whose raw text is given."""
+    """Return the error message for a body without a kind."""
     short = f"{text[:30]} ..." if len(text) > 30 else text
     return (
         f"the object provided is unrecognized (must be of type {resource.kind}): Object 'Kind' is "

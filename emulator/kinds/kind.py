@@ -49,7 +49,7 @@ class Kind(abc.ABC):
     """The stateless strategy of one resource, shared by all requests."""
 
     unconditional_update = False  # may a PUT come without resourceVersion?
-    returns_deleted = False  # does a delete answer with the object instead of a Status?
+    returns_deleted = False  # does a delete return the object instead of a Status?
     counts_generation = False  # does metadata.generation count changes of the spec?
     marks_grace = True  # does a deletion write its grace period, and count as a generation?
 
@@ -107,7 +107,7 @@ class Kind(abc.ABC):
         """Return whether an update increments metadata.generation."""
         return self.counts_generation and object_.get("spec") != old.get("spec")
 
-    def grace_seconds(self, object_: Json, asked: int | None) -> int:
+    def grace_seconds(self, object_: Json, requested: int | None) -> int:
         """Return the deletion grace period; only Pods on a node have one."""
         return 0
 

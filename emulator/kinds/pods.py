@@ -69,7 +69,7 @@ class Pods(Builtin):
             super().prepare_for_update(object_, old, subresource)
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
-        """Count changes of the spec; being bound to a node is none."""
+        """Count changes of the spec; binding to a node does not count."""
         return {**object_["spec"], "nodeName": ""} != {**old["spec"], "nodeName": ""}
 
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
@@ -79,13 +79,13 @@ class Pods(Builtin):
         if quality:
             object_.setdefault("status", {}).setdefault("qosClass", quality)
 
-    def grace_seconds(self, object_: Json, asked: int | None) -> int:
+    def grace_seconds(self, object_: Json, requested: int | None) -> int:
         """Return the grace period, none for a Pod that does not run on a node."""
         phase = object_.get("status", {}).get("phase")
         if not object_["spec"].get("nodeName") or phase in ("Succeeded", "Failed"):
             return 0
         own = int(object_["spec"].get("terminationGracePeriodSeconds", 30))
-        return own if asked is None else max(asked, 0)
+        return own if requested is None else max(requested, 0)
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
         spec = object_["spec"]

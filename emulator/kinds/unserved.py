@@ -1,6 +1,6 @@
-"""Standard resources that are not emulated and answer 501.
+"""Standard resources that are not emulated and return 501.
 
-Optional APIs, such as beta ones, are not listed: a real cluster may answer 404 for them too.
+Optional APIs, such as beta ones, are not listed: a real cluster may return 404 for them too.
 """
 
 from __future__ import annotations

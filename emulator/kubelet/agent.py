@@ -78,12 +78,12 @@ class Kubelet:
         self._informer = Informer(
             client,
             ("v1", "Pod"),
-            self._seen,
+            self._on_pod,
             fields=f"spec.nodeName={description.name}",
             name=f"pods:{description.name}",
         )
         self._heartbeat = threading.Thread(
-            target=self._beat, name=f"lease:{description.name}", daemon=True
+            target=self._heartbeat_loop, name=f"lease:{description.name}", daemon=True
         )
 
     def start(self) -> None:
@@ -123,7 +123,7 @@ class Kubelet:
                 self._orphans[uid] = self._pod_volumes(uid)
                 self._orphans[uid].clean_up_orphan()
 
-    def _seen(self, kind: str, pod: Json) -> None:
+    def _on_pod(self, kind: str, pod: Json) -> None:
         """Pass an event to the Pod's worker, starting one for a new Pod."""
         uid = pod["metadata"]["uid"]
         with self._condition:
@@ -131,7 +131,7 @@ class Kubelet:
             if self._stopped or (worker is None and kind == "DELETED"):
                 return
             if worker is None:
-                self._give_address(uid)
+                self._allocate_address(uid)
                 worker = PodWorker(self._context, pod, self._pod_volumes(uid), self._forget)
                 self._workers[uid] = worker
                 worker.start()
@@ -148,14 +148,14 @@ class Kubelet:
         """
         with self._condition:
             worker = self._workers.get(uid)
-            if worker is not None and worker.over:
+            if worker is not None and worker.finished:
                 del self._workers[uid]
                 self._machine.runtime.addresses.pop(uid, None)
 
     def _pod_volumes(self, uid: str) -> PodVolumes:
         return PodVolumes(self._publisher, self._clock, self._machine.kubelet_dir, uid)
 
-    def _give_address(self, uid: str) -> None:
+    def _allocate_address(self, uid: str) -> None:
         """Give a Pod the lowest address that none of the node's others has."""
         taken = set(self._machine.runtime.addresses.values())
         network = self._machine.pod_network
@@ -163,7 +163,7 @@ class Kubelet:
         address = next((a for a in free if a not in taken), self._description.address)
         self._machine.runtime.addresses.setdefault(uid, address)
 
-    def _beat(self) -> None:
+    def _heartbeat_loop(self) -> None:
         """Renew the Lease, and report the node's status once in a while."""
         beats = 0
         period = self._client.api.heartbeat_seconds

@@ -1,7 +1,7 @@
 """Calls to plugins over unix sockets: gRPC with kubelet's deadlines and kubelet's error texts.
 
-A deadline runs on the emulator's clock: the caller waits there for the answer, and hangs up when
-time is over, as a real kubelet does. Each call has a connection of its own, so nothing outlives a
+A deadline runs on the emulator's clock: the caller cancels the call when it expires,
+as a real kubelet does. Each call has a connection of its own, so nothing outlives a
 plugin that goes away.
 """
 
@@ -121,10 +121,10 @@ class Driver:
     def node_info(self) -> Any:
         return self._call("NodeGetInfo", plugins_pb2.Empty())
 
-    def takes_group(self) -> bool:
-        answer = self._call("NodeGetCapabilities", plugins_pb2.Empty())
+    def supports_mount_group(self) -> bool:
+        response = self._call("NodeGetCapabilities", plugins_pb2.Empty())
         kind = plugins_pb2.NodeGetCapabilitiesResponse.Capability.RPC.VOLUME_MOUNT_GROUP
-        return any(capability.rpc.type == kind for capability in answer.capabilities)
+        return any(capability.rpc.type == kind for capability in response.capabilities)
 
     def publish(self, request: Any) -> None:
         self._call("NodePublishVolume", request)

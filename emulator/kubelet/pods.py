@@ -72,7 +72,7 @@ class PodWorker:
         volumes.changed = self._wake
 
     @property
-    def over(self) -> bool:
+    def finished(self) -> bool:
         """Return whether the object is gone and nothing of the Pod is left here."""
         with self._condition:
             return self._gone and self._done

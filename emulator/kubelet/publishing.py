@@ -1,7 +1,7 @@
 """Sets up and tears down CSI ephemeral volumes, with kubelet's order and messages.
 
 On disk, below the node's kubelet folder: `pods/<uid>/volumes/kubernetes.io~csi/<volume>/` (0750)
-holds `vol_data.json`, from which alone the volume can be taken down again, and `mount`, which the
+holds `vol_data.json`, which is enough to tear the volume down, and `mount`, which the
 driver makes and removes.
 """
 
@@ -219,15 +219,15 @@ class Publisher:
         if spec.get("podInfoOnMount"):
             request.volume_context.update(_pod_context(pod))
         try:
-            takes_group = driver.takes_group()
-            driver.takes_group()  # does it tell single-node writers apart? moot for these volumes
+            supports_mount_group = driver.supports_mount_group()
+            driver.supports_mount_group()  # SINGLE_NODE_MULTI_WRITER; unused for these volumes
         except CallError as error:
             raise VolumeError(
                 "kubernetes.io/csi: mounter.SetUpAt failed to determine if the node service has "
                 f"VOLUME_MOUNT_GROUP capability: {error}"
             ) from error
         group = (pod["spec"].get("securityContext") or {}).get("fsGroup")
-        if group is not None and takes_group:
+        if group is not None and supports_mount_group:
             mount.volume_mount_group = str(group)
         elif group is not None and spec.get("fsGroupPolicy") == "File" and not request.readonly:
             raise VolumeError(
@@ -265,13 +265,13 @@ class Publisher:
         try:
             accounts = self._client.api.resource("", "v1", "serviceaccounts")
             target = Target(accounts, metadata["namespace"], account, "token")
-            answer = self._client.post(target, body)
+            response = self._client.post(target, body)
         except ApiError as error:
             raise VolumeError(
                 "kubernetes.io/csi: mounter.SetUpAt failed to get service account token "
                 f"attributes: {error}"
             ) from error
-        status = answer["status"]
+        status = response["status"]
         return {"token": status["token"], "expirationTimestamp": status["expirationTimestamp"]}
 
     def _save(self, place: VolumePath, driver: str) -> None:

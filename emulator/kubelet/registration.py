@@ -2,8 +2,8 @@
 
 For each socket: GetInfo, NodeGetInfo of the CSI driver it names, the entry in CSINode and on the
 Node, then NotifyRegistrationStatus. What fails is told to the plugin and tried again with back-off,
-as by kubelet since 1.36; an older one tries no more until the socket is made anew.
-When the socket goes, the driver leaves the CSINode at once; one that was made anew registers anew.
+as by kubelet since 1.36; an older one tries no more until the socket is recreated.
+When the socket goes, the driver leaves the CSINode at once; one that was recreated registers again.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class _RefusedError(Exception):
 class _Socket:
     """One socket in the folder, and how far its registration is."""
 
-    identity: tuple[int, int]  # inode and modification time: a socket made anew is another one
+    identity: tuple[int, int]  # inode and modification time: these detect a recreated socket
     backoff: Backoff
     driver: str = ""  # the CSI driver that was registered through it
     settled: bool = False
@@ -69,7 +69,7 @@ class Plugins:
     def start(self) -> None:
         """Register the existing sockets and watch for more."""
         name = f"plugins-folder:{self._node.name}"
-        self._watch = FolderWatch(self._registry, self._noticed, name=name)
+        self._watch = FolderWatch(self._registry, self._on_change, name=name)
         self._thread.start()
 
     def stop(self) -> None:
@@ -92,7 +92,7 @@ class Plugins:
             self._forget = self._rescan = True
             self._changed.notify_all()
 
-    def _noticed(self) -> None:
+    def _on_change(self) -> None:
         with self._changed:
             self._rescan = True
             self._changed.notify_all()
@@ -177,16 +177,16 @@ class Plugins:
         with self._changed:
             self._drivers[info.name] = driver
         try:
-            answer = driver.node_info()
-            if not answer.node_id:
+            response = driver.node_info()
+            if not response.node_id:
                 raise _RefusedError(
                     "error adding CSI driver node info: driverNodeID must not be empty"
                 )
             self._node.add_driver(
                 info.name,
-                answer.node_id,
-                dict(answer.accessible_topology.segments),
-                answer.max_volumes_per_node,
+                response.node_id,
+                dict(response.accessible_topology.segments),
+                response.max_volumes_per_node,
             )
         except (CallError, _RefusedError, ApiError) as error:
             with self._changed:
@@ -202,7 +202,7 @@ def _sockets_in(folder: Path) -> list[tuple[Path, tuple[int, int]]]:
         try:
             facts = path.lstat()
         except OSError:
-            continue  # it went while we looked
+            continue  # removed during the scan
         if stat.S_ISSOCK(facts.st_mode) and not path.name.startswith("."):
             found.append((path, (facts.st_ino, facts.st_mtime_ns)))
     return found

@@ -18,7 +18,7 @@ from emulator.kubelet.publishing import Publisher, StateAfterFailure, VolumeErro
 
 _TICK_SECONDS = 0.1
 _REPUBLISH_SECONDS = (0.7, 0.9, 62.3, 70.1)
-"""After how long a driver that asks for it is called again; the last one repeats."""
+"""The intervals of requiresRepublish; the last one repeats."""
 
 
 class VolumeState(Enum):

@@ -36,7 +36,7 @@ _WRITE = [
 ]
 _FORCE = _parameter("force", "boolean", "An apply takes over fields that other managers own.")
 _READ = [
-    _parameter("resourceVersion", "string", "The version that the answer may not be older than.")
+    _parameter("resourceVersion", "string", "The version that the response may not be older than.")
 ]
 _DELETE = [
     _WRITE[0],
@@ -61,7 +61,7 @@ _LIST = [
 ]
 _NAME = _parameter("name", "string", "The name of the object.", "path")
 _NAMESPACE = _parameter("namespace", "string", "The namespace of the object.", "path")
-_PRETTY = _parameter("pretty", "string", "Indent the answer.")
+_PRETTY = _parameter("pretty", "string", "Indent the response.")
 
 
 def paths(resource: Resource) -> dict[str, Json]:
@@ -109,9 +109,9 @@ def _item(
 
 def _operation(resource: Resource, method: str, verb: str, part: str) -> Json:
     name = schema_name(resource)
-    answer = f"{name}List" if verb == "list" else f"{META}Status" if "delete" in verb else name
+    response = f"{name}List" if verb == "list" else f"{META}Status" if "delete" in verb else name
     if part == "scale":
-        answer = "io.k8s.api.autoscaling.v1.Scale"
+        response = "io.k8s.api.autoscaling.v1.Scale"
     parameters = {
         "create": _WRITE,
         "update": _WRITE,
@@ -126,7 +126,7 @@ def _operation(resource: Resource, method: str, verb: str, part: str) -> Json:
         "operationId": f"{verb}{resource.kind}{part.capitalize()}",
         "parameters": parameters,
         "responses": {
-            "200": {"description": "OK", "content": {_JSON: {"schema": reference(answer)}}},
+            "200": {"description": "OK", "content": {_JSON: {"schema": reference(response)}}},
             "401": {"description": "Unauthorized"},
         },
         "x-kubernetes-action": {"create": "post", "update": "put"}.get(verb, verb),
@@ -140,7 +140,7 @@ def _operation(resource: Resource, method: str, verb: str, part: str) -> Json:
         method
     )
     if body:
-        wanted = reference(f"{META}Patch") if method == "patch" else reference(answer)
+        wanted = reference(f"{META}Patch") if method == "patch" else reference(response)
         content = {media_type: {"schema": wanted} for media_type in body}
         operation["requestBody"] = {"content": content, "required": True}
     return operation

@@ -150,21 +150,21 @@ def install(
 
 
 def resolved(
-    cluster: Cluster, namespace: str, name: str, repository: str, **more: Any
+    cluster: Cluster, namespace: str, name: str, repository: str, **fields: Any
 ) -> dict[str, Any]:
-    """Create an artifact with extra spec fields `more`, and return it once resolved."""
+    """Create an artifact with extra spec fields `fields`, and return it once resolved."""
     metadata = {"name": name, "namespace": namespace}
-    spec = {"source": {"huggingFace": {"repository": repository}}, **more}
+    spec = {"source": {"huggingFace": {"repository": repository}}, **fields}
     kind = {"apiVersion": f"{GROUP}/{STORED_VERSION}", "kind": "ModelArtifact"}
     cluster.apply({**kind, "metadata": metadata, "spec": spec})
 
-    def ask() -> dict[str, Any]:
+    def poll() -> dict[str, Any]:
         with suppress(ProgramFailed):  # the worker's node may have been stopped
             found = cluster.get(f"modelartifacts.{GROUP}", name, namespace)
             return found if _has_condition(found, "Resolved") else {}
         return {}
 
-    return eventually(ask, f"{name} is resolved")
+    return eventually(poll, f"{name} is resolved")
 
 
 def _has_condition(item: dict[str, Any], condition: str) -> bool:

@@ -43,12 +43,12 @@ class Config:
     """The directory of the CNI plugins."""
 
     @classmethod
-    def from_environment(cls, **given: str) -> Config:
+    def from_environment(cls, **overrides: str) -> Config:
         """Read the CLUSTER_ variables; keyword arguments override them."""
         args = {
             "name": os.environ.get("CLUSTER_NAME") or "delivery",
             "kubernetes": os.environ.get("CLUSTER_KUBERNETES") or NEWEST,
-            **given,
+            **overrides,
         }
         cache = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
         folder = os.environ.get("CLUSTER_FOLDER") or Path(cache, "gpustack-delivery-cluster")
@@ -119,7 +119,11 @@ class Config:
         return True
 
     def start(
-        self, name: str, machine: str, command: list[str], more: Mapping[str, str] | None = None
+        self,
+        name: str,
+        machine: str,
+        command: list[str],
+        extra_env: Mapping[str, str] | None = None,
     ) -> None:
         """Start a detached daemon, unless it is already running."""
         if self.pid(name, machine):
@@ -129,7 +133,7 @@ class Config:
             pid = os.posix_spawnp(
                 command[0],
                 command,
-                {**self.environment(), **(more or {})},
+                {**self.environment(), **(extra_env or {})},
                 file_actions=[
                     (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
                     (os.POSIX_SPAWN_DUP2, log, 1),

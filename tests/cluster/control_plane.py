@@ -103,7 +103,7 @@ def start_etcd(config: Config) -> None:
 
 
 def start_api_server(config: Config) -> None:
-    """Start the API server and wait until it answers."""
+    """Start the API server and wait until it is ready."""
     folder = config.certificates
     flags = {
         "etcd-servers": "http://127.0.0.1:2379",

@@ -30,8 +30,8 @@ KINDS: Final = ((GPU_LABELS, GPU_RESOURCES), (_AMD_LABELS, {"amd.com/gpu": "8"})
 
 def label_gpu_nodes(kubectl: Callable[..., str], nodes: list[str]) -> None:
     """Label the nodes alternately as NVIDIA and AMD nodes."""
-    for place, node in enumerate(nodes):
-        labels, resources = KINDS[place % len(KINDS)]
+    for index, node in enumerate(nodes):
+        labels, resources = KINDS[index % len(KINDS)]
         args = [f"{label}={value}" for label, value in labels.items()]
         kubectl("label", "node", node, "--overwrite", *args)
         patch = json.dumps({"status": {"capacity": dict(resources)}})

@@ -20,7 +20,7 @@ from tests.cluster.config import Config
 from tests.cluster.images import Image
 from tests.cluster.waiting import eventually
 
-_KEPT: Final = 6
+_MAX_IMAGES: Final = 6
 _CONFIG: Final = 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\n'
 
 
@@ -42,16 +42,16 @@ def provide(config: Config, images: Sequence[Image], root: Path) -> None:
 def _update(config: Config, images: Sequence[Image], store: Path) -> None:
     """Add the images to the shared root, resetting it when it holds too many."""
     stamp = store / "images"
-    held = stamp.read_text().splitlines() if stamp.exists() else []
-    new = [image for image in images if image.state not in held]
+    stored = stamp.read_text().splitlines() if stamp.exists() else []
+    new = [image for image in images if image.state not in stored]
     if not new:
         return
-    if store.exists() and (not held or len(held) >= _KEPT):
+    if store.exists() and (not stored or len(stored) >= _MAX_IMAGES):
         old = tempfile.mkdtemp(dir=config.downloads)
         store.rename(Path(old, store.name))
         removal = partial(shutil.rmtree, old, ignore_errors=True)
         threading.Thread(target=removal, name="old-images").start()  # a test need not wait for it
-        held, new = [], list(images)
+        stored, new = [], list(images)
     store.mkdir(exist_ok=True)
     stamp.unlink(missing_ok=True)  # an interrupted update resets the store
     with tempfile.TemporaryDirectory() as state:
@@ -70,7 +70,7 @@ def _update(config: Config, images: Sequence[Image], store: Path) -> None:
         finally:
             containerd.terminate()
             containerd.wait()
-    stamp.write_text("\n".join([*held, *(image.state for image in new)]))
+    stamp.write_text("\n".join([*stored, *(image.state for image in new)]))
 
 
 def load(config: Config, images: Sequence[Image], ctr: Sequence[str]) -> None:

@@ -69,11 +69,11 @@ def build(config: Config, checkout: Path) -> list[Image]:
     base = os.environ.get("CLUSTER_PYTHON_IMAGE") or _make_base(config)
     mounts = [f"--volume={path}:{path}:ro" for path in _PIP if Path(path).exists()]
     command = ("build", "-q", "--layers", f"--build-arg=PYTHON={base}", *mounts)
-    number = _buildah(config, *command, checkout).strip()
-    product = f"{repository}:{number[:12]}"
-    archive = folder / f"product-{number[:12]}.tar"
+    image_id = _buildah(config, *command, checkout).strip()
+    product = f"{repository}:{image_id[:12]}"
+    archive = folder / f"product-{image_id[:12]}.tar"
     if not archive.exists():
-        _buildah(config, "tag", number, product)
+        _buildah(config, "tag", image_id, product)
         _save(config, product, archive)
         newest = sorted(folder.glob("product-*.tar"), key=lambda one: -one.stat().st_mtime)
         for old in newest[_KEPT:]:

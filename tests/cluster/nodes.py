@@ -79,14 +79,14 @@ def start(config: Config, node: int, images: Sequence[Image]) -> None:
     if not (disk / "lib" / "containerd").exists():
         image_store.provide(config, images, disk / "lib" / "containerd")
         _record_loaded(config, node, images)
-    more = {
+    extra_env = {
         "NODE": machine,
         "ADDRESS": config.address(node),
         "DISK": str(disk),
         "NETWORK": str(config.network(machine)),
         "CGROUPS": " ".join(map(str, _make_cgroups(config, machine))),
     }
-    config.start(machine, machine, [str(Path(__file__).with_name("machine.sh"))], more)
+    config.start(machine, machine, [str(Path(__file__).with_name("machine.sh"))], extra_env)
     client = (*enter(config, node), "ctr", "version")
     eventually(lambda: config.succeeds(*client), "containerd")
     load(config, node, images)

@@ -43,14 +43,14 @@ def plain_pod(name: str, namespace: str, node: str = "", command: str = "true") 
         "containers": [container],
         **({"nodeSelector": {"kubernetes.io/hostname": node}} if node else {}),
     }
-    described = {"name": name, "namespace": namespace}
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": described, "spec": spec}
+    metadata = {"name": name, "namespace": namespace}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
 
 
 def hashes(cluster: Cluster, name: str, namespace: str) -> list[str]:
     """Return the digests that a Pod printed with sha256sum, as soon as there are any."""
 
-    def ask() -> list[str]:
+    def poll() -> list[str]:
         status = cluster.get("pod", name, namespace).get("status") or {}
         if status.get("phase") != "Running":
             return []
@@ -60,7 +60,7 @@ def hashes(cluster: Cluster, name: str, namespace: str) -> list[str]:
         return []
 
     return eventually(
-        ask,
+        poll,
         f"Pod {name} reads its model",
         instead=lambda: "; ".join(warnings(cluster, name, namespace)) or "nothing",
     )

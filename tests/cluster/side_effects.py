@@ -82,7 +82,7 @@ def check_quota(cluster: Cluster) -> None:
     cluster.kubectl("delete", "configmap", "one", "-n", name)
     eventually(
         lambda: counted(1),
-        f"the quota of {name} is counted anew",
+        f"the quota of {name} is recounted",
     )
 
 

@@ -17,11 +17,11 @@ Found = TypeVar("Found")
 
 
 def eventually(
-    ask: Callable[[], Found | None],
+    condition: Callable[[], Found | None],
     what: str,
     instead: Callable[[], object] = lambda: "nothing",
 ) -> Found:
-    """Poll until `ask` returns a truthy value, and return it.
+    """Poll until `condition` returns a truthy value, and return it.
 
     Raises:
         WaitTimeout: the timeout expired.
@@ -29,9 +29,9 @@ def eventually(
     pauses = chain(_PAUSES, repeat(0.5))
 
     def poll() -> Found | None:
-        answer = ask()
-        if not answer:
+        value = condition()
+        if not value:
             waiting.pause(next(pauses))
-        return answer
+        return value
 
     return waiting.eventually(poll, what, instead=instead, timeout_seconds=TIMEOUT_SECONDS)

@@ -43,7 +43,7 @@ RESOURCES = [
     }
 ]
 _LIST = {"kind": "GizmoList", "apiVersion": "agg.example.io/v1", "metadata": {}, "items": []}
-_NOTHING = {
+_NOT_FOUND = {
     "kind": "Status",
     "apiVersion": "v1",
     "metadata": {},
@@ -69,7 +69,7 @@ class Backend:
         self.authority = authority
         self.requests: list[Request] = []
         self.resources: list[Json] = list(RESOURCES)
-        self.answer: Callable[[Request], Response | None] = lambda _: None
+        self.override: Callable[[Request], Response | None] = lambda _: None
         tls = server_context(authority.issue("agg", hosts), client_ca=client_ca)
         self.server = Server(self._handle, name="backend", tls=tls)
 
@@ -81,7 +81,7 @@ class Backend:
     def _handle(self, request: Request) -> Response:
         if request.headers.get("X-Remote-User") != "system:kube-aggregator":
             self.requests.append(request)
-        given = self.answer(request)
+        given = self.override(request)
         if given is not None:
             return given
         if request.path == ROOT:
@@ -91,12 +91,12 @@ class Backend:
                 "groupVersion": "agg.example.io/v1",
                 "resources": self.resources,
             }
-            return answered(200, listed)
+            return json_response(200, listed)
         found = request.path.endswith("/gizmos")
-        return answered(200, _LIST) if found else answered(404, _NOTHING)
+        return json_response(200, _LIST) if found else json_response(404, _NOT_FOUND)
 
 
-def answered(status: int, body: Any) -> Response:
+def json_response(status: int, body: Any) -> Response:
     return Response(status, [("Content-Type", "application/json")], json.dumps(body).encode())
 
 
@@ -149,7 +149,7 @@ class AggregatedSession(SecuredSession):
             return found
         seen = [self._as_recorded(_shown(one)) for one in self.backend.requests]
         if [one["headers"]["Audit-Id"] for one in seen] != self._audits:
-            found.append("the audit ids of the request and of its answer differ")
+            found.append("the audit ids of the request and of its response differ")
         return found + differences(normalized(recorded), normalized(seen), self.bindings)
 
     def _body(self, request: Json) -> Any:

@@ -47,9 +47,9 @@ class Bindings:
     def sent(self, value: Any, key: str = "") -> Any:
         """Return recorded request data with our uids, versions and times in it."""
         if isinstance(value, dict):
-            return {name: self.sent(held, name) for name, held in value.items()}
+            return {name: self.sent(item, name) for name, item in value.items()}
         if isinstance(value, list):
-            return [self.sent(held) for held in value]
+            return [self.sent(item) for item in value]
         if key == "resourceVersion" and isinstance(value, str):
             return self._versions.get(value, value)
         return self.sent_text(value) if isinstance(value, str) else value
@@ -130,7 +130,7 @@ def read_token(token: str) -> dict[str, Any] | None:
 
 
 def differences(recorded: Any, ours: Any, bindings: Bindings) -> list[str]:
-    """Return one line for each place where two answers differ."""
+    """Return one line for each place where two responses differ."""
     return list(_Comparison(bindings).lines(recorded, ours, ""))
 
 
@@ -163,7 +163,7 @@ class _Comparison:
         return str(self._bindings.plain(json.dumps(value, sort_keys=True)))
 
     def _objects(self, recorded: Any, ours: Any, path: str) -> Iterator[str]:
-        ours = {self._bindings.unbound(name): held for name, held in ours.items()}
+        ours = {self._bindings.unbound(name): item for name, item in ours.items()}
         for name in sorted({*recorded, *ours}):
             where = f"{path}.{name}"
             if name not in ours:

@@ -47,7 +47,7 @@ class Refuse(Exception):
 
 @dataclass
 class Script:
-    """How the plugin answers. Each function may raise `Refuse`, wait, or return."""
+    """The plugin's behaviour. Each function may raise `Refuse`, wait, or return."""
 
     publish: Callable[[Json], None] | None = None
     unpublish: Callable[[Json], None] | None = None
@@ -64,11 +64,11 @@ def refuse_in_turn(*codes: str) -> Callable[..., None]:
     """Return a script's function that refuses with these codes in turn, then does nothing."""
     left = deque(codes)
 
-    def answer(*_: object) -> None:
+    def refuse(*_: object) -> None:
         if left:
             raise Refuse(left.popleft())
 
-    return answer
+    return refuse
 
 
 class Plugin:
@@ -143,7 +143,7 @@ class Plugin:
     # registration
 
     def GetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the protocol's name
-        self._answer("GetInfo", request, context, lambda _: self.script.info and self.script.info())
+        self._handle("GetInfo", request, context, lambda _: self.script.info and self.script.info())
         return pluginregistration_pb2.PluginInfo(
             type=self.script.type,
             name=NAME,
@@ -152,13 +152,13 @@ class Plugin:
         )
 
     def NotifyRegistrationStatus(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
-        self._answer("NotifyRegistrationStatus", request, context, None)
+        self._handle("NotifyRegistrationStatus", request, context, None)
         return pluginregistration_pb2.RegistrationStatusResponse()
 
     # CSI
 
     def NodeGetInfo(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
-        self._answer(
+        self._handle(
             "NodeGetInfo",
             request,
             context,
@@ -171,7 +171,7 @@ class Plugin:
         )
 
     def NodeGetCapabilities(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
-        self._answer("NodeGetCapabilities", request, context, None)
+        self._handle("NodeGetCapabilities", request, context, None)
         rpc = csi_pb2.NodeServiceCapability.RPC
         return csi_pb2.NodeGetCapabilitiesResponse(
             capabilities=[
@@ -182,7 +182,7 @@ class Plugin:
 
     def NodePublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
         """Bind the served folder at the target, unless it is there already."""
-        self._answer("NodePublishVolume", request, context, self.script.publish)
+        self._handle("NodePublishVolume", request, context, self.script.publish)
         target = Path(request.target_path)
         if context.is_active() and self._mounts.seen_at(target) is None:
             target.mkdir(exist_ok=True)
@@ -191,14 +191,14 @@ class Plugin:
 
     def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the same
         """Take the bind off and remove the target."""
-        self._answer("NodeUnpublishVolume", request, context, self.script.unpublish)
+        self._handle("NodeUnpublishVolume", request, context, self.script.unpublish)
         target = Path(request.target_path)
         self._mounts.unmount(target)
         if target.exists():
             target.rmdir()
         return csi_pb2.NodeUnpublishVolumeResponse()
 
-    def _answer(
+    def _handle(
         self, method: str, request: Any, context: Any, act: Callable[[Json], object] | None
     ) -> None:
         content = MessageToDict(request, preserving_proto_field_name=True)

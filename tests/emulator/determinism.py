@@ -25,8 +25,8 @@ from emulator.contracts import DeleteOptions, Json
 from emulator.objects import Change
 from tests.emulator.csi_plugin import NAME, Plugin, Script, refuse_in_turn
 
-_PASSING = frozenset(("ca.crt", "resourceVersion", "managedFields"))
-_NOW = DeleteOptions(grace_period_seconds=0)
+_VOLATILE = frozenset(("ca.crt", "resourceVersion", "managedFields"))
+_FORCE = DeleteOptions(grace_period_seconds=0)
 
 
 def event_log(seed: int) -> list[str]:
@@ -45,7 +45,7 @@ def event_log(seed: int) -> list[str]:
             log[f"{clock.monotonic():09.3f} {place}"] = "gone" if gone else digest
 
         cluster.api.store.observers.append(note)
-        with _played(cluster, clock):
+        with _scenario(cluster, clock):
             return sorted(f"{place} {state}" for place, state in log.items())
 
 
@@ -59,15 +59,15 @@ def _named(change: Change) -> str:
 
 def _stable(value: Any) -> Any:
     if isinstance(value, dict):
-        kept = {name: held for name, held in value.items() if name not in _PASSING}
+        kept = {name: item for name, item in value.items() if name not in _VOLATILE}
         if value.get("kind") == "Event":
             kept.pop("metadata")
-        return {name: _stable(held) for name, held in kept.items()}
-    return [_stable(held) for held in value] if isinstance(value, list) else value
+        return {name: _stable(item) for name, item in kept.items()}
+    return [_stable(item) for item in value] if isinstance(value, list) else value
 
 
 @contextmanager
-def _played(cluster: Cluster, clock: ManualClock) -> Iterator[None]:
+def _scenario(cluster: Cluster, clock: ManualClock) -> Iterator[None]:
     """Publish with retries, lose and regain a node, restart kubelet, flicker, empty a namespace."""
     nodes = [cluster.add_node(name) for name in ("node-a", "node-b")]
     scripts = [
@@ -87,7 +87,7 @@ def _played(cluster: Cluster, clock: ManualClock) -> Iterator[None]:
         clock.advance(30)
         nodes[0].flicker_drivers()
         clock.advance(30)
-        cluster.client.delete("v1", "Pod", "p-0", namespace="n1", options=_NOW)
+        cluster.client.delete("v1", "Pod", "p-0", namespace="n1", options=_FORCE)
         clock.wait_idle()
         nodes[1].restart_kubelet()
         clock.wait_idle()
@@ -151,9 +151,9 @@ def main(runs: int) -> int:
     """Compare the logs of several runs and print the result."""
     first = event_log(7)
     for number in range(2, runs + 1):
-        parted = difference(first, event_log(7))
-        if parted:
-            sys.stdout.write(f"run {number} differs from the first at {parted}\n")
+        mismatch = difference(first, event_log(7))
+        if mismatch:
+            sys.stdout.write(f"run {number} differs from the first at {mismatch}\n")
             return 1
         if number % 50 == 0:
             sys.stdout.write(f"{number} runs so far\n")

@@ -25,8 +25,8 @@ class HttpClient:
     def send(
         self, method: str, path: str, body: Json | None = None, content_type: str = ""
     ) -> tuple[int, Any]:
-        """Return status and decoded body. Raises OSError or HTTPException without an answer."""
-        with closing(self._ask(method, path, body, content_type)) as connection:
+        """Return status and decoded body. Raises OSError or HTTPException without a response."""
+        with closing(self._request(method, path, body, content_type)) as connection:
             response = connection.getresponse()
             content = response.read()
             is_json = (response.headers.get("Content-Type") or "").startswith("application/json")
@@ -35,13 +35,13 @@ class HttpClient:
     @contextmanager
     def watch(self, path: str) -> Iterator[http.client.HTTPResponse]:
         """Open a watch; read it by `event`."""
-        with closing(self._ask("GET", path, None, "")) as connection:
+        with closing(self._request("GET", path, None, "")) as connection:
             response = connection.getresponse()
             assert response.status == 200
             yield response
             response.close()
 
-    def _ask(
+    def _request(
         self, method: str, path: str, body: Json | None, content_type: str
     ) -> http.client.HTTPSConnection:
         content = json.loads(self._kubeconfig.read_text("utf-8"))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from emulator.contracts import Json
 
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 
 
 def client_version() -> str:
@@ -33,7 +33,7 @@ class Kubectl:
 
         Fails when it exits otherwise, or prints anything to stderr while it should succeed.
         """
-        done = self._done(command, sent)
+        done = self._execute(command, sent)
         assert done.returncode == code, done.stderr
         if code == 0:
             assert done.stderr == ""
@@ -41,7 +41,7 @@ class Kubectl:
 
     def refused(self, command: str, *, sent: str = "") -> str:
         """Run one command that has to fail; return what it says."""
-        done = self._done(command, sent)
+        done = self._execute(command, sent)
         assert done.returncode != 0
         return done.stderr
 
@@ -60,14 +60,14 @@ class Kubectl:
             text=True,
         )
 
-    def _done(self, command: str, sent: str) -> subprocess.CompletedProcess[str]:
+    def _execute(self, command: str, sent: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(  # noqa: S603 - the test's own command
             [*self._command, *command.split()],
             env=self._environment,
             input=sent,
             capture_output=True,
             text=True,
-            timeout=PATIENCE_SECONDS,
+            timeout=TIMEOUT_SECONDS,
             check=False,
         )
 

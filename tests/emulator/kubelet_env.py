@@ -148,7 +148,7 @@ def kubelet_env(
         try:
             yield built
         finally:
-            clock.advance(200)  # whatever a script still waits for is over then
+            clock.advance(200)  # ends the waits of scripts
             for one in (plugin, *built.others):
                 one.stop()
 

@@ -71,7 +71,7 @@ class SecuredSession(Session):
     webhooks: Webhooks = field(kw_only=True)
     clock: Clock = field(kw_only=True)
     tokens: dict[str, str] = field(default_factory=dict)  # placeholder -> token
-    _kind_alone: bool = False  # the recording kept nothing but the kind of an answer
+    _kind_only: bool = False  # the recording kept only the response's kind
     _no_body: bool = False
 
     def send(
@@ -87,8 +87,8 @@ class SecuredSession(Session):
 
     def _exchange(self, exchange: Json, hook: Hook) -> list[str]:
         recorded = exchange["response"].get("body")
-        self._kind_alone = isinstance(recorded, dict) and recorded.keys() == {"kind"}
-        self._no_body = exchange["request"]["method"] == "HEAD"  # what the HTTP server sees to
+        self._kind_only = isinstance(recorded, dict) and recorded.keys() == {"kind"}
+        self._no_body = exchange["request"]["method"] == "HEAD"  # the HTTP server drops it
         return super()._exchange(exchange, hook)
 
     def _body(self, request: Json) -> Any:
@@ -106,7 +106,7 @@ class SecuredSession(Session):
 
     def _received(self, response: Response) -> Json:
         received = super()._received(response)
-        if self._kind_alone:
+        if self._kind_only:
             received["body"] = {"kind": received["body"]["kind"]}
         if self._no_body:
             received.pop("body", None)
@@ -129,12 +129,12 @@ def _issued(body: Any) -> str:
 def normalized(value: Any) -> Any:
     """Normalize key ids, credential ids and the order of rules for comparison."""
     if isinstance(value, dict):
-        opened = {name: _KEY_IDS.get(name) or normalized(held) for name, held in value.items()}
+        opened = {name: _KEY_IDS.get(name) or normalized(item) for name, item in value.items()}
         for name in opened.keys() & {"resourceRules", "nonResourceRules"}:
             opened[name] = sorted(opened[name], key=_sorted_text)
         return opened
     if isinstance(value, list):
-        return [normalized(held) for held in value]
+        return [normalized(item) for item in value]
     if isinstance(value, str) and value.startswith("JTI="):
         return {"JTI": value.removeprefix("JTI=")}
     if isinstance(value, str) and value.startswith("X509SHA256="):
@@ -191,7 +191,7 @@ def core(opened: Session, plural: str, document: Json, *, namespace: str = "t1")
 
 
 def allow_agent(opened: Session) -> None:
-    """Give the recordings' service account its rights, by the names that answers mention."""
+    """Give the recordings' service account its rights, by the names in the recordings."""
     rule = {
         "apiGroups": ["rig.example.io"], "resources": ["widgets", "widgets/status"], "verbs": ["*"],
     }  # fmt: skip

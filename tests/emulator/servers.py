@@ -34,7 +34,7 @@ class AlwaysAdmin:
 def session(*, controllers: bool = False) -> Iterator[Session]:
     """Open a session on a fresh server with the recordings' namespaces and its first CRD.
 
-    Most recordings were made of an API server alone; those of its controllers ask for them.
+    Most recordings were made without controllers.
     """
     api = Api(
         State(SteppingClock()),
@@ -136,7 +136,7 @@ class DenyDeletion:
         """Change nothing."""
 
     def validate(self, attributes: Attributes, warn: Callable[[str], None]) -> None:
-        """Refuse a deletion, as often as asked."""
+        """Refuse a deletion, `refusals` times."""
         old = attributes.old_object or {"metadata": {}}
         dependent = old["metadata"].get("name") == "dependent"
         if self.refusals and dependent and attributes.operation == "DELETE":

@@ -20,15 +20,15 @@ MAPS = {"apiGroups": [""], "resources": ["configmaps"]}
 
 
 def bind(
-    cluster: Cluster, role: str, user: str, kind: str = "ClusterRole", space: str = ""
+    cluster: Cluster, role: str, user: str, kind: str = "ClusterRole", namespace: str = ""
 ) -> None:
     """Give a user a role, everywhere or in a namespace."""
     reference = {"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": role}
     cluster.client.create(
         {
             "apiVersion": RBAC,
-            "kind": "RoleBinding" if space else "ClusterRoleBinding",
-            "metadata": {"name": f"{role}-{user}", "namespace": space},
+            "kind": "RoleBinding" if namespace else "ClusterRoleBinding",
+            "metadata": {"name": f"{role}-{user}", "namespace": namespace},
             "roleRef": reference,
             "subjects": [{"kind": "User", "name": user}],
         }
@@ -87,10 +87,10 @@ def test_an_apply_that_creates_needs_both_rights(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kubernetes", "told"),
+    ("kubernetes", "extra_keys"),
     [("1.29", {"pod-name", "pod-uid"}), ("1.30", {"pod-name", "pod-uid", "credential-id"})],
 )
-def test_pod_token_claims_by_version(kubernetes: str, told: set[str]) -> None:
+def test_pod_token_claims_by_version(kubernetes: str, extra_keys: set[str]) -> None:
     """A token has an id of its own from 1.30 on; it is good up to its expiry and no longer."""
     with Cluster(kubernetes=kubernetes, clock=ManualClock()) as cluster:
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default"}}
@@ -104,7 +104,7 @@ def test_pod_token_claims_by_version(kubernetes: str, told: set[str]) -> None:
             return found
 
         extra = status()["user"]["extra"]
-        assert {key.partition("/")[2] for key in extra} == told
+        assert {key.partition("/")[2] for key in extra} == extra_keys
         assert isinstance(cluster.clock, ManualClock)
         cluster.clock.advance(599)
         assert status()["authenticated"]
@@ -112,8 +112,8 @@ def test_pod_token_claims_by_version(kubernetes: str, told: set[str]) -> None:
         assert "token has expired" in status()["error"]
 
 
-def test_a_webhook_is_asked_again_after_others_changed_the_object(cluster: Cluster) -> None:
-    """reinvocationPolicy IfNeeded asks once more when a later webhook changed something."""
+def test_webhook_reinvocation(cluster: Cluster) -> None:
+    """reinvocationPolicy IfNeeded calls a webhook again when a later webhook changed something."""
     with webhook_server() as hook:
         cluster.apply(hook.configuration("/allow", "Mutating", reinvocationPolicy="IfNeeded"))
         cluster.apply(hook.configuration("/mutate", "Mutating"))
@@ -124,7 +124,7 @@ def test_a_webhook_is_asked_again_after_others_changed_the_object(cluster: Clust
 
 @pytest.mark.parametrize(("policy", "refused"), [("Fail", True), ("Ignore", False)])
 def test_a_condition_that_fails(cluster: Cluster, policy: str, *, refused: bool) -> None:
-    """An expression that cannot be evaluated refuses the write when failures count."""
+    """An expression that cannot be evaluated refuses the write unless failurePolicy is Ignore."""
     condition = {"name": "c", "expression": "object.spec.missing == 1"}
     options: dict[str, Any] = {"matchConditions": [condition], "failurePolicy": policy}
     with webhook_server() as hook:

@@ -18,7 +18,7 @@ from tests.emulator.aggregated_session import (
     SERVICES,
     AggregatedSession,
     aggregated,
-    answered,
+    json_response,
 )
 from tests.emulator.secured_session import ADMIN
 from tests.emulator.servers import DEFINITIONS, definition
@@ -97,14 +97,14 @@ def test_a_route_is_noticed_at_once(opened: AggregatedSession) -> None:
 def test_failing_server_is_unavailable_until_it_recovers(opened: AggregatedSession) -> None:
     """Half a minute after it began to fail it is unavailable; it is tried again by itself."""
     opened.serve()
-    opened.backend.answer = lambda _: answered(500, {})
+    opened.backend.override = lambda _: json_response(500, {})
     assert _condition(opened)[0] == "True"
     _advance(opened, 30)
     status, reason, message = _condition(opened)
     assert (status, reason) == ("False", "FailedDiscoveryCheck")
     url = f"https://127.0.0.1:{opened.backend.server.port}{ROOT}"
     assert message == f"failing or missing response from {url}: bad status from {url}: 500"
-    opened.backend.answer = lambda _: None
+    opened.backend.override = lambda _: None
     _advance(opened, 1)
     assert _condition(opened)[0] == "True"
 
@@ -185,12 +185,12 @@ def test_a_watch_streams_and_ends_with_its_client(opened: AggregatedSession) -> 
     opened.serve()
     stream = _Endless()
 
-    def answer(request: Request) -> Response | None:
+    def override(request: Request) -> Response | None:
         if "watch=true" not in request.query:
             return None
         return Response(200, [("Content-Type", "application/json")], stream, live=True)
 
-    opened.backend.answer = answer
+    opened.backend.override = override
     response = opened.send("GET", f"{GIZMOS}?watch=true", headers=ADMIN)
     body: Any = response.body
     assert response.live

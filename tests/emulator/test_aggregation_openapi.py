@@ -15,7 +15,7 @@ from tests.emulator.aggregated_session import (
     SERVICES,
     AggregatedSession,
     aggregated,
-    answered,
+    json_response,
 )
 from tests.emulator.secured_session import certificate
 
@@ -38,24 +38,24 @@ SWAGGER: Json = {
 
 
 class OpenApiBackend:
-    """Answers for OpenAPI as an aggregated server would; `down` fails it."""
+    """Serves OpenAPI as an aggregated server would; `down` fails it."""
 
     def __init__(self) -> None:
         self.down = False
-        self.asked: list[tuple[str, str]] = []
+        self.requests: list[tuple[str, str]] = []
 
     def __call__(self, request: Request) -> Response | None:
         if not request.path.startswith("/openapi"):
             return None
-        self.asked.append((request.path, request.headers.get("X-Remote-User") or ""))
+        self.requests.append((request.path, request.headers.get("X-Remote-User") or ""))
         if self.down:
-            return answered(500, {})
-        answers: dict[str, Any] = {
+            return json_response(500, {})
+        documents: dict[str, Any] = {
             "/openapi/v3": {"paths": {KEY: ENTRY, "apis/other.example.io/v1": ENTRY}},
             f"/openapi/v3/{KEY}": {"openapi": "3.0.0"},
             "/openapi/v2": SWAGGER,
         }
-        return answered(200, answers[request.path])
+        return json_response(200, documents[request.path])
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def opened() -> Iterator[AggregatedSession]:
 
 
 def get(opened: AggregatedSession, path: str, status: int = 200) -> Any:
-    """Return what an admin is answered."""
+    """GET a path as the admin."""
     headers = certificate("admin", "system:masters") | {"Accept": "application/json"}
     response = opened.send("GET", path, headers=headers)
     assert response.status == status
@@ -80,13 +80,13 @@ def test_the_index_has_the_other_servers_entry_and_the_document_is_passed_on(
     opened: AggregatedSession,
 ) -> None:
     """Only the server's own group version is listed; its document is fetched as the caller."""
-    opened.backend.answer = openapi = OpenApiBackend()
+    opened.backend.override = openapi = OpenApiBackend()
     paths = get(opened, "/openapi/v3")["paths"]
     assert paths[KEY] == ENTRY
     assert "apis/other.example.io/v1" not in paths
     assert "api/v1" in paths
     assert get(opened, f"/openapi/v3/{KEY}?hash=AB") == {"openapi": "3.0.0"}
-    assert openapi.asked == [
+    assert openapi.requests == [
         ("/openapi/v3", "system:aggregator"),
         (f"/openapi/v3/{KEY}", "admin"),
     ]
@@ -96,7 +96,7 @@ def test_version_2_is_merged_and_a_definition_that_differs_is_renamed(
     opened: AggregatedSession,
 ) -> None:
     """Paths bring the definitions that they refer to, and none is overwritten."""
-    opened.backend.answer = OpenApiBackend()
+    opened.backend.override = OpenApiBackend()
     before = get(opened, "/openapi/v2")["definitions"][META]
     merged = get(opened, "/openapi/v2")
     assert list(merged["paths"]) == [f"{ROOT}/gizmos"]
@@ -110,7 +110,7 @@ def test_version_2_is_merged_and_a_definition_that_differs_is_renamed(
 
 def test_failing_server_keeps_its_last_documents(opened: AggregatedSession) -> None:
     """The last good documents are served until the APIService is deleted."""
-    opened.backend.answer = openapi = OpenApiBackend()
+    opened.backend.override = openapi = OpenApiBackend()
     known = get(opened, "/openapi/v3"), get(opened, "/openapi/v2")
     openapi.down = True
     assert (get(opened, "/openapi/v3"), get(opened, "/openapi/v2")) == known

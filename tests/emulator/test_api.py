@@ -19,7 +19,7 @@ from emulator.objects import HISTORY
 from tests.emulator.servers import config_map
 
 
-def at_once(count: int, act: Callable[[int], None]) -> list[BaseException]:
+def concurrently(count: int, act: Callable[[int], None]) -> list[BaseException]:
     """Run a function on many threads at the same time; return what they raised."""
     barrier = threading.Barrier(count, timeout=30)
     with ThreadPoolExecutor(count, initializer=barrier.wait) as pool:
@@ -33,7 +33,7 @@ def test_concurrent_creates_of_one_name(client: Client) -> None:
     def create(_: int) -> None:
         client.create(config_map("same"))
 
-    raised = at_once(8, create)
+    raised = concurrently(8, create)
     assert [error.reason for error in raised if isinstance(error, ApiError)] == [
         "AlreadyExists"
     ] * 7
@@ -48,7 +48,7 @@ def test_no_patch_is_lost(client: Client) -> None:
             change = {"data": {f"k{index}": str(turn)}}
             client.patch("v1", "ConfigMap", "shared", change, namespace="default")
 
-    assert at_once(8, patch) == []
+    assert concurrently(8, patch) == []
     data = client.get("v1", "ConfigMap", "shared", namespace="default")["data"]
     assert data == {"start": "0", **{f"k{index}": "9" for index in range(8)}}
 
@@ -61,7 +61,7 @@ def test_a_watch_shows_every_write_in_order(client: Client) -> None:
             for turn in range(10):
                 client.create(config_map(f"w-{index}-{turn}"))
 
-        assert at_once(8, write) == []
+        assert concurrently(8, write) == []
         watch.close()
         events = list(watch)
     versions = [int(object_["metadata"]["resourceVersion"]) for _, object_ in events]

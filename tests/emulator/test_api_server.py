@@ -30,22 +30,22 @@ def api() -> Iterator[Api]:
 
 @pytest.fixture
 def server(api: Api) -> Iterator[Server]:
-    """Serve the model, plain, on a free port."""
+    """Serve the API over plain HTTP on a free port."""
     opened = Server(ApiServer(api).handle, name="test-api")
     opened.start()
     yield opened
     opened.stop()
 
 
-def ask(server: Server, method: str, path: str, body: Any = None) -> tuple[int, Any]:
+def send(server: Server, method: str, path: str, body: Any = None) -> tuple[int, Any]:
     """Send one request; return status and JSON, or text."""
     connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=30)
     try:
         connection.request(method, path, None if body is None else json.dumps(body))
-        answer = connection.getresponse()
-        raw = answer.read()
-        is_json = answer.headers.get_content_type() == "application/json"
-        return answer.status, json.loads(raw) if is_json else raw.decode()
+        response = connection.getresponse()
+        raw = response.read()
+        is_json = response.headers.get_content_type() == "application/json"
+        return response.status, json.loads(raw) if is_json else raw.decode()
     finally:
         connection.close()
 
@@ -84,7 +84,7 @@ def test_hundreds_of_watches_see_one_write(api: Api, server: Server) -> None:
         for stream in streams:
             stack.callback(stream.close)
         assert {stream.head() for stream in streams} == {b"HTTP/1.1 200 OK\r\n"}
-        status, made = ask(server, "POST", MAPS, {"metadata": {"name": "one"}})
+        status, made = send(server, "POST", MAPS, {"metadata": {"name": "one"}})
         assert status == 201
         events = [stream.line() for stream in streams]
         assert all(event["type"] == "ADDED" for event in events)
@@ -92,7 +92,7 @@ def test_hundreds_of_watches_see_one_write(api: Api, server: Server) -> None:
 
 
 def test_stopping_the_server_ends_its_watches(api: Api, server: Server) -> None:
-    """A watch ends as a stream ends when the server stops, and the model has no listener left."""
+    """A watch ends as a stream ends when the server stops, and the store has no listener left."""
     stream = Stream(server, "")
     stream.head()
     server.stop()
@@ -112,7 +112,7 @@ def test_internal_error_is_a_500_status(
         raise RuntimeError("planted")
 
     monkeypatch.setattr(api, "list", broken)
-    status, said = ask(server, "GET", MAPS)
-    assert (status, said["kind"], said["code"]) == (500, "Status", 500)
+    status, body = send(server, "GET", MAPS)
+    assert (status, body["kind"], body["code"]) == (500, "Status", 500)
     assert "planted" in caplog.text
-    assert "planted" not in said["message"]
+    assert "planted" not in body["message"]

@@ -117,8 +117,8 @@ def test_a_thread_the_clock_has_never_seen_is_waited_for() -> None:
 
 
 def test_a_thread_held_up_elsewhere_does_not_stop_time() -> None:
-    """A step continues after `patience_seconds` although a thread stays busy."""
-    clock = ManualClock(patience_seconds=0.05)
+    """A step continues after `idle_timeout_seconds` although a thread stays busy."""
+    clock = ManualClock(idle_timeout_seconds=0.05)
     stop = threading.Event()
 
     def spin() -> None:
@@ -134,7 +134,7 @@ def test_a_thread_held_up_elsewhere_does_not_stop_time() -> None:
 
 
 def test_a_notification_ends_a_wait_without_moving_time() -> None:
-    """Waiting without a deadline ends by notification alone."""
+    """Waiting without a deadline ends only by notification."""
     clock, condition = ManualClock(start=1000.0), threading.Condition()
     seen: list[float] = []
 
@@ -170,8 +170,8 @@ def test_time_does_not_go_back() -> None:
         ManualClock().advance(-1)
 
 
-def test_the_system_clock_waits_no_longer_than_asked() -> None:
-    """A wait on the real clock ends by itself; years are not too long to ask for."""
+def test_system_clock_timeouts() -> None:
+    """A wait on the real clock times out, and a huge timeout does not overflow."""
     clock, condition = SystemClock(), threading.Condition()
     with condition:
         clock.wait(condition, 0.001)

@@ -81,7 +81,7 @@ def _watched_for_a_while(cluster: Cluster, clock: ManualClock) -> list[str]:
 
 
 def test_kubeconfig_is_private_and_names_its_user() -> None:
-    """The file is readable by its owner alone, and holds server, CA and a token of the user."""
+    """The file is readable only by its owner, and holds server, CA and a token of the user."""
     with Cluster() as cluster:
         path = cluster.kubeconfig()
         content = json.loads(path.read_text("utf-8"))

@@ -60,8 +60,8 @@ def test_up_prints_a_kubeconfig_and_stops_on_sigterm(model: Path) -> None:
         server = content["clusters"][0]["cluster"]["server"]
         assert lines[1] == f"kubernetes v1.30 at {server}"
         url = f"{lines[2].split()[1]}/org/name/resolve/main/config.json"
-        with urllib.request.urlopen(url, timeout=30) as answer:  # noqa: S310 - ours
-            assert answer.read() == b"{}"
+        with urllib.request.urlopen(url, timeout=30) as response:  # noqa: S310 - ours
+            assert response.read() == b"{}"
     assert not kubeconfig.parent.exists()
 
 
@@ -94,8 +94,8 @@ def test_a_chart_is_applied_with_values(tmp_path: Path) -> None:
     )
     arguments = ["--chart", str(tmp_path), "--set", "color=blue", "--namespace", "default"]
     with started("up", *arguments) as lines:
-        status, answer = HttpClient(Path(lines[0])).send("GET", f"{MAPS}/sample")
-    assert (status, answer["data"]) == (200, {"color": "blue"})
+        status, response = HttpClient(Path(lines[0])).send("GET", f"{MAPS}/sample")
+    assert (status, response["data"]) == (200, {"color": "blue"})
 
 
 @pytest.fixture
@@ -111,18 +111,18 @@ def test_a_program_elsewhere_is_reached_by_a_route(hook: WebhookServer) -> None:
     with started("up", "--route", f"default/hook={hook.address}") as lines:
         client = HttpClient(Path(lines[0]))
         assert client.send("POST", HOOKS, configuration)[0] == 201
-        status, answer = client.send("POST", MAPS, {"metadata": {"name": "m"}})
+        status, response = client.send("POST", MAPS, {"metadata": {"name": "m"}})
     assert status == 400
-    assert "denied the request: plain denial message" in answer["message"]
+    assert "denied the request: plain denial message" in response["message"]
 
 
 def test_hub_serve(model: Path) -> None:
-    """A hub alone prints its endpoint first and serves the folder under a name of its own."""
+    """A standalone hub prints its endpoint first and serves the folder under a name of its own."""
     with started("hub", "serve", str(model)) as lines:
         assert lines[1] == f"serves {model} as local/model"
         url = f"{lines[0]}/local/model/resolve/main/config.json"
-        with urllib.request.urlopen(url, timeout=30) as answer:  # noqa: S310 - ours
-            assert answer.read() == b"{}"
+        with urllib.request.urlopen(url, timeout=30) as response:  # noqa: S310 - ours
+            assert response.read() == b"{}"
 
 
 @pytest.mark.parametrize(

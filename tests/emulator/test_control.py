@@ -51,8 +51,8 @@ def test_api_commands_break_requests(cluster: Cluster) -> None:
 
 def _download(hub: str) -> bytes:
     url = f"{hub}/org/name/resolve/main/model.bin"
-    with urllib.request.urlopen(url, timeout=30) as answer:  # noqa: S310 - ours
-        content: bytes = answer.read()
+    with urllib.request.urlopen(url, timeout=30) as response:  # noqa: S310 - ours
+        content: bytes = response.read()
         return content
 
 
@@ -119,7 +119,7 @@ clear
 
 
 def test_every_command_can_be_given(cluster: Cluster) -> None:
-    """Each fault there is has a name and parameters that it takes; clear takes them all away."""
+    """Every command accepts its parameters, and `clear` removes all faults."""
     file = cluster.kubeconfig()
     lines = ALL_COMMANDS.replace("{kubeconfig}", str(file)).split("\n")[1:-1]
     known = {line.split()[0].rstrip(":") for line in usage()}
@@ -144,7 +144,7 @@ def test_every_command_can_be_given(cluster: Cluster) -> None:
         ("node.flicker node=b", "there is no node 'b'; there are node-a"),
         ("node.fail-mount node=node-a error=EWHAT", "'EWHAT' is no error name"),
         ("node.fail-disk node=node-a operation=read error=EIO", "cannot fail 'read'"),
-        ("service.cut namespace=a name=b", "no route stands for service b in a"),
+        ("service.cut namespace=a name=b", "there is no route for service b in a"),
         ("service.mend namespace=a name=b", "service b in a is not cut"),
         ("service.route namespace=a name=b target=here", "here: write it as host:port"),
         ("api.refuse message='open", "No closing quotation"),
@@ -158,11 +158,11 @@ def test_invalid_commands(cluster: Cluster, text: str, message: str) -> None:
     assert cluster.faults.rules() == []
 
 
-def _ask(url: str, token: str, body: bytes | None = None) -> tuple[int, str]:
+def _request(url: str, token: str, body: bytes | None = None) -> tuple[int, str]:
     request = urllib.request.Request(url, body, {"Authorization": f"Bearer {token}"})  # noqa: S310
     try:
-        with urllib.request.urlopen(request, timeout=30) as answer:  # noqa: S310 - ours
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(request, timeout=30) as response:  # noqa: S310 - ours
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:
             return error.code, error.read().decode()
@@ -173,15 +173,15 @@ def test_the_endpoint_requires_its_token(cluster: Cluster) -> None:
     endpoint = Endpoint(cluster).start()
     try:
         command = b"api.refuse code=500 times=2"
-        assert _ask(f"{endpoint.url}/do", "wrong", command)[0] == 401
+        assert _request(f"{endpoint.url}/do", "wrong", command)[0] == 401
         assert cluster.faults.rules() == []
-        status, text = _ask(f"{endpoint.url}/do", endpoint.token, command + b"\nnothing\nclear")
+        status, text = _request(f"{endpoint.url}/do", endpoint.token, command + b"\nnothing\nclear")
         assert status == 400
         assert text.startswith("done: api.refuse code=500 times=2\nthere is no command")
-        (rule,) = json.loads(_ask(f"{endpoint.url}/faults", endpoint.token)[1])
+        (rule,) = json.loads(_request(f"{endpoint.url}/faults", endpoint.token)[1])
         assert (rule["fault"], rule["times"], rule["hits"]) == ("Refuse", 2, 0)
-        assert _ask(f"{endpoint.url}/", endpoint.token)[1] == "\n".join(usage()) + "\n"
-        assert _ask(f"{endpoint.url}/elsewhere", endpoint.token)[0] == 404
+        assert _request(f"{endpoint.url}/", endpoint.token)[1] == "\n".join(usage()) + "\n"
+        assert _request(f"{endpoint.url}/elsewhere", endpoint.token)[0] == 404
     finally:
         endpoint.stop()
 

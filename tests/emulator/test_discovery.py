@@ -240,13 +240,13 @@ def test_openapi_says_how_lists_merge(server: SecuredSession) -> None:
 
 
 def test_openapi_v2(server: SecuredSession) -> None:
-    """The older document is there as JSON with definitions, and as protobuf for those who ask."""
+    """The older document is there as JSON with definitions, and as protobuf on request."""
     swagger = body(get(server, "/openapi/v2"))
     assert swagger["swagger"] == "2.0"
     assert "io.example.rig.v1.Widget" in swagger["definitions"]
     media_type = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
-    for asked in (media_type, media_type.replace("v2.v1", "v2@v1")):  # as kubectl asks
-        response = get(server, "/openapi/v2", Accept=asked)
+    for accept in (media_type, media_type.replace("v2.v1", "v2@v1")):  # kubectl's form
+        response = get(server, "/openapi/v2", Accept=accept)
         assert header(response, "Content-Type") == media_type
         assert isinstance(response.body, bytes)
         assert response.body.startswith(b"\x0a\x032.0")

@@ -57,7 +57,7 @@ def test_events_are_rate_limited_per_object(
     assert written(cluster) == [("no", 27), ("no", 1)]
 
 
-def test_an_event_that_was_deleted_is_written_anew(cluster: Cluster, recorder: Recorder) -> None:
+def test_deleted_event_is_recreated(cluster: Cluster, recorder: Recorder) -> None:
     """Counting goes on with a new event when somebody deleted the old one."""
     recorder.warning(POD, "FailedMount", "no")
     (event,) = cluster.client.list("v1", "Event", namespace="default")

@@ -36,7 +36,7 @@ def _named(cluster: Cluster, name: str) -> list[Json]:
 
 
 def test_a_refused_write_is_not_done(cluster: Cluster, client: HttpClient) -> None:
-    """The chosen requests get the chosen answer, so many times, and others are left alone."""
+    """A rule fails only matching requests, after `skip` and at most `times` times."""
     rule = cluster.faults.add(
         Refuse(503, retry_after=7), verb="create", resource="configmaps", times=2, skip=1
     )
@@ -77,9 +77,9 @@ def test_a_slow_write_takes_the_clusters_time(cluster: Cluster, client: HttpClie
     """A delayed write is stored when its time has come on the manual clock."""
     assert isinstance(cluster.clock, ManualClock)
     cluster.faults.add(Delay(5.0), verb="create")
-    answers: list[int] = []
+    responses: list[int] = []
     thread = threading.Thread(
-        target=lambda: answers.append(client.send("POST", MAPS, config_map("a"))[0])
+        target=lambda: responses.append(client.send("POST", MAPS, config_map("a"))[0])
     )
     thread.start()
     eventually(lambda: cluster.faults.waiting)
@@ -87,11 +87,11 @@ def test_a_slow_write_takes_the_clusters_time(cluster: Cluster, client: HttpClie
     assert _named(cluster, "a") == []
     cluster.clock.advance(0.2)
     thread.join(30)
-    assert answers == [201]
+    assert responses == [201]
 
 
-def test_a_lost_answer_may_hide_a_write(cluster: Cluster, client: HttpClient) -> None:
-    """The connection ends without an answer, before or after the write."""
+def test_a_lost_response_may_hide_a_write(cluster: Cluster, client: HttpClient) -> None:
+    """The connection ends without a response, before or after the write."""
     cluster.faults.add(Hangup(), verb="create", times=1)
     with pytest.raises((http.client.HTTPException, OSError)):
         client.send("POST", MAPS, config_map("a"))
@@ -122,7 +122,7 @@ def test_a_restart_breaks_watches_and_keeps_objects(cluster: Cluster, client: Ht
 
 
 def _ended(watch: http.client.HTTPResponse) -> bool:
-    """Return whether a watch is over: cleanly, or with its connection."""
+    """Return whether a watch has ended: cleanly, or with its connection."""
     try:
         return event(watch) is None
     except (http.client.HTTPException, OSError):
@@ -220,7 +220,7 @@ def test_a_webhook_is_down_and_up(cluster: Cluster) -> None:
         cluster.webhooks.routes["default", "hook"] = ("127.0.0.1", hook.server.port)
         service = {"namespace": "default", "name": "hook", "path": "/allow"}
         cluster.apply(hook.configuration(clientConfig=hook.config({"service": service})))
-        with pytest.raises(LookupError, match="no route stands for service"):
+        with pytest.raises(LookupError, match="there is no route for service"):
             cluster.faults.cut_service("default", "nothing")
         cluster.client.create(config_map("a"), namespace="default")
         cluster.faults.cut_service("default", "hook")
@@ -234,8 +234,8 @@ def test_a_webhook_is_down_and_up(cluster: Cluster) -> None:
 
 def test_csinode_flickers() -> None:
     """The driver leaves CSINode and comes back by a registration of its own."""
-    with kubelet_env() as built:
-        watch = built.cluster.client.watch("storage.k8s.io/v1", "CSINode")
+    with kubelet_env() as env:
+        watch = env.cluster.client.watch("storage.k8s.io/v1", "CSINode")
         seen: list[list[str]] = []
 
         def follow() -> None:
@@ -246,33 +246,33 @@ def test_csinode_flickers() -> None:
 
         thread = threading.Thread(target=follow)
         thread.start()
-        built.plugin.forget()
-        built.node.flicker_drivers()
-        built.advance(1.0)
+        env.plugin.forget()
+        env.node.flicker_drivers()
+        env.advance(1.0)
         watch.close()
         thread.join(30)
         assert seen == [[NAME], [], [NAME]]
-        assert [call.method for call in built.plugin.calls][:2] == ["GetInfo", "NodeGetInfo"]
+        assert [call.method for call in env.plugin.calls][:2] == ["GetInfo", "NodeGetInfo"]
 
 
 def test_a_mount_is_uncertain_after_a_deadline() -> None:
     """kubelet gives up, the plugin mounts all the same; when the Pod goes, unpublish follows."""
-    with kubelet_env() as built:
-        built.add_driver()
+    with kubelet_env() as env:
+        env.add_driver()
         held = threading.Event()
 
         def publish(_: Json) -> None:
             held.wait(30)
 
-        built.plugin.script.publish = publish
-        built.node.shorten_deadline("NodePublishVolume", 1.0)
-        built.add_pod("p")
-        built.advance(1.1)
-        assert len(built.plugin.named("NodePublishVolume")) == 1
-        failed = built.events("p", "FailedMount")
+        env.plugin.script.publish = publish
+        env.node.shorten_deadline("NodePublishVolume", 1.0)
+        env.add_pod("p")
+        env.advance(1.1)
+        assert len(env.plugin.named("NodePublishVolume")) == 1
+        failed = env.events("p", "FailedMount")
         assert "code = DeadlineExceeded" in failed[0]["message"]
         options = DeleteOptions(grace_period_seconds=0)
-        built.cluster.client.delete("v1", "Pod", "p", namespace="n1", options=options)
+        env.cluster.client.delete("v1", "Pod", "p", namespace="n1", options=options)
         held.set()
-        built.advance(5.0)
-        assert len(built.plugin.named("NodeUnpublishVolume")) >= 1
+        env.advance(5.0)
+        assert len(env.plugin.named("NodeUnpublishVolume")) >= 1

@@ -14,7 +14,7 @@ import pytest
 from emulator.certificates import Authority, server_context
 from emulator.http_server import FileSlice, Request, Response, Server
 
-_PATIENCE_SECONDS = 30.0
+_TIMEOUT_SECONDS = 30.0
 HEAD = b"POST /a?b=c HTTP/1.1\r\nHost: x\r\n"
 
 
@@ -28,9 +28,9 @@ def server() -> Iterator[Server]:
         yield running
 
 
-def say(server: Server, *parts: bytes) -> bytes:
+def send_raw(server: Server, *parts: bytes) -> bytes:
     """Send all parts and no more; return everything that comes back."""
-    with socket.create_connection(("127.0.0.1", server.port), _PATIENCE_SECONDS) as client:
+    with socket.create_connection(("127.0.0.1", server.port), _TIMEOUT_SECONDS) as client:
         for part in parts:
             client.sendall(part)
         client.shutdown(socket.SHUT_WR)
@@ -41,10 +41,10 @@ def test_bodies_of_either_framing(server: Server) -> None:
     """A body by its length and one in chunks are read whole, on one connection."""
     measured = HEAD + b"Content-Length: 3\r\n\r\none"
     chunked = HEAD + b"Transfer-Encoding: chunked\r\n\r\n2\r\ntw\r\n1\r\no\r\n0\r\n\r\n"
-    answer = say(server, measured, chunked)
-    assert answer.count(b"HTTP/1.1 200 OK") == 2
-    assert b"/a b=c one" in answer
-    assert answer.endswith(b"/a b=c two")
+    response = send_raw(server, measured, chunked)
+    assert response.count(b"HTTP/1.1 200 OK") == 2
+    assert b"/a b=c one" in response
+    assert response.endswith(b"/a b=c two")
 
 
 @pytest.mark.parametrize(
@@ -52,16 +52,16 @@ def test_bodies_of_either_framing(server: Server) -> None:
 )
 def test_incomplete_request_is_ignored(server: Server, cut: bytes) -> None:
     """An incomplete request is not handled."""
-    assert say(server, cut) == b""
+    assert send_raw(server, cut) == b""
 
 
 def test_malformed_request_ends_its_connection(
     server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The error is logged, and the next client is served."""
-    assert say(server, b"nonsense\r\n\r\n") == b""
+    assert send_raw(server, b"nonsense\r\n\r\n") == b""
     assert "failed" in caplog.text
-    assert say(server, HEAD + b"\r\n").startswith(b"HTTP/1.1 200 OK")
+    assert send_raw(server, HEAD + b"\r\n").startswith(b"HTTP/1.1 200 OK")
 
 
 def test_files_over_tls(tmp_path: Path) -> None:
@@ -79,7 +79,7 @@ def test_files_over_tls(tmp_path: Path) -> None:
     trust = ssl.create_default_context(cadata=authority.certificate_pem)
     with Server(serve, name="files", tls=tls) as server:
         client = http.client.HTTPSConnection(
-            "127.0.0.1", server.port, context=trust, timeout=_PATIENCE_SECONDS
+            "127.0.0.1", server.port, context=trust, timeout=_TIMEOUT_SECONDS
         )
         with closing(client):
             client.request("GET", "/")

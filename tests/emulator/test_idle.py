@@ -6,7 +6,7 @@ import threading
 
 from emulator.idle import wait_until_idle
 
-_PATIENCE_SECONDS = 30.0
+_TIMEOUT_SECONDS = 30.0
 
 
 def test_work_between_two_checks_is_detected() -> None:
@@ -20,7 +20,7 @@ def test_work_between_two_checks_is_detected() -> None:
 
     worker = threading.Thread(target=work)
     worker.start()
-    assert wait_until_idle(lambda: False, patience_seconds=_PATIENCE_SECONDS, quiet_seconds=0.05)
+    assert wait_until_idle(lambda: False, patience_seconds=_TIMEOUT_SECONDS, quiet_seconds=0.05)
     assert len(bursts) == 40
     worker.join()
 
@@ -33,7 +33,7 @@ def test_busy_callback() -> None:
         left[0] -= 1
         return left[0] > 0
 
-    assert wait_until_idle(busy, patience_seconds=_PATIENCE_SECONDS)
+    assert wait_until_idle(busy, patience_seconds=_TIMEOUT_SECONDS)
     assert left[0] <= 0
 
 

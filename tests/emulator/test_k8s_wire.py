@@ -29,11 +29,11 @@ WHO_AM_I = wrapped(
 
 
 def can_i(verb: str, resource: str, subresource: str = "") -> bytes:
-    """Return the review that `kubectl auth can-i` asks for."""
+    """Return the review that `kubectl auth can-i` sends."""
     review = kubernetes_pb2.SelfSubjectAccessReview()
-    asked = review.spec.resourceAttributes
-    asked.namespace, asked.verb, asked.group = "t1", verb, "rig.example.io"
-    asked.resource, asked.subresource = resource, subresource
+    attributes = review.spec.resourceAttributes
+    attributes.namespace, attributes.verb, attributes.group = "t1", verb, "rig.example.io"
+    attributes.resource, attributes.subresource = resource, subresource
     return wrapped("authorization.k8s.io/v1", "SelfSubjectAccessReview", review)
 
 

@@ -92,12 +92,12 @@ def test_scale_of_a_built_in_kind(kubectl: Kubectl) -> None:
 
 
 def test_a_kind_that_is_not_served_is_named(kubectl: Kubectl) -> None:
-    """Without a definition kubectl says so, and not that it cannot read the server's answer."""
-    said = kubectl.refused("apply -f -", sent=WIDGET.replace("kind: Widget", "kind: PodMonitor"))
-    assert 'no matches for kind "PodMonitor"' in said
+    """Without a definition kubectl says so, and not that it cannot read the server's response."""
+    error = kubectl.refused("apply -f -", sent=WIDGET.replace("kind: Widget", "kind: PodMonitor"))
+    assert 'no matches for kind "PodMonitor"' in error
 
 
-def test_going_over_to_server_side_apply(kubectl: Kubectl) -> None:
+def test_migration_to_server_side_apply(kubectl: Kubectl) -> None:
     """An object of client-side apply changes hands without a conflict."""
     kubectl.run("apply -f -", sent=WIDGET)
     kubectl.run("apply --server-side -f -", sent=WIDGET.replace("size: 2", "size: 5"))

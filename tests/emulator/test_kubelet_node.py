@@ -19,11 +19,11 @@ def test_node_and_csinode() -> None:
     with kubelet_env() as env:
         node, wanted = env.node_object(), recorded(FILE, "Node")["object"]
         assert node["metadata"]["labels"] == wanted["metadata"]["labels"]
-        facts = [
+        summary = [
             (c["type"], c["status"], c["reason"], c["message"])
             for c in node["status"]["conditions"]
         ]
-        assert facts == [
+        assert summary == [
             (c["type"], c["status"], c["reason"], c["message"])
             for c in wanted["status"]["conditions"]
         ]

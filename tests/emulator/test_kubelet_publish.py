@@ -31,7 +31,7 @@ FULL = {
 
 
 def test_publish_with_everything(env: KubeletEnv) -> None:
-    """Capabilities are asked twice, then one publish has context, secrets and readonly."""
+    """Capabilities are read twice, then one publish has context, secrets and readonly."""
     env.add_pod("pv1", csi=FULL)
     name = "pod with readOnly, volumeAttributes and nodePublishSecretRef: calls"
     assert calls_made(env.plugin.calls) == calls_recorded(recorded(FILE, name))
@@ -73,7 +73,7 @@ def test_a_group_that_the_emulator_would_have_to_apply() -> None:
 
 
 def test_without_pod_info_the_context_is_the_pods_own() -> None:
-    """A driver that does not want the Pod's facts gets the attributes alone."""
+    """Without podInfoOnMount the driver gets only the volume attributes."""
     with kubelet_env() as env:
         env.add_driver(podInfoOnMount=False)
         env.plugin.forget()
@@ -171,8 +171,8 @@ def plain(status: Json) -> Json:
                 if k not in {"imageID", "containerID", "resources", "state"}
             },
             "state": {
-                state: {k: v for k, v in facts.items() if k in {"reason", "exitCode"}}
-                for state, facts in container["state"].items()
+                state: {k: v for k, v in summary.items() if k in {"reason", "exitCode"}}
+                for state, summary in container["state"].items()
             },
         }
         for container in status.get("containerStatuses", [])
@@ -202,7 +202,7 @@ def test_events_about_a_pod(env: KubeletEnv) -> None:
     env.delete_pod("pv1")
     recording = recorded(FILE, "events written about the pod")["events"]
 
-    def facts(event: Json) -> Json:
+    def summary(event: Json) -> Json:
         parts = (
             "reason",
             "message",
@@ -217,6 +217,8 @@ def test_events_about_a_pod(env: KubeletEnv) -> None:
         found = {part: event[part] for part in parts}
         return found | {part: event["involvedObject"][part] for part in about}
 
-    assert [facts(event) for event in env.events("pv1")] == [facts(event) for event in recording]
+    assert [summary(event) for event in env.events("pv1")] == [
+        summary(event) for event in recording
+    ]
     versions = {event["involvedObject"]["resourceVersion"] for event in env.events("pv1")}
     assert len(versions) == 1

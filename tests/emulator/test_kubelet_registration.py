@@ -83,7 +83,7 @@ def test_a_driver_leaves_with_its_socket() -> None:
     ],
 )
 def test_a_failing_registration_starts_over(name: str, script: Script) -> None:
-    """A failure is told to the plugin; then everything begins again after the recorded wait."""
+    """The plugin is notified of a failure, and registration restarts after the backoff."""
     recording = recorded(FILE, name)
     with kubelet_env(script) as env:
         assert env.node.drivers == set()
@@ -113,7 +113,7 @@ def test_registration_errors(name: str, script: Script) -> None:
 
 
 def test_a_killed_plugin_stays_until_it_comes_back() -> None:
-    """Stale sockets keep the CSINode as it is; sockets made anew register anew."""
+    """Stale sockets keep the CSINode as it is; recreated sockets register again."""
     recording = recorded(
         FILE, "plugin killed (stale sockets stay), then started again (sockets re-created)"
     )

@@ -48,11 +48,11 @@ def test_republish_with_tokens() -> None:
         assert [without_tokens(request) for request in made] == [wanted] * len(made)
         tokens = json.loads(made[0]["volume_context"][TOKENS])
         for audience, token in tokens.items():
-            said = unverified_claims(token["token"])
+            claims = unverified_claims(token["token"])
             recorded_claims = recording["tokenClaims"][audience or "(empty audience)"]
-            assert said["aud"] == recorded_claims["aud"]
-            assert said["exp"] - said["iat"] == recorded_claims["lifetimeSeconds"]
-            private, recorded_private = said["kubernetes.io"], recorded_claims["kubernetes.io"]
+            assert claims["aud"] == recorded_claims["aud"]
+            assert claims["exp"] - claims["iat"] == recorded_claims["lifetimeSeconds"]
+            private, recorded_private = claims["kubernetes.io"], recorded_claims["kubernetes.io"]
             assert set(private) == set(recorded_private)
             assert private["pod"]["name"] == recorded_private["pod"]["name"]
 
@@ -69,7 +69,7 @@ def test_tokens_in_the_secrets() -> None:
 
 
 def test_a_failing_republish_leaves_the_pod_running() -> None:
-    """Refusals of a volume that is there are told and tried again; the Pod and the mount stay."""
+    """A failed republish is reported and retried; the Pod and the mount stay."""
     recording = recorded(FILE, "republish failing twice with INTERNAL: the pod keeps running")
     script = Script()
     with kubelet_env(script) as env:

@@ -83,7 +83,7 @@ def test_the_wait_stops_growing_after_two_minutes() -> None:
 
 
 def test_a_publish_that_works_after_two_refusals() -> None:
-    """Two refusals count in one event; then the Pod runs and its starting is told."""
+    """Two failures share one event; then the Pod starts with the recorded events."""
     recording = recorded(FILE, "ABORTED twice, then OK")
     with kubelet_env(Script(publish=refuse_in_turn("ABORTED", "ABORTED"))) as env:
         env.add_driver()

@@ -29,8 +29,8 @@ def lose_node_b(env: KubeletEnv) -> tuple[Node, Plugin]:
     return node, plugin
 
 
-def pod_facts(env: KubeletEnv, name: str) -> Any:
-    """Return what the recording's timeline tells of a Pod."""
+def pod_summary(env: KubeletEnv, name: str) -> Any:
+    """Return the timeline fields of a Pod."""
     if not env.has_pod(name):
         return "gone"
     pod = env.pod(name)
@@ -43,29 +43,29 @@ def pod_facts(env: KubeletEnv, name: str) -> Any:
     }
 
 
-def facts(env: KubeletEnv) -> Json:
-    """Return what the recording's timeline tells of the node and its Pods."""
+def summary(env: KubeletEnv) -> Json:
+    """Return the timeline fields of the node and its Pods."""
     node = env.cluster.client.get("v1", "Node", "node-b")
     taints = node["spec"].get("taints") or []
     ready = next(c["status"] for c in node["status"]["conditions"] if c["type"] == "Ready")
     return {
         "nodeReady": ready,
         "taints": [f"{taint['key']}:{taint['effect']}" for taint in taints],
-        **pods_facts(env),
+        **pod_summaries(env),
     }
 
 
-def pods_facts(env: KubeletEnv) -> Json:
-    """Return what the recording's timeline tells of the Pods."""
+def pod_summaries(env: KubeletEnv) -> Json:
+    """Return the timeline fields of the Pods."""
     return {
-        "podWithDefaultTolerations300s": pod_facts(env, "lost"),
-        "podTolerating20s": pod_facts(env, "lost20"),
+        "podWithDefaultTolerations300s": pod_summary(env, "lost"),
+        "podTolerating20s": pod_summary(env, "lost20"),
     }
 
 
-def kept(entry: Json) -> Json:
-    """Return what an entry of the recording's timeline tells of the Pods."""
-    return {name: told for name, told in entry.items() if name.startswith("pod")}
+def recorded_pods(entry: Json) -> Json:
+    """Return the Pod fields of a recorded timeline entry."""
+    return {name: value for name, value in entry.items() if name.startswith("pod")}
 
 
 def conditions(status: Json) -> list[list[Any]]:
@@ -92,11 +92,11 @@ def test_unreachable_node() -> None:
         del healthy["annotations"]["node.alpha.kubernetes.io/ttl"]  # there is no TTL controller
         assert node["metadata"]["annotations"] == healthy["annotations"]
         env.advance(1.6)
-        assert facts(env) == expected(timeline[0])
+        assert summary(env) == expected(timeline[0])
         env.advance(46.8)
-        assert facts(env) == expected(timeline[1])
+        assert summary(env) == expected(timeline[1])
         env.advance(19.9)
-        assert facts(env) == expected(timeline[2])
+        assert summary(env) == expected(timeline[2])
         node = env.cluster.client.get("v1", "Node", "node-b")
         wanted = recorded(FILE, "Node object when unreachable")
         assert conditions(node["status"]) == conditions(wanted)
@@ -123,11 +123,11 @@ def test_node_is_deleted_and_registers_again() -> None:
         leases = client.list("coordination.k8s.io/v1", "Lease", namespace="kube-node-lease")
         assert [lease["metadata"]["name"] for lease in leases] == ["node-a"]
         timeline = recorded(FILE, "what changes after the Node object is deleted")["timeline"]
-        assert pods_facts(env) == kept(timeline[0])
+        assert pod_summaries(env) == recorded_pods(timeline[0])
         env.advance(39)
         assert env.has_pod("lost")
         env.advance(2)
-        assert pods_facts(env) == kept(timeline[1])
+        assert pod_summaries(env) == recorded_pods(timeline[1])
 
         plugin.forget()
         node.start_kubelet()
@@ -158,16 +158,16 @@ def test_node_recovers_before_eviction() -> None:
     with kubelet_env() as env:
         node, _ = lose_node_b(env)
         env.advance(50)
-        assert facts(env)["nodeReady"] == "Unknown"
+        assert summary(env)["nodeReady"] == "Unknown"
         node.start_kubelet()
         env.advance(1)
-        now = facts(env)
+        now = summary(env)
         assert (now["nodeReady"], now["taints"]) == ("True", [])
         assert now["podWithDefaultTolerations300s"] == {
             "phase": "Running", "ready": ["True"], "disruptionTarget": [], "terminating": False,
         }  # fmt: skip
         env.advance(400)
-        assert facts(env)["podTolerating20s"]["terminating"] is False
+        assert summary(env)["podTolerating20s"]["terminating"] is False
 
 
 def test_the_only_node_of_a_cluster_evicts_nobody(env: KubeletEnv) -> None:

@@ -21,18 +21,18 @@ CONTENT = hashlib.sha256(b"seed").digest() * 65536  # 2 MiB
 def relay() -> Iterator[Relay]:
     """Return a relay before a server that serves CONTENT."""
 
-    def answer(request: Request) -> Response:
+    def handle(request: Request) -> Response:
         # The large one does not fit into the buffers on its way.
         return Response(200, body=CONTENT * 16 if request.path == "/large" else CONTENT)
 
-    with Server(answer, name="served") as server, Relay(("127.0.0.1", server.port)) as opened:
+    with Server(handle, name="served") as server, Relay(("127.0.0.1", server.port)) as opened:
         yield opened
 
 
 def _fetch(relay: Relay) -> bytes:
     host, port = relay.address
-    with urllib.request.urlopen(f"http://{host}:{port}/", timeout=30) as answer:
-        content: bytes = answer.read()
+    with urllib.request.urlopen(f"http://{host}:{port}/", timeout=30) as response:
+        content: bytes = response.read()
         return content
 
 
@@ -65,11 +65,11 @@ def test_a_cut_in_the_middle_of_a_transfer(relay: Relay) -> None:
 def test_cut_resets_open_connections(relay: Relay) -> None:
     """A transfer under way breaks at once."""
     host, port = relay.address
-    with urllib.request.urlopen(f"http://{host}:{port}/large", timeout=30) as answer:
-        answer.read(1000)
+    with urllib.request.urlopen(f"http://{host}:{port}/large", timeout=30) as response:
+        response.read(1000)
         relay.cut()
         with pytest.raises((http.client.HTTPException, OSError)):
-            answer.read()
+            response.read()
 
 
 def test_held_transfer_resumes(relay: Relay) -> None:

@@ -57,7 +57,7 @@ def played() -> Iterator[Session]:
 
 @pytest.mark.parametrize("name", cases(RECORDING))
 def test_exchange_as_recorded(played: Session, name: str) -> None:
-    """One request has the recorded answer, and the server behind got the recorded request."""
+    """One request has the recorded response, and the server behind got the recorded request."""
     played.check(name)
 
 

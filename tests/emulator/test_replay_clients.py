@@ -18,7 +18,7 @@ from tests.emulator.replay import cases, exchanges
 from tests.emulator.secured_session import ADMIN, SecuredSession, secured
 from tests.emulator.servers import WIDGETS, widget
 from tests.emulator.test_k8s_wire import TOKEN_REQUEST, WHO_AM_I, can_i
-from tests.emulator.test_replay_discovery import unless_changed
+from tests.emulator.test_replay_discovery import conditional_header
 
 RECORDING = "45-client-request-patterns"
 WIDGET = f"{WIDGETS.format('t1')}/k1"
@@ -113,7 +113,7 @@ def _create_kubelet_objects(session: SecuredSession) -> None:
         body = {"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
         session.make("POST", f"/api/v1/namespaces/{namespace}/pods", body)
     session.make("POST", "/api/v1/namespaces/t1/serviceaccounts", {"metadata": {"name": "agent"}})
-    for request in _BY_NAME[_kubelets()]["requests"]:
+    for request in _BY_NAME[_kubelet_exchange()]["requests"]:
         found = re.fullmatch(r"(/api/v1/namespaces/(\w+)/events)/(\S+)", request["path"])
         if found:
             session.make("POST", found[1], _event(found[2], name=found[3]))
@@ -128,7 +128,7 @@ def _event(namespace: str, **metadata: str) -> Json:
 _BY_NAME = {exchange["name"]: exchange for exchange in exchanges(RECORDING)}
 
 
-def _kubelets() -> str:
+def _kubelet_exchange() -> str:
     return next(str(name) for name in _BY_NAME if name.startswith(_KUBELET))
 
 
@@ -148,14 +148,14 @@ def _written_by_kubelet(session: SecuredSession, request: Json) -> Any:
 
 
 class _Replay:
-    """The recorded sessions on one server: what was answered, by exchange."""
+    """Replays the recorded sessions on one server and keeps the mismatches, by exchange."""
 
     def __init__(self, session: SecuredSession) -> None:
         self._session = session
         self.found = {name: self._exchange(name) for name in _BY_NAME}
 
     def _exchange(self, name: str) -> list[str]:
-        if name == _kubelets():
+        if name == _kubelet_exchange():
             _create_kubelet_objects(self._session)
         writes = iter(self._writes(name))
         differing = []
@@ -178,7 +178,7 @@ class _Replay:
         return WRITES.get(name, [])
 
     def _body(self, name: str, request: Json, writes: Iterator[Any]) -> Any:
-        if name == _kubelets():
+        if name == _kubelet_exchange():
             return (
                 None
                 if request["method"] == "DELETE"
@@ -199,7 +199,7 @@ class _Replay:
             if not path.startswith("/openapi"):
                 headers["Accept"] = AGGREGATED
             known = self._session.send(request["method"], path, body, headers)
-            headers |= unless_changed(known)
+            headers |= conditional_header(known)
         response = self._session.send(request["method"], path, body, headers)
         return response.status, _read(response)
 

@@ -50,18 +50,18 @@ def test_exchange(played: Session, name: str) -> None:
 @pytest.mark.parametrize("path", ["/apis", "/openapi/v3"])
 def test_conditional_requests(path: str) -> None:
     """A conditional request gets 304 until a CRD changes the document."""
-    asked = next(one for one in exchanges(RECORDING) if one["name"] == CACHED)["request"]
+    request = next(one for one in exchanges(RECORDING) if one["name"] == CACHED)["request"]
     with secured() as session:
-        headers = {**ADMIN, "Accept": asked["headers"]["Accept"] if path == "/apis" else "*/*"}
-        shown = unless_changed(session.send("GET", path, None, headers))
-        assert session.send("GET", path, None, {**headers, **shown}).status == 304
+        headers = {**ADMIN, "Accept": request["headers"]["Accept"] if path == "/apis" else "*/*"}
+        conditional = conditional_header(session.send("GET", path, None, headers))
+        assert session.send("GET", path, None, {**headers, **conditional}).status == 304
         gone = session.send("DELETE", f"{DEFINITIONS}/widgets.rig.example.io", None, dict(ADMIN))
         assert gone.status == 200
         session.api.settle()
-        assert session.send("GET", path, None, {**headers, **shown}).status == 200
+        assert session.send("GET", path, None, {**headers, **conditional}).status == 200
 
 
-def unless_changed(response: Any) -> Json:
+def conditional_header(response: Any) -> Json:
     """Return the conditional request header for a response."""
     headers = {name.lower(): value for name, value in response.headers}
     if "etag" in headers:

@@ -201,6 +201,6 @@ def played() -> Iterator[Session]:
 
 
 @pytest.mark.parametrize("name", cases(RECORDING))
-def test_answers_as_recorded(played: Session, name: str) -> None:
+def test_exchange_as_recorded(played: Session, name: str) -> None:
     """One exchange has the recorded status, headers and body."""
     played.check(name)

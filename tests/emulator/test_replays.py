@@ -23,11 +23,11 @@ from tests.emulator.servers import (
 
 
 def _decoded(recording: str, name: str) -> Callable[[Session], dict[str, Any]]:
-    """Return what shows the continue token of a recorded answer."""
+    """Return a hook that checks `read_token` against a token that the recording decoded."""
 
     def observe(_: Session) -> dict[str, Any]:
-        answer = next(one for one in exchanges(recording) if one["name"] == name)
-        return {"decoded": read_token(answer["response"]["body"]["metadata"]["continue"])}
+        exchange = next(one for one in exchanges(recording) if one["name"] == name)
+        return {"decoded": read_token(exchange["response"]["body"]["metadata"]["continue"])}
 
     return observe
 

@@ -22,7 +22,7 @@ def cluster() -> Iterator[Cluster]:
         yield built
 
 
-def place(cluster: Cluster, name: str, **spec: Any) -> Json:
+def schedule(cluster: Cluster, name: str, **spec: Any) -> Json:
     """Create a Pod without a node and return it when all has settled."""
     containers = [{"name": "c", "image": "i"}]
     cluster.client.create(
@@ -46,7 +46,7 @@ def by_name(node: str) -> Json:
 
 def test_the_emptier_node_is_taken(cluster: Cluster) -> None:
     """Pods that fit everywhere spread over the nodes, beginning with the first by name."""
-    names = [place(cluster, f"p{number}")["spec"]["nodeName"] for number in range(4)]
+    names = [schedule(cluster, f"p{number}")["spec"]["nodeName"] for number in range(4)]
     assert names == ["node-a", "node-b", "node-a", "node-b"]
 
 
@@ -56,16 +56,20 @@ def condition(pod: Json) -> Json:
 
 def test_a_pod_that_fits_nowhere_waits_and_says_why(cluster: Cluster) -> None:
     """The condition and one event carry the scheduler's sentence; a fitting node ends the wait."""
-    pod = place(cluster, "far", nodeSelector={"zone": "c"})
-    said = condition(pod)
-    sentence = (
+    pod = schedule(cluster, "far", nodeSelector={"zone": "c"})
+    scheduled = condition(pod)
+    message = (
         "0/2 nodes are available: 2 node(s) didn't match Pod's node affinity/selector. "
         "preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling."
     )
-    assert (said["status"], said["reason"], said["message"]) == ("False", "Unschedulable", sentence)
+    assert (scheduled["status"], scheduled["reason"], scheduled["message"]) == (
+        "False",
+        "Unschedulable",
+        message,
+    )
     events = cluster.client.list("v1", "Event", namespace="default")
     assert [(e["reason"], e["message"], e["count"]) for e in events] == [
-        ("FailedScheduling", sentence, 1)
+        ("FailedScheduling", message, 1)
     ]
 
     cluster.client.patch("v1", "Node", "node-a", {"metadata": {"labels": {"zone": "c"}}})
@@ -79,15 +83,15 @@ def test_a_cordoned_node_gets_nothing(cluster: Cluster) -> None:
     """Unschedulable keeps Pods away, but not one that names the node itself."""
     cluster.client.patch("v1", "Node", "node-a", {"spec": {"unschedulable": True}})
     assert cluster.settle()
-    assert place(cluster, "other")["spec"]["nodeName"] == "node-b"
-    waiting = place(cluster, "here", affinity=by_name("node-a"))
+    assert schedule(cluster, "other")["spec"]["nodeName"] == "node-b"
+    waiting = schedule(cluster, "here", affinity=by_name("node-a"))
     assert "1 node(s) were unschedulable" in condition(waiting)["message"]
-    assert place(cluster, "named", nodeName="node-a")["status"]["phase"] == "Running"
+    assert schedule(cluster, "named", nodeName="node-a")["status"]["phase"] == "Running"
 
 
 def test_unsupported_constraint_is_reported(cluster: Cluster) -> None:
     """Required Pod affinity is not ignored: the Pod waits, and the reason names the field."""
     term = {"topologyKey": "zone", "labelSelector": {"matchLabels": {"a": "b"}}}
     wanted = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
-    pod = place(cluster, "close", affinity=wanted)
+    pod = schedule(cluster, "close", affinity=wanted)
     assert "does not support spec.affinity.podAffinity" in condition(pod)["message"]

@@ -22,7 +22,7 @@ from tests.emulator.secured_session import certificate
 from tests.emulator.servers import config_map
 from tests.emulator.webhook_server import webhook_server
 
-_PATIENCE_SECONDS = 30.0
+_TIMEOUT_SECONDS = 30.0
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ def without_nodelay(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return found
 
 
-def _answer(request: Request) -> Response:
+def _handle(request: Request) -> Response:
     return Response(200, body=request.body or b"served")
 
 
@@ -72,21 +72,21 @@ def test_requests_are_passed_on_at_once(without_nodelay: list[str]) -> None:
 
 def test_relay(without_nodelay: list[str]) -> None:
     """A relay uses TCP_NODELAY in both directions."""
-    with Server(_answer, name="far") as far, Relay(("127.0.0.1", far.port)) as relay:
+    with Server(_handle, name="far") as far, Relay(("127.0.0.1", far.port)) as relay:
         host, port = relay.address
         request = urllib.request.Request(f"http://{host}:{port}/", data=b"x" * 3000)
-        with urllib.request.urlopen(request, timeout=_PATIENCE_SECONDS) as answer:  # noqa: S310
-            assert answer.read() == b"x" * 3000
+        with urllib.request.urlopen(request, timeout=_TIMEOUT_SECONDS) as response:  # noqa: S310
+            assert response.read() == b"x" * 3000
     assert without_nodelay == []
 
 
 @pytest.mark.parametrize("tunnelled", [False, True])
 def test_forward_proxy(without_nodelay: list[str], tunnelled: bool) -> None:  # noqa: FBT001 - a parameter
     """The proxy uses TCP_NODELAY in both directions."""
-    with Server(_answer, name="far") as far, Proxy(clock=ManualClock()) as proxy:
+    with Server(_handle, name="far") as far, Proxy(clock=ManualClock()) as proxy:
         address = urlsplit(proxy.url)
         client = http.client.HTTPConnection(
-            address.hostname or "", address.port, timeout=_PATIENCE_SECONDS
+            address.hostname or "", address.port, timeout=_TIMEOUT_SECONDS
         )
         with closing(client):
             if tunnelled:

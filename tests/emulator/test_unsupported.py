@@ -15,7 +15,7 @@ from tests.emulator.secured_session import SecuredSession, certificate, secured
 PODS = "/api/v1/namespaces/t1/pods"
 POD = f"{PODS}/p"
 METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE")
-_LATER = frozenset(  # a server of an older version has not got them either, and says the usual 404
+_LATER = frozenset(  # older servers also return 404 for these
     ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings", "volumeattributesclasses")
 )
 
@@ -45,7 +45,7 @@ def opened() -> Iterator[SecuredSession]:
         yield session
 
 
-def _ask(
+def _request(
     opened: SecuredSession, method: str, path: str, body: Any = None, content_type: str = ""
 ) -> tuple[int, Json]:
     headers = certificate("kubernetes-admin", "system:masters")
@@ -58,7 +58,7 @@ def _ask(
 
 
 def _served(opened: SecuredSession, root: str, plural: str) -> bool:
-    status, found = _ask(opened, "GET", root)
+    status, found = _request(opened, "GET", root)
     return status == 200 and plural in {one["name"] for one in found["resources"]}
 
 
@@ -71,7 +71,7 @@ def test_recorded_resources_are_served_or_501(opened: SecuredSession, root: str,
     place = root if plural in {"nodes", "componentstatuses"} else f"{root}/namespaces/t1"
     path = f"{place}/{plural}/any" + (f"/{subresource}" if subresource else "")
     for method in METHODS:
-        status, found = _ask(opened, method, path)
+        status, found = _request(opened, method, path)
         assert (status, found["reason"]) == (501, "NotImplemented"), (method, path, found)
         missing = name if _served(opened, root, plural) else plural
         assert f"does not implement {missing}" in found["message"]
@@ -81,14 +81,14 @@ def test_recorded_resources_are_served_or_501(opened: SecuredSession, root: str,
     "subresource", ["exec", "attach", "portforward", "log", "binding", "token"]
 )
 @pytest.mark.parametrize("method", METHODS)
-def test_a_subresource_is_never_taken_for_its_object(
+def test_a_subresource_request_does_not_reach_its_object(
     opened: SecuredSession, method: str, subresource: str
 ) -> None:
     """An unsupported subresource or verb leaves the Pod unchanged."""
-    before = _ask(opened, "GET", POD)[1]
-    status, found = _ask(opened, method, f"{POD}/{subresource}")
+    before = _request(opened, "GET", POD)[1]
+    status, found = _request(opened, method, f"{POD}/{subresource}")
     assert status in {400, 404, 405, 501}, found
-    assert _ask(opened, "GET", POD)[1] == before
+    assert _request(opened, "GET", POD)[1] == before
 
 
 @pytest.mark.parametrize(
@@ -103,20 +103,20 @@ def test_a_dry_run_binds_and_evicts_nothing(
     opened: SecuredSession, posted: str, body: Json
 ) -> None:
     """A dry run of a binding or an eviction stores nothing."""
-    before = _ask(opened, "GET", POD)[1]
+    before = _request(opened, "GET", POD)[1]
     query = "" if "deleteOptions" in body else "?dryRun=All"
-    assert _ask(opened, "POST", f"{POD}/{posted}{query}", body)[0] == 201
-    assert _ask(opened, "GET", POD)[1] == before
+    assert _request(opened, "POST", f"{POD}/{posted}{query}", body)[0] == 201
+    assert _request(opened, "GET", POD)[1] == before
 
 
 def test_an_eviction_keeps_to_its_preconditions(opened: SecuredSession) -> None:
     """A Pod of another uid under the same name is not the one that was meant."""
-    before = _ask(opened, "GET", POD)[1]
+    before = _request(opened, "GET", POD)[1]
     options = {"preconditions": {"uid": "00000000-0000-0000-0000-000000000000"}}
     body = {"metadata": {"name": "p"}, "deleteOptions": options}
-    status, found = _ask(opened, "POST", f"{POD}/eviction", body)
+    status, found = _request(opened, "POST", f"{POD}/eviction", body)
     assert (status, found["reason"]) == (409, "Conflict")
-    assert _ask(opened, "GET", POD)[1] == before
+    assert _request(opened, "GET", POD)[1] == before
 
 
 @pytest.mark.parametrize(
@@ -132,13 +132,13 @@ def test_delete_options_that_cannot_be_followed(
     opened: SecuredSession, options: Json, status: int
 ) -> None:
     """Nothing is deleted under options that contradict themselves or mean nothing."""
-    assert _ask(opened, "DELETE", POD, options)[0] == status
-    assert _ask(opened, "GET", POD)[0] == 200
+    assert _request(opened, "DELETE", POD, options)[0] == status
+    assert _request(opened, "GET", POD)[0] == 200
 
 
 @pytest.mark.parametrize("path", ["/metrics", "/logs", "/debug/pprof/heap"])
-def test_paths_beside_the_api(opened: SecuredSession, path: str) -> None:
+def test_non_resource_paths(opened: SecuredSession, path: str) -> None:
     """Non-resource paths that are not emulated answer 501 with their name."""
-    status, found = _ask(opened, "GET", path)
+    status, found = _request(opened, "GET", path)
     assert status == 501
     assert f"does not implement /{path.split('/')[1]}" in found["message"]

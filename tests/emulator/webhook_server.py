@@ -27,7 +27,7 @@ def _patched() -> Json:
     return {"allowed": True, "patchType": "JSONPatch", "patch": patch}
 
 
-ANSWERS: Mapping[str, Callable[[], Json]] = {
+RESPONSES: Mapping[str, Callable[[], Json]] = {
     "/allow": lambda: {"allowed": True},
     "/deny": lambda: {"allowed": False, "status": DENIAL},
     "/deny-plain": lambda: {"allowed": False, "status": {"message": "plain denial message"}},
@@ -71,12 +71,12 @@ class WebhookServer:
             return Response(500)
         if request.path == "/slow":
             self.released.wait(30)
-        answer = ANSWERS.get(request.path, ANSWERS["/allow"])()
+        response = RESPONSES.get(request.path, RESPONSES["/allow"])()
         review = json.loads(request.body)["request"]
         body = {
             "apiVersion": "admission.k8s.io/v1",
             "kind": "AdmissionReview",
-            "response": {"uid": review["uid"], **answer},
+            "response": {"uid": review["uid"], **response},
         }
         return Response(200, [("Content-Type", "application/json")], json.dumps(body).encode())
 

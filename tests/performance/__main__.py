@@ -52,7 +52,7 @@ MEASUREMENTS: Mapping[str, Callable[[Bench], list[MeasuredRow]]] = {
     "hits": hits.latency,
     "resume": resuming.after_kill,
     "first read": reading.first_read,
-    "fleet": fleet.at_once,
+    "fleet": fleet.concurrent,
     "revision": revisions.second,
     "start": starting.to_ready,
 }
@@ -70,7 +70,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 2
     found: list[MeasuredRow] = []
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # run cleanup on SIGTERM
-    in_memory = _memory if options.directory is None else nullcontext
+    in_memory = _tmpfs if options.directory is None else nullcontext
     with (
         tempfile.TemporaryDirectory(prefix="bench-", dir=options.directory) as directory,
         in_memory(directory),
@@ -78,24 +78,24 @@ def main(arguments: Sequence[str] | None = None) -> int:
         tempfile.tempdir = directory  # also for the emulated cluster's files
         bench = Bench(Path(directory), options.rounds, options.scale, console.print)
         for name in chosen:
-            findings = MEASUREMENTS[name](bench)
-            if any(finding.missed for finding in findings):
-                _show(findings, console)
-                console.print(f"{name}: a limit is missed; once more, in case it was the machine")
-                findings = MEASUREMENTS[name](bench)
-            _show(findings, console)
-            found += findings
-    ok = not any(finding.missed for finding in found)
+            results = MEASUREMENTS[name](bench)
+            if any(result.missed for result in results):
+                _show(results, console)
+                console.print(f"{name}: missed a limit; repeating to rule out noise")
+                results = MEASUREMENTS[name](bench)
+            _show(results, console)
+            found += results
+    ok = not any(result.missed for result in found)
     load, cores = os.getloadavg()[0], os.cpu_count() or 1
     console.print(f"load {load:.1f} on {cores} cores: results on a busy machine are unreliable")
     if options.json:
-        rows = [finding.to_wire() for finding in found]
+        rows = [result.to_wire() for result in found]
         sys.stdout.write(json.dumps({"ok": ok, "rows": rows}) + "\n")
     return 0 if ok else 1
 
 
 @contextmanager
-def _memory(folder: str) -> Iterator[None]:
+def _tmpfs(folder: str) -> Iterator[None]:
     """Mount a tmpfs of half the machine's memory at a folder."""
     options = ("-t", "tmpfs", "-o", "size=50%,mode=0755")
     subprocess.run(["mount", *options, "bench", folder], check=True)  # noqa: S603, S607 - on PATH
@@ -111,7 +111,7 @@ def _options(arguments: Sequence[str] | None) -> tuple[argparse.Namespace, list[
     rounds = whole_number(1, 1000)
     parser.add_argument("--rounds", type=rounds, default=5, help="at least 5 for a verdict")
     parser.add_argument("--only", default="", help="a measurement name or substring")
-    parser.add_argument("--scale", type=_share, default=1.0, help="shrink large files by this")
+    parser.add_argument("--scale", type=_fraction, default=1.0, help="shrink large files by this")
     parser.add_argument("--directory", type=_folder, help="put files here, not in memory")
     options = parser.parse_args(arguments)
     exact = [name for name in MEASUREMENTS if options.only == name]
@@ -122,7 +122,7 @@ def _options(arguments: Sequence[str] | None) -> tuple[argparse.Namespace, list[
     return options, chosen
 
 
-def _share(text: str) -> float:
+def _fraction(text: str) -> float:
     with suppress(ValueError):
         if 0 < float(text) <= 1:
             return float(text)
@@ -140,14 +140,14 @@ def _show(found: Sequence[MeasuredRow], console: Console) -> None:
     for column in ("what", "ours", "theirs", "peer", "ratio", "limit"):
         textual = column in {"what", "peer"}
         table.add_column(column, justify="left" if textual else "right")
-    for finding in found:
-        row = finding.row
-        theirs = "" if finding.theirs is None else f"{finding.theirs:.2f}"
-        ratio = "" if finding.theirs is None else f"{finding.judged:.2f}"
+    for result in found:
+        row = result.row
+        theirs = "" if result.theirs is None else f"{result.theirs:.2f}"
+        ratio = "" if result.theirs is None else f"{result.checked_value:.2f}"
         limit = "" if row.at_most is None else f"<= {row.at_most:g}"
         limit = limit if row.at_least is None else f">= {row.at_least:g}"
-        ours = f"{finding.ours:.2f} {row.unit}"
-        style = "red" if finding.missed else None
+        ours = f"{result.ours:.2f} {row.unit}"
+        style = "red" if result.missed else None
         table.add_row(row.name, ours, theirs, row.peer, ratio, limit, style=style)
     console.print(table)
 

@@ -72,9 +72,9 @@ class Contender:
 
 def timed(command: Sequence[str]) -> DeliveryRun:
     """Run a command and measure its wall and CPU time."""
-    began, spent = time.monotonic(), _children_cpu()
+    started, spent = time.monotonic(), _children_cpu()
     subprocess.run(command, stdout=subprocess.DEVNULL, check=True)  # noqa: S603 - fixed programs
-    return DeliveryRun(time.monotonic() - began, _children_cpu() - spent)
+    return DeliveryRun(time.monotonic() - started, _children_cpu() - spent)
 
 
 def aria2_command(source: HubRepository, destination: Path, *, verify: bool) -> list[str]:

@@ -45,7 +45,7 @@ def delivery(scenario: Scenario, bench: Bench) -> list[MeasuredRow]:
             contenders[_FLOORS] = lambda: _floors(model.source, folder)
         runs = _rounds(contenders, scenario.name, bench)
     size_bytes = sum(size for size, _ in files.values())
-    return _findings(scenario, size_bytes, runs)
+    return _results(scenario, size_bytes, runs)
 
 
 def memory(bench: Bench) -> list[MeasuredRow]:
@@ -61,7 +61,7 @@ def memory(bench: Bench) -> list[MeasuredRow]:
         for _ in bench.each("memory"):
             for size, model in random.sample(sorted(models.items()), k=len(models)):
                 peaks[size].append(testbed.plugin.deliver(model).peak_mib)
-    return [PEAK_BY_SIZE.beside(peaks[4 * _QUARTER], peaks[_QUARTER])]
+    return [PEAK_BY_SIZE.compare(peaks[4 * _QUARTER], peaks[_QUARTER])]
 
 
 def _rounds(
@@ -74,22 +74,22 @@ def _rounds(
     return runs
 
 
-def _findings(
+def _results(
     scenario: Scenario, size_bytes: int, runs: dict[str, list[DeliveryRun]]
 ) -> list[MeasuredRow]:
     ours = runs.pop(_OURS)
     found = []
     if floors := runs.pop(_FLOORS, None):
         floor = [run.cpu_seconds for run in floors]
-        found.append(CPU.beside([run.cpu_seconds for run in ours], floor))
+        found.append(CPU.compare([run.cpu_seconds for run in ours], floor))
     for peer, theirs in runs.items():
         row = Row(scenario.name, "s", peer, at_most=scenario.limits.get(peer))
-        found.append(row.beside([run.seconds for run in ours], [run.seconds for run in theirs]))
+        found.append(row.compare([run.seconds for run in ours], [run.seconds for run in theirs]))
     if scenario.large:
         row = Row(f"{scenario.name}: CPU", "CPU s per GiB")
-        found.append(row.alone([run.cpu_seconds * (1 << 30) / size_bytes for run in ours]))
+        found.append(row.median_of([run.cpu_seconds * (1 << 30) / size_bytes for run in ours]))
     peak = Row(f"{scenario.name}: {PEAK.name}", PEAK.unit, at_most=PEAK.at_most)
-    found.append(peak.worst([run.peak_mib for run in ours]))
+    found.append(peak.max_of([run.peak_mib for run in ours]))
     return found
 
 

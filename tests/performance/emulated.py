@@ -53,7 +53,7 @@ class ApiConnection:
         self._head = f"Host: x\r\nAuthorization: Bearer {user['token']}\r\n"
 
     def send(self, method: str, path: str, body: bytes = b"", type_: str = "") -> None:
-        """Send one request and read its answer. Raises RuntimeError unless it is a success."""
+        """Send one request and read its response. Raises RuntimeError unless it is a success."""
         self.begin(method, path, body, type_)
         length = 0
         while (line := self._file.readline()) != b"\r\n":
@@ -62,7 +62,7 @@ class ApiConnection:
         self._file.read(length)
 
     def begin(self, method: str, path: str, body: bytes = b"", type_: str = "") -> None:
-        """Send one request and read the status of its answer. Raises RuntimeError likewise."""
+        """Send one request and read the status line. Raises RuntimeError unless it is 2xx."""
         head = f"{method} {path} HTTP/1.1\r\n{self._head}"
         if body:
             head += f"Content-Type: {type_}\r\nContent-Length: {len(body)}\r\n"
@@ -72,7 +72,7 @@ class ApiConnection:
             raise RuntimeError(f"{method} {path}: {status!r}")
 
     def line(self) -> bytes:
-        """Return the next line of whatever the server sends."""
+        """Return the next line of the response."""
         return self._file.readline()
 
     def close(self) -> None:
@@ -135,12 +135,12 @@ class Clients:
 
 def start_seconds() -> float:
     """Return the startup time of a three-node cluster."""
-    begun = time.perf_counter()
+    started = time.perf_counter()
     with Cluster() as cluster:
         for number in range(3):
             cluster.add_node(f"node-{number}")
         cluster.settle()
-        return time.perf_counter() - begun
+        return time.perf_counter() - started
 
 
 def requests_per_second(work: Callable[..., None], count: int, number: int = 4) -> float:
@@ -149,9 +149,9 @@ def requests_per_second(work: Callable[..., None], count: int, number: int = 4) 
         cluster.client.create(_MAP)
         clients = Clients(work, cluster.kubeconfig(), count, number)
         clients.begin()
-        begun = time.perf_counter()
+        started = time.perf_counter()
         clients.join()
-        return number * count / (time.perf_counter() - begun)
+        return number * count / (time.perf_counter() - started)
 
 
 def watches(count: int) -> tuple[float, float]:
@@ -163,10 +163,10 @@ def watches(count: int) -> tuple[float, float]:
         cost = resident_mib() - before
         last = copy.deepcopy(_MAP)
         last["metadata"]["name"] = "last"
-        begun = time.perf_counter()
+        started = time.perf_counter()
         cluster.client.create(last)
         clients.join()
-        return time.perf_counter() - begun, cost
+        return time.perf_counter() - started, cost
 
 
 def nodes_mib(count: int) -> float:

@@ -19,42 +19,45 @@ from tests.performance.contenders import snapshot
 from tests.performance.downloads import empty
 from tests.performance.links import Links, links
 from tests.performance.rows import SNAPSHOT, MeasuredRow, Row
-from tests.performance.scenarios import SMALL, Scenario, served
+from tests.performance.scenarios import SMALL, Scenario, serve_scenario
 from tests.performance.testbed import MIB, PluginProcess, ServedModel, Testbed, start_testbed
 
-_FLEETS: Final = (1, 4, 8)
+_NODE_COUNTS: Final = (1, 4, 8)
 _LINK_BITS_PER_SECOND: Final = 100_000_000  # at twice that, eight plugins fill two cores
 _MODEL: Final = Scenario("four files of 64 MiB", 4, 64 << 20, tls=False, limits={})
 _FROM_PEERS: Final = Row("from 4 peers at a quarter of the rate", "s", "one node", at_most=1.3)
 
 
-def at_once(bench: Bench) -> list[MeasuredRow]:
+def concurrent(bench: Bench) -> list[MeasuredRow]:
     """Deliver to one node, to four and to eight, with node-to-node sync."""
-    nodes, port = max(_FLEETS), free_port()
+    nodes, port = max(_NODE_COUNTS), free_port()
     with (
         bench.scratch() as folder,
         start_testbed(nodes=nodes, peer_port=port, networks=folder) as testbed,
     ):
         names = [plugin.node.name for plugin in testbed.plugins]
         with links(folder, names, _LINK_BITS_PER_SECOND) as network:
-            models = [served(testbed, _MODEL, folder / f"for-{n}", bench.scale) for n in _FLEETS]
+            models = [
+                serve_scenario(testbed, _MODEL, folder / f"for-{n}", bench.scale)
+                for n in _NODE_COUNTS
+            ]
             _warm_up(testbed, folder)
             ours, theirs = {}, {}
-            for count, model in zip(_FLEETS, models, strict=True):
+            for count, model in zip(_NODE_COUNTS, models, strict=True):
                 bench.log(f"fleet: nodes at once: {count}")
-                ours[count] = measured(testbed, partial(deliver, testbed.plugins[:count], model))
-                beside = partial(_snapshots, names[:count], model, network, folder)
-                theirs[count] = measured(testbed, beside)
+                ours[count] = measure(testbed, partial(deliver, testbed.plugins[:count], model))
+                baseline = partial(_snapshots, names[:count], model, network, folder)
+                theirs[count] = measure(testbed, baseline)
             bench.log("fleet: one more node, from four ready peers")
             for name in names[:4]:
                 network.limit(name, _LINK_BITS_PER_SECOND // 4)
-            late, from_hub = measured(
-                testbed, partial(deliver, testbed.plugins[-1:], models[_FLEETS.index(4)])
+            late, from_hub = measure(
+                testbed, partial(deliver, testbed.plugins[-1:], models[_NODE_COUNTS.index(4)])
             )
-            assert from_hub < 1, "the hub sent what the peers were to send"
+            assert from_hub < 1, "the late node downloaded from the hub instead of its peers"
     size_mib = sum(size for size, _ in model.source.files.values()) / MIB
-    rows = [row for count in _FLEETS for row in _rows(count, size_mib, ours, theirs)]
-    return [*rows, _FROM_PEERS.beside([late], [ours[1][0]])]
+    rows = [row for count in _NODE_COUNTS for row in _rows(count, size_mib, ours, theirs)]
+    return [*rows, _FROM_PEERS.compare([late], [ours[1][0]])]
 
 
 def _rows(
@@ -67,17 +70,17 @@ def _rows(
     what = f"{count} nodes at once" if count > 1 else "one node"
     time_row, sent_row = Row(what, "s", SNAPSHOT), Row(f"{what}: sent by the hub", "MiB", SNAPSHOT)
     rows = [
-        time_row.beside([seconds], [their_seconds]),
-        sent_row.beside([sent_mib], [their_mib]),
-        Row(sent_row.name, "MiB", "the model's size", at_most=1.05).beside([sent_mib], [size_mib]),
+        time_row.compare([seconds], [their_seconds]),
+        sent_row.compare([sent_mib], [their_mib]),
+        Row(sent_row.name, "MiB", "the model's size", at_most=1.05).compare([sent_mib], [size_mib]),
     ]
     if count > 1:
-        rows.append(Row(what, "s", "one node", at_most=1.3).beside([seconds], [ours[1][0]]))
+        rows.append(Row(what, "s", "one node", at_most=1.3).compare([seconds], [ours[1][0]]))
     return rows
 
 
-def measured(testbed: Testbed, deliver: Callable[[], float]) -> tuple[float, float]:
-    """Return the seconds of a delivery and what the hub sent, in MiB."""
+def measure(testbed: Testbed, deliver: Callable[[], float]) -> tuple[float, float]:
+    """Return a delivery's duration in seconds and the MiB that the hub sent."""
     requests = testbed.world.hub.requests
     requests.clear()
     seconds = deliver()
@@ -87,7 +90,7 @@ def measured(testbed: Testbed, deliver: Callable[[], float]) -> tuple[float, flo
 
 def _warm_up(testbed: Testbed, folder: Path) -> None:
     """Start every plugin, and have it deliver something small."""
-    model = served(testbed, SMALL, folder / "small")
+    model = serve_scenario(testbed, SMALL, folder / "small")
     for plugin in testbed.plugins:
         plugin.start()
     for plugin in testbed.plugins:
@@ -98,10 +101,10 @@ def _warm_up(testbed: Testbed, folder: Path) -> None:
 def deliver(plugins: Sequence[PluginProcess], model: ServedModel) -> float:
     """Return the seconds until the last node has mounted."""
     calls = [plugin.call(model, pod=model.artifact.name) for plugin in plugins]
-    began = time.monotonic()
+    started = time.monotonic()
     with ThreadPoolExecutor(len(plugins)) as pool:
         list(pool.map(PluginProcess.mount, plugins, calls))
-    seconds = time.monotonic() - began
+    seconds = time.monotonic() - started
     for plugin, call in zip(plugins, calls, strict=True):
         plugin.unmount(call)
     return seconds

@@ -60,9 +60,9 @@ def writing(piece: memoryview, file: Path, size_bytes: int) -> None:
 
 def cpu_seconds(work: Callable[[], None]) -> float:
     """Return the CPU time that some work takes."""
-    began = time.process_time()
+    started = time.process_time()
     work()
-    return time.process_time() - began
+    return time.process_time() - started
 
 
 if __name__ == "__main__":

@@ -26,9 +26,9 @@ def throughput(bench: Bench) -> list[MeasuredRow]:
     speeds: dict[str, list[float]] = {name: [] for name in starts}
     for _ in bench.each("hash"):
         for name in random.sample(list(starts), k=len(starts)):
-            update, began = starts[name](), time.monotonic()
+            update, started = starts[name](), time.monotonic()
             for _ in range(_SEGMENTS):
                 update(segment)
             gib = _SEGMENTS * _SEGMENT / (1 << 30)
-            speeds[name].append(gib / (time.monotonic() - began))
-    return [HASH.beside(speeds["ours"], speeds["hashlib"])]
+            speeds[name].append(gib / (time.monotonic() - started))
+    return [HASH.compare(speeds["ours"], speeds["hashlib"])]

@@ -15,44 +15,48 @@ from typing import Any, Final
 
 from spec_tests.observe import PublishCall
 from tests.performance.bench import Bench
-from tests.performance.pods import ordinary_start_seconds
+from tests.performance.pods import baseline_start_seconds
 from tests.performance.rows import (
     HIT,
     HIT_BUSY,
-    HIT_PACED,
+    HIT_P99,
+    HIT_RATE,
     HIT_SHARE,
-    HIT_SLOWEST,
-    HITS,
+    HIT_THROTTLED,
     MeasuredRow,
 )
-from tests.performance.scenarios import ONE_FILE, SMALL, served
+from tests.performance.scenarios import ONE_FILE, SMALL, serve_scenario
 from tests.performance.testbed import PluginProcess, ServedModel, start_testbed
 
 _PODS: Final = 110  # kubelet's default maxPods
 _CYCLES: Final = 300
-_AT_A_TIME: Final = 8
-_PACE: Final = 150 << 20  # about 1 Gbit/s, which does not saturate the CPU
+_CONCURRENCY: Final = 8
+_BANDWIDTH: Final = 150 << 20  # about 1 Gbit/s, which does not saturate the CPU
 
 
 def latency(bench: Bench) -> list[MeasuredRow]:
     """Time mounts of one published model, idle and while a large one is downloaded."""
-    full, paced, pod_seconds = [], [], ordinary_start_seconds()
+    full, throttled, pod_seconds = [], [], baseline_start_seconds()
     with bench.scratch() as folder, start_testbed() as testbed:
-        small = served(testbed, SMALL, folder / "small")
-        large = served(testbed, ONE_FILE, folder / "large", bench.scale)
+        small = serve_scenario(testbed, SMALL, folder / "small")
+        large = serve_scenario(testbed, ONE_FILE, folder / "large", bench.scale)
         for _ in bench.each("hits"):
             full.append(_round(testbed.plugin, small, large))
-            testbed.limit(_PACE)
-            paced.append(_round(testbed.plugin, small, large))
+            testbed.limit(_BANDWIDTH)
+            throttled.append(_round(testbed.plugin, small, large))
             testbed.limit(0)
     medians, idle, busy, rates = zip(*full, strict=True)
-    _, idle_too, beside, _ = zip(*paced, strict=True)
-    found = [HIT.alone(medians), HIT_SLOWEST.alone(idle), HIT_BUSY.beside(busy, idle)]
+    _, idle_throttled, busy_throttled, _ = zip(*throttled, strict=True)
+    found = [HIT.median_of(medians), HIT_P99.median_of(idle), HIT_BUSY.compare(busy, idle)]
     if pod_seconds is None:
-        bench.log("hits beside a Pod's start: not run, it needs the cluster of `make cluster`")
+        bench.log("hits compared with Pod startup: skipped, needs the cluster of `make cluster`")
     else:
-        found.append(HIT_SHARE.beside(busy, [pod_seconds * 1000] * len(busy)))
-    return [*found, HIT_PACED.beside(beside, idle_too), HITS.alone(rates)]
+        found.append(HIT_SHARE.compare(busy, [pod_seconds * 1000] * len(busy)))
+    return [
+        *found,
+        HIT_THROTTLED.compare(busy_throttled, idle_throttled),
+        HIT_RATE.median_of(rates),
+    ]
 
 
 def _round(
@@ -66,9 +70,9 @@ def _round(
     download = plugin.call(large)
     with _kubelet(plugin) as kubelet:
         idle = kubelet.cycle(calls)
-        busy = kubelet.cycle(calls, meanwhile=lambda: plugin.mount(download))
-        seconds = kubelet.together("publish", calls)
-        kubelet.together("unpublish", calls)
+        busy = kubelet.cycle(calls, background=lambda: plugin.mount(download))
+        seconds = kubelet.call_all("publish", calls)
+        kubelet.call_all("unpublish", calls)
     plugin.unmount(download)
     plugin.stop()
     plugin.clear()
@@ -86,25 +90,25 @@ class _Kubelet:
         self._process = process
 
     def cycle(
-        self, calls: Sequence[PublishCall], meanwhile: Callable[[], None] = lambda: None
+        self, calls: Sequence[PublishCall], background: Callable[[], None] = lambda: None
     ) -> list[float]:
-        """Mount and unmount repeatedly while `meanwhile` runs; return mount latencies in ms."""
+        """Mount and unmount repeatedly while `background` runs; return mount latencies in ms."""
         self._send(do="cycle", calls=_wire(calls), least=_CYCLES)
-        meanwhile()
+        background()
         self._send(do="stop")
-        return [seconds * 1000 for seconds in self._answer()]
+        return [seconds * 1000 for seconds in self._receive()]
 
-    def together(self, do: str, calls: Sequence[PublishCall]) -> float:
+    def call_all(self, do: str, calls: Sequence[PublishCall]) -> float:
         """Make all calls concurrently, and return the elapsed seconds."""
-        self._send(do=do, calls=_wire(calls), threads=_AT_A_TIME)
-        return float(self._answer())
+        self._send(do=do, calls=_wire(calls), threads=_CONCURRENCY)
+        return float(self._receive())
 
     def _send(self, **request: Any) -> None:
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps(request) + "\n")
         self._process.stdin.flush()
 
-    def _answer(self) -> Any:
+    def _receive(self) -> Any:
         assert self._process.stdout is not None
         return json.loads(self._process.stdout.readline())
 

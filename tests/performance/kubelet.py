@@ -33,29 +33,29 @@ def cycle(channel: CsiChannel, request: Json, lines: queue.Queue[str]) -> list[f
     seconds: list[float] = []
     while len(seconds) < request["least"] or lines.empty():
         call = calls[len(seconds) % len(calls)]
-        began = time.monotonic()
-        answer = channel.publish(call)
-        seconds.append(time.monotonic() - began)
-        assert answer.ok, answer
+        started = time.monotonic()
+        response = channel.publish(call)
+        seconds.append(time.monotonic() - started)
+        assert response.ok, response
         assert channel.unpublish(call.volume_id, call.target).ok
     return seconds
 
 
-def together(channel: CsiChannel, request: Json) -> float:
+def call_all(channel: CsiChannel, request: Json) -> float:
     """Make each call once, concurrently, and return the elapsed seconds."""
     calls = [_call(wire) for wire in request["calls"]]
 
     def once(call: PublishCall) -> None:
         if request["do"] == "publish":
-            answer = channel.publish(call)
+            response = channel.publish(call)
         else:
-            answer = channel.unpublish(call.volume_id, call.target)
-        assert answer.ok, answer
+            response = channel.unpublish(call.volume_id, call.target)
+        assert response.ok, response
 
     with ThreadPoolExecutor(request["threads"]) as pool:
-        began = time.monotonic()
+        started = time.monotonic()
         list(pool.map(once, calls))
-        return time.monotonic() - began
+        return time.monotonic() - started
 
 
 def _call(wire: Json) -> PublishCall:
@@ -74,12 +74,12 @@ def main(socket: Path) -> None:
     while request := json.loads(lines.get()):
         if request["do"] == "stop":
             continue
-        answer = (
+        response = (
             cycle(channel, request, lines)
             if request["do"] == "cycle"
-            else together(channel, request)
+            else call_all(channel, request)
         )
-        sys.stdout.write(json.dumps(answer) + "\n")
+        sys.stdout.write(json.dumps(response) + "\n")
         sys.stdout.flush()
     channel.close()
 

@@ -25,58 +25,60 @@ from tests.cluster.cluster import NAMESPACE, Cluster, resolved
 from tests.cluster.config import CONTROL_PLANE, Config
 from tests.cluster.pods import plain_pod, pod, warnings
 from tests.performance.bench import Bench
-from tests.performance.rows import POD, POD_DELETED, POD_ORDINARY, POD_SLOWEST, MeasuredRow
+from tests.performance.rows import POD, POD_BASELINE, POD_DELETED, POD_P95, MeasuredRow
 
 _NODES: Final = ("node-1", "node-2")
-_EACH: Final = 10
+_PODS_PER_NODE: Final = 10
 _SECONDS: Final = (5, 180)
-_MIB_A_SECOND: Final = 4
+_MIB_PER_SECOND: Final = 4
 _SETTINGS: Final = ("model-artifact-huggingface-endpoint", "model-store-download-bandwidth")
 _PUBLISHED: Final = re.compile(r"published: digest=(\S+) seconds=([\d.]+)")
 
 
 def waiting(bench: Bench) -> list[MeasuredRow]:
     """Start all Pods at once; then delete one that still waits."""
-    cluster, ordinary = _cluster(), ordinary_start_seconds()
-    if cluster is None or ordinary is None:
+    cluster, baseline = _cluster(), baseline_start_seconds()
+    if cluster is None or baseline is None:
         bench.log("Pods are measured on the cluster of `make cluster`, and there is none")
         return []
     sizes = {f"m{number}": size for number, size in enumerate(_sizes() * len(_NODES))}
-    with _hub(cluster, {**sizes, "long": _MIB_A_SECOND * 240}):
+    with _hub(cluster, {**sizes, "long": _MIB_PER_SECOND * 240}):
         namespace = cluster.namespace("bench")
         artifacts = {name: resolved(cluster, namespace, name, f"bench/{name}") for name in sizes}
         bench.log(f"{len(sizes)} Pods wait for downloads of {_SECONDS[0]} to {_SECONDS[1]} s")
         pods = [
-            pod(name, artifact, _NODES[number // _EACH])
+            pod(name, artifact, _NODES[number // _PODS_PER_NODE])
             for number, (name, artifact) in enumerate(artifacts.items())
         ]
-        took = _until_running(cluster, namespace, pods)
-        alone = _downloads(cluster)
-        beyond = sorted(took[name] - alone[_digest(artifacts[name])] for name in sizes)
-        bench.log(f"beyond the download: {', '.join(f'{seconds:.1f}' for seconds in beyond)} s")
-        gone = _deleted(cluster, resolved(cluster, namespace, "long", "bench/long"))
+        durations = _until_running(cluster, namespace, pods)
+        download_seconds = _downloads(cluster)
+        overhead = sorted(
+            durations[name] - download_seconds[_digest(artifacts[name])] for name in sizes
+        )
+        bench.log(f"beyond the download: {', '.join(f'{seconds:.1f}' for seconds in overhead)} s")
+        deletion_seconds = _deleted(cluster, resolved(cluster, namespace, "long", "bench/long"))
         cluster.kubectl("delete", "namespace", namespace)
-    slowest = quantiles(beyond, n=20)[-1]
+    p95 = quantiles(overhead, n=20)[-1]
     return [
-        POD.alone([median(beyond)]),
-        POD_SLOWEST.alone([slowest]),
-        POD_ORDINARY.alone([ordinary]),
-        POD_DELETED.alone([gone]),
+        POD.median_of([median(overhead)]),
+        POD_P95.median_of([p95]),
+        POD_BASELINE.median_of([baseline]),
+        POD_DELETED.median_of([deletion_seconds]),
     ]
 
 
 @cache
-def ordinary_start_seconds() -> float | None:
+def baseline_start_seconds() -> float | None:
     """Return the median start of five Pods without a volume; None without a cluster."""
     cluster = _cluster()
     if cluster is None:
         return None
     namespace = cluster.namespace("bench")
-    took: dict[str, float] = {}
+    durations: dict[str, float] = {}
     for number in range(5):
-        took |= _until_running(cluster, namespace, [plain_pod(f"plain-{number}", namespace)])
+        durations |= _until_running(cluster, namespace, [plain_pod(f"plain-{number}", namespace)])
     cluster.kubectl("delete", "namespace", namespace)
-    return median(took.values())
+    return median(durations.values())
 
 
 def _cluster() -> Cluster | None:
@@ -88,9 +90,9 @@ def _sizes() -> list[int]:
     """Return sizes in MiB whose concurrent downloads finish at even intervals."""
     first, last = _SECONDS
     size, before, found = 0.0, 0.0, []
-    for number in range(_EACH):
-        end = first + (last - first) * number / (_EACH - 1)
-        size += _MIB_A_SECOND * (end - before) / (_EACH - number)
+    for number in range(_PODS_PER_NODE):
+        end = first + (last - first) * number / (_PODS_PER_NODE - 1)
+        size += _MIB_PER_SECOND * (end - before) / (_PODS_PER_NODE - number)
         found.append(max(int(size), 1))
         before = end
     return found
@@ -109,7 +111,7 @@ def _hub(cluster: Cluster, sizes: Mapping[str, int]) -> Iterator[None]:
     try:
         eventually(lambda: file.exists() and file.read_text(), "a hub", timeout_seconds=600)
         url = file.read_text()
-        for name, value in zip(_SETTINGS, (url, f"{_MIB_A_SECOND}Mi"), strict=True):
+        for name, value in zip(_SETTINGS, (url, f"{_MIB_PER_SECOND}Mi"), strict=True):
             cluster.set_setting(name, value)
         yield
     finally:
@@ -134,16 +136,16 @@ def _until_running(
         for body in pods:
             created[body["metadata"]["name"]] = monotonic()
             kube.create(PODS, body, namespace)
-        took: dict[str, float] = {}
-        while len(took) < len(pods):
+        durations: dict[str, float] = {}
+        while len(durations) < len(pods):
             for change in kube.watch(selection, version):
                 version, name = change.object["metadata"]["resourceVersion"], ""
                 if change.object.get("status", {}).get("phase") == "Running":
                     name = change.object["metadata"]["name"]
-                    took.setdefault(name, monotonic() - created[name])
-                if len(took) == len(pods):
+                    durations.setdefault(name, monotonic() - created[name])
+                if len(durations) == len(pods):
                     break
-    return took
+    return durations
 
 
 def _downloads(cluster: Cluster) -> dict[str, float]:
@@ -151,7 +153,7 @@ def _downloads(cluster: Cluster) -> dict[str, float]:
     plugins = "app.kubernetes.io/component=model-manager"
     where = ("-n", NAMESPACE, "-l", plugins, "-c", "main", "--tail=-1")
     return {
-        digest: float(took) for digest, took in _PUBLISHED.findall(cluster.kubectl("logs", *where))
+        digest: float(text) for digest, text in _PUBLISHED.findall(cluster.kubectl("logs", *where))
     }
 
 
@@ -167,11 +169,11 @@ def _deleted(cluster: Cluster, artifact: dict[str, Any]) -> float:
     cluster.apply(body)
     eventually(
         lambda: any("materializing" in text for text in warnings(cluster, "deleted", namespace)),
-        "the Pod was told to wait",
+        "the Pod's materializing event",
         timeout_seconds=60,
     )
-    told = monotonic()  # kubelet calls again after half a second, and that call waits
-    eventually(lambda: monotonic() > told + 5, "the next call", timeout_seconds=60)
-    began = monotonic()
+    warned_at = monotonic()  # kubelet calls again after half a second, and that call waits
+    eventually(lambda: monotonic() > warned_at + 5, "the next call", timeout_seconds=60)
+    started = monotonic()
     cluster.kubectl("delete", "pod", "deleted", "-n", namespace, "--timeout=5m")
-    return monotonic() - began
+    return monotonic() - started

@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.performance.bench import Bench
 from tests.performance.contenders import HubRepository, aria2_command, timed
 from tests.performance.rows import FIRST_READ, MeasuredRow
-from tests.performance.scenarios import ONE_FILE, served
+from tests.performance.scenarios import ONE_FILE, serve_scenario
 from tests.performance.testbed import PluginProcess, ServedModel, start_testbed
 
 
@@ -24,16 +24,16 @@ def first_read(bench: Bench) -> list[MeasuredRow]:
         bench.log("first read: not run, not installed: aria2c")
         return []
     with bench.scratch() as folder, start_testbed() as testbed:
-        model = served(testbed, ONE_FILE, folder / "source", bench.scale)
-        ways: dict[str, Callable[[], float]] = {
+        model = serve_scenario(testbed, ONE_FILE, folder / "source", bench.scale)
+        clients: dict[str, Callable[[], float]] = {
             "ours": lambda: _ours(testbed.plugin, model),
             "theirs": lambda: _theirs(model.source, folder / "destination"),
         }
-        seconds: dict[str, list[float]] = {way: [] for way in ways}
+        seconds: dict[str, list[float]] = {client: [] for client in clients}
         for _ in bench.each("first read"):
-            for way in random.sample(list(ways), k=len(ways)):
-                seconds[way].append(ways[way]())
-    return [FIRST_READ.beside(seconds["ours"], seconds["theirs"])]
+            for client in random.sample(list(clients), k=len(clients)):
+                seconds[client].append(clients[client]())
+    return [FIRST_READ.compare(seconds["ours"], seconds["theirs"])]
 
 
 def _ours(plugin: PluginProcess, model: ServedModel) -> float:

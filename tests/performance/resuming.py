@@ -9,22 +9,22 @@ from typing import Any, Final
 from spec_tests.waiting import eventually
 from tests.performance.bench import Bench
 from tests.performance.rows import RESUME, MeasuredRow
-from tests.performance.scenarios import ONE_FILE, served
+from tests.performance.scenarios import ONE_FILE, serve_scenario
 from tests.performance.testbed import MIB, ServedModel, Testbed, start_testbed
 
-_FOR_EACH_OPEN_FILE: Final = 64.0
+_MIB_PER_OPEN_FILE: Final = 64.0
 _RANGE: Final = re.compile(r"bytes=(\d+)-(\d+)")
 
 
 def after_kill(bench: Bench) -> list[MeasuredRow]:
     """Kill the plugin at a random point of a large download, and resume it."""
     with bench.scratch() as folder, start_testbed() as testbed:
-        model = served(testbed, ONE_FILE, folder / "source", bench.scale)
-        again = [_asked_again(testbed, model) for _ in bench.each("resume")]
-    return [RESUME.beside(again, [_FOR_EACH_OPEN_FILE] * len(again))]
+        model = serve_scenario(testbed, ONE_FILE, folder / "source", bench.scale)
+        again = [_redownloaded_mib(testbed, model) for _ in bench.each("resume")]
+    return [RESUME.compare(again, [_MIB_PER_OPEN_FILE] * len(again))]
 
 
-def _asked_again(testbed: Testbed, model: ServedModel) -> float:
+def _redownloaded_mib(testbed: Testbed, model: ServedModel) -> float:
     """Return the MiB requested again after the restart."""
     plugin, log = testbed.plugin, testbed.world.hub.requests
     ((size, _),) = model.source.files.values()
@@ -33,24 +33,24 @@ def _asked_again(testbed: Testbed, model: ServedModel) -> float:
     call = plugin.call(model)
     plugin.begin(call)
     limit = size * random.uniform(0.2, 0.8)  # noqa: S311 - any moment
-    eventually(lambda: _sent(log) > limit, "so much is sent")
+    eventually(lambda: _sent(log) > limit, "the download reaches the kill point")
     plugin.kill()
-    eventually(lambda: not log.in_flight, "the hub sees that nobody reads any more")
+    eventually(lambda: not log.in_flight, "the killed plugin's requests end")
     sent = _sent(log)
     log.clear()
     plugin.start()
     plugin.mount(call)
-    asked = _asked(log)
+    requested = _requested(log)
     plugin.unmount(call)
     plugin.stop()
     plugin.clear()
-    return (asked - (size - sent)) / MIB
+    return (requested - (size - sent)) / MIB
 
 
 def _sent(log: Any) -> int:
     return sum(entry.sent_bytes for entry in log.entries(host="cdn"))
 
 
-def _asked(log: Any) -> int:
+def _requested(log: Any) -> int:
     spans = (_RANGE.fullmatch(entry.range) for entry in log.entries(host="cdn", method="GET"))
     return sum(int(span[2]) - int(span[1]) + 1 for span in spans if span)

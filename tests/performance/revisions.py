@@ -6,7 +6,7 @@ import os
 from functools import partial
 
 from tests.performance.bench import Bench
-from tests.performance.fleet import deliver, measured
+from tests.performance.fleet import deliver, measure
 from tests.performance.rows import REVISION, REVISION_SENT, MeasuredRow
 from tests.performance.scenarios import SHARDS, random_file
 from tests.performance.testbed import start_testbed
@@ -30,13 +30,13 @@ def second(bench: Bench) -> list[MeasuredRow]:
         for _ in bench.each("revision"):
             testbed.plugin.start()
             first, again = (
-                measured(testbed, partial(deliver, [testbed.plugin], model)) for model in models
+                measure(testbed, partial(deliver, [testbed.plugin], model)) for model in models
             )
             testbed.plugin.stop()
             testbed.plugin.clear()
             seconds.append((again[0], first[0]))
             sent.append((again[1], first[1]))
     return [
-        REVISION.beside(*zip(*seconds, strict=True)),
-        REVISION_SENT.beside(*zip(*sent, strict=True)),
+        REVISION.compare(*zip(*seconds, strict=True)),
+        REVISION_SENT.compare(*zip(*sent, strict=True)),
     ]

@@ -18,21 +18,21 @@ class MeasuredRow:
 
     Args:
         ours, theirs: medians over the rounds; `theirs` is None without a baseline.
-        judged: the value that the limit applies to.
+        checked_value: the value that the limit applies to.
     """
 
     row: Row
     ours: float
     theirs: float | None
-    judged: float
+    checked_value: float
     rounds: int
 
     @property
     def missed(self) -> bool:
         """Return whether the limit is violated."""
         row = self.row
-        over = row.at_most is not None and self.judged > row.at_most
-        return over or (row.at_least is not None and self.judged < row.at_least)
+        too_high = row.at_most is not None and self.checked_value > row.at_most
+        return too_high or (row.at_least is not None and self.checked_value < row.at_least)
 
     def to_wire(self) -> dict[str, Any]:
         """Return the row as JSON."""
@@ -42,7 +42,7 @@ class MeasuredRow:
             "unit": self.row.unit,
             "ours": self.ours,
             "theirs": self.theirs,
-            "judged": self.judged,
+            "judged": self.checked_value,
             "atMost": self.row.at_most,
             "atLeast": self.row.at_least,
             "rounds": self.rounds,
@@ -67,20 +67,20 @@ class Row:
     at_most: float | None = None
     at_least: float | None = None
 
-    def beside(self, ours: Sequence[float], theirs: Sequence[float]) -> MeasuredRow:
+    def compare(self, ours: Sequence[float], theirs: Sequence[float]) -> MeasuredRow:
         """Summarize paired rounds by the median of their ratios."""
         ratio = median(our / other for our, other in zip(ours, theirs, strict=True))
         return MeasuredRow(self, median(ours), median(theirs), ratio, len(ours))
 
-    def alone(self, figures: Sequence[float]) -> MeasuredRow:
+    def median_of(self, values: Sequence[float]) -> MeasuredRow:
         """Summarize values without a baseline by their median."""
-        found = median(figures)
-        return MeasuredRow(self, found, None, found, len(figures))
+        found = median(values)
+        return MeasuredRow(self, found, None, found, len(values))
 
-    def worst(self, figures: Sequence[float]) -> MeasuredRow:
+    def max_of(self, values: Sequence[float]) -> MeasuredRow:
         """Summarize values without a baseline by their maximum."""
-        found = max(figures)
-        return MeasuredRow(self, found, None, found, len(figures))
+        found = max(values)
+        return MeasuredRow(self, found, None, found, len(values))
 
 
 SNAPSHOT: Final = "huggingface_hub.snapshot_download"
@@ -97,11 +97,13 @@ CPU: Final = Row(
 )
 HASH: Final = Row("resumable SHA-256", "GiB/s", "hashlib", at_least=0.95)
 HIT: Final = Row("mount of a hit, p50", "ms", at_most=5)
-HIT_SLOWEST: Final = Row("mount of a hit, p99", "ms")
+HIT_P99: Final = Row("mount of a hit, p99", "ms")
 HIT_BUSY: Final = Row("mount of a hit while downloading, p99", "ms", "while idle, p99")
 HIT_SHARE: Final = Row(HIT_BUSY.name, "ms", "an ordinary Pod's start", at_most=0.02)
-HIT_PACED: Final = Row("mount of a hit beside 150 MiB/s, p99", "ms", "while idle, p99", at_most=4)
-HITS: Final = Row("mounts of hits, 8 at a time", "per s")
+HIT_THROTTLED: Final = Row(
+    "mount of a hit beside 150 MiB/s, p99", "ms", "while idle, p99", at_most=4
+)
+HIT_RATE: Final = Row("mounts of hits, 8 at a time", "per s")
 RESUME: Final = Row(
     "asked again after kill -9, 2 GiB under way", "MiB", "64 MiB for each open file", at_most=1
 )
@@ -111,7 +113,7 @@ FIRST_READ: Final = Row(
 REVISION: Final = Row("a revision with one other small file, 2 GiB", "s", "the first")
 REVISION_SENT: Final = Row(f"{REVISION.name}: sent by the hub", "MiB", "the first")
 POD: Final = Row("Pod created to running minus its download, p50", "s")
-POD_SLOWEST: Final = Row("Pod created to running minus its download, p95", "s")
-POD_ORDINARY: Final = Row("Pod without a volume, created to running", "s")
+POD_P95: Final = Row("Pod created to running minus its download, p95", "s")
+POD_BASELINE: Final = Row("Pod without a volume, created to running", "s")
 POD_DELETED: Final = Row("a deleted Pod that was waiting is gone", "s")
 START: Final = Row("start to ready, 1000 published trees", "s", "10 trees", at_most=2)

@@ -62,7 +62,9 @@ def random_file(path: Path, size_bytes: int) -> str:
     return digest.hexdigest()
 
 
-def served(testbed: Testbed, scenario: Scenario, folder: Path, scale: float = 1.0) -> ServedModel:
+def serve_scenario(
+    testbed: Testbed, scenario: Scenario, folder: Path, scale: float = 1.0
+) -> ServedModel:
     """Write and serve a scenario's files, as a model named after the folder."""
     return testbed.model(folder.name, folder, scenario.build(folder, scale), tls=scenario.tls)
 

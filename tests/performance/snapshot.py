@@ -24,9 +24,9 @@ from huggingface_hub import snapshot_download
 def main(repository: str, url: str, commit: str, destination: str) -> None:
     """Download a repository into a new cache and print the times."""
     before = resource.getrusage(resource.RUSAGE_SELF)
-    began = time.monotonic()
+    started = time.monotonic()
     snapshot_download(repository, revision=commit, endpoint=url, cache_dir=destination)
-    seconds = time.monotonic() - began
+    seconds = time.monotonic() - started
     after = resource.getrusage(resource.RUSAGE_SELF)
     cpu = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
     sys.stdout.write(json.dumps({"seconds": seconds, "cpu_seconds": cpu}) + "\n")

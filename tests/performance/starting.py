@@ -31,7 +31,7 @@ def to_ready(bench: Bench) -> list[MeasuredRow]:
                 _publish(testbed.plugin.node.cache_root, trees)
                 seconds[trees].append(_start(testbed.plugin))
                 testbed.plugin.clear()
-    return [START.beside(seconds[_MANY], seconds[_FEW])]
+    return [START.compare(seconds[_MANY], seconds[_FEW])]
 
 
 def _start(plugin: PluginProcess) -> float:

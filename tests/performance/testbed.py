@@ -95,16 +95,16 @@ class PluginProcess:
         return call
 
     def begin(self, call: PublishCall) -> float:
-        """Call until the node has read its configuration; return the moment of the last call."""
+        """Call until the node has read its configuration; return the time of the last call."""
         while True:
-            moment = time.monotonic()
-            if self._answer(call) != _STARTING:
-                return moment
+            called_at = time.monotonic()
+            if self._publish(call) != _STARTING:
+                return called_at
             pause(_RETRY_SECONDS)
 
     def try_mount(self, call: PublishCall) -> bool:
         """Publish once and return whether the volume is mounted."""
-        return self._answer(call) == "OK"
+        return self._publish(call) == "OK"
 
     def mount(self, call: PublishCall) -> None:
         """Publish until the volume is mounted."""
@@ -126,9 +126,9 @@ class PluginProcess:
         """
         self.start()
         call = self.call(model)
-        spent, began = self.cpu_seconds(), self.begin(call)
+        spent, started = self.cpu_seconds(), self.begin(call)
         self.mount(call)
-        run = DeliveryRun(time.monotonic() - began, self.cpu_seconds() - spent, self.peak_mib())
+        run = DeliveryRun(time.monotonic() - started, self.cpu_seconds() - spent, self.peak_mib())
         then(call.target)
         self.unmount(call)
         self.stop()
@@ -155,18 +155,18 @@ class PluginProcess:
         lines = Path(f"/proc/{self.pid}/status").read_text("ascii").splitlines()
         return next(int(line.split()[1]) / 1024 for line in lines if line.startswith("VmHWM"))
 
-    def _answer(self, call: PublishCall) -> str:
+    def _publish(self, call: PublishCall) -> str:
         """Publish and return the gRPC status code.
 
         Raises:
             RuntimeError: the status is unexpected for a download.
         """
         assert self._channel is not None
-        answer = self._channel.publish(call)
-        expected = answer.code in {"OK", "ABORTED"}
-        if not expected and not (answer.code == _STARTING and "starting" in answer.message):
-            raise RuntimeError(f"not delivered: {answer.code} {answer.message}")
-        return answer.code
+        response = self._channel.publish(call)
+        expected = response.code in {"OK", "ABORTED"}
+        if not expected and not (response.code == _STARTING and "starting" in response.message):
+            raise RuntimeError(f"not delivered: {response.code} {response.message}")
+        return response.code
 
     def _close_channel(self) -> None:
         if self._channel is not None:
@@ -256,9 +256,9 @@ def start_testbed(
         networks: the folder of the network namespaces from `links`, if used.
     """
     names = tuple(f"node-{number}" for number in range(nodes))
-    shape = WorldOptions(nodes=names, plugins=False, peer_port=peer_port)
+    options = WorldOptions(nodes=names, plugins=False, peer_port=peer_port)
     inside = () if networks is None else ("nsenter", f"--net={networks}/{{node}}")
-    with Processes(_in_real_time(load(_MANIFEST), inside), 0.0).world(shape) as world:
+    with Processes(_in_real_time(load(_MANIFEST), inside), 0.0).world(options) as world:
         yield Testbed(world)
 
 

@@ -107,7 +107,7 @@ class SoakCluster:
         self._stack.close()
 
     def requested_bytes(self) -> int:
-        """Return how many bytes of files were asked for since `forget_requests`."""
+        """Return the file bytes requested since `forget_requests`."""
         total = 0
         for entry in self.hub.requests.entries(method="GET"):
             if entry.status == 206 and (span := _RANGE.fullmatch(entry.range)):
@@ -120,7 +120,7 @@ class SoakCluster:
         self.hub.requests.clear()
 
     def reports(self, ready: Set[str], referenced: Set[str]) -> bool:
-        """Say whether the node reports exactly these digests as published and in use."""
+        """Return whether the node reports exactly these digests as published and in use."""
         store = self.cluster.client.get(VERSION, "NodeModelStore", NODE)
         entries = store.get("status", {}).get("models", [])
         found = {e["digest"] for e in entries if e["state"] == "Ready"}

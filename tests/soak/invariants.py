@@ -62,7 +62,7 @@ class NodeState:
         assert len(found) == 1, f"{len(found)} mounts at {target}"
         assert found[0].read_only, f"a writable mount at {target}"
         match = _TREE.search(found[0].root)
-        assert match, f"{target} is not whole: it shows {found[0].root}"
+        assert match, f"{target} is corrupt: it shows {found[0].root}"
         self._check_content(self.inside(target), self.models[match[1]])
 
     def check_references(self) -> None:
@@ -158,7 +158,7 @@ class NodeState:
         wrong = sorted(
             p for p in found.keys() | model.files.keys() if found.get(p) != model.files.get(p)
         )
-        assert wrong == [], f"{model.name} at {tree} is not whole: {wrong}"
+        assert wrong == [], f"{model.name} at {tree} is corrupt: {wrong}"
 
 
 def _content(path: Path) -> bytes | None:
@@ -170,7 +170,7 @@ def _content(path: Path) -> bytes | None:
 
 
 def _has_marker(directory: Path) -> bool:
-    """Say whether a directory has the marker of its own digest."""
+    """Return whether a directory has the marker of its own digest."""
     try:
         marker = json.loads((directory / "marker").read_bytes())
     except (OSError, ValueError):

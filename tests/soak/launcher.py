@@ -59,13 +59,13 @@ class Launcher:
         return {"pid": self._child}
 
     def poll(self, _: Message) -> Message:
-        """Say whether the plugin still runs."""
+        """Return whether the plugin still runs."""
         if self._child and (ended := os.waitpid(self._child, os.WNOHANG)) != (0, 0):
             self._child, self._status = 0, ended[1]
         return {"running": bool(self._child), "status": self._status}
 
     def unmount(self, _: Message) -> Message:
-        """Take every mount off the kubelet directory, as a power cut does."""
+        """Unmount everything below the kubelet directory, as a power cut does."""
         for mount in reversed(KernelMounts().table()):
             if mount.target.is_relative_to(self._kubelet):
                 kernel.unmount(mount.target, detach=True)

@@ -92,12 +92,12 @@ def _checkpoint_ahead_of_bytes(patch: Patch) -> None:
 
 
 def _checkpoints_ignored(patch: Patch) -> None:
-    """Begin every file again."""
+    """Ignore checkpoints and restart every file."""
     patch.setattr(checkpoints.Checkpoints, "checkpoint", _noop)
 
 
 def _reference_after_bind(patch: Patch) -> None:
-    """Mount, and write the reference down afterwards."""
+    """Mount, and record the reference afterwards."""
     record, bind = references.References.record, KernelMounts.bind_read_only
     late: list[Callable[[], None]] = []
 
@@ -170,7 +170,7 @@ MUTANTS: Final = {
             "seals-after-the-rename",
             _seals_after_the_rename,
             "power",
-            "is not whole",
+            "is corrupt",
             (KillPlan("after fsync published"),),
         ),
         SoakMutant(
@@ -191,7 +191,7 @@ MUTANTS: Final = {
             "checkpoint-ahead-of-bytes",
             _checkpoint_ahead_of_bytes,
             "power",
-            "is not whole",
+            "is corrupt",
             (KillPlan("after replace partial/H/N/state/X.json", 3),),
         ),
         SoakMutant(
@@ -233,7 +233,7 @@ MUTANTS: Final = {
             "removes-what-was-just-bound",
             _removes_what_was_just_bound,
             "race",
-            "is not whole",
+            "is corrupt",
         ),
         SoakMutant(
             "trash-kept",

@@ -132,7 +132,7 @@ class SoakNode:
         return self.kubelet / "pods" / pod / "volumes" / "kubernetes.io~csi" / "model" / "mount"
 
     def damage(self, model: SoakModel) -> None:
-        """Change a file's mode in a published tree that nobody uses."""
+        """Change a file's mode in an unused published tree."""
         self._restart_if_killed()
         if model.digest in self.state.published():
             self.state.damage(model.hex)
@@ -140,7 +140,7 @@ class SoakNode:
             self._allowed_bytes += model.size_bytes
 
     def allow_collection(self, model: SoakModel) -> None:
-        """Let a model be collected: no Pod will ask for it again."""
+        """Let a model be collected: no Pod will mount it again."""
         self._must_survive.discard(model.digest)
         self._unwanted.add(model.digest)
 
@@ -180,7 +180,7 @@ class SoakNode:
         self.alive = False
 
     def call(self, method: str, request: Any) -> str:
-        """Call the plugin once; return the name of its answer's code."""
+        """Call the plugin once; return the gRPC status name."""
         with grpc.insecure_channel(f"unix:{self.kubelet}/csi.sock") as channel:
             call = channel.unary_unary(f"/csi.v1.Node/{method}")
             try:
@@ -203,7 +203,7 @@ class SoakNode:
         """If the plugin was killed, check the invariants and start the next one."""
         while not (found := self._command("poll"))["running"]:
             killed = found["status"] in {signal.SIGKILL, signal.SIGALRM}
-            assert killed, f"the plugin ended by itself: {found['status']}\n{self._log_tail()}"
+            assert killed, f"the plugin exited unexpectedly: {found['status']}\n{self._log_tail()}"
             self.alive = False
             self.kills += 1
             if found["status"] == signal.SIGKILL:
@@ -253,9 +253,9 @@ class SoakNode:
             self.state.check_recovered()
 
     def _check_requested_bytes(self) -> None:
-        asked = self._cluster.requested_bytes()
-        assert asked <= self._allowed_bytes, (
-            f"asked for {asked} bytes where {self._allowed_bytes} were missing"
+        requested = self._cluster.requested_bytes()
+        assert requested <= self._allowed_bytes, (
+            f"requested {requested} bytes where {self._allowed_bytes} were missing"
         )
 
     def _command(self, name: str, **arguments: object) -> dict[str, Any]:

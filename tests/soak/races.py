@@ -37,7 +37,7 @@ class CallGate:
         """Wait until the gate is open, and count the call as running.
 
         Raises:
-            AssertionError: no plugin will answer any more.
+            AssertionError: the run was aborted.
         """
         with self._condition:
             self._condition.wait_for(lambda: self._aborted or not self._closed)
@@ -56,7 +56,7 @@ class CallGate:
             self._closed = True
 
     def wait(self) -> None:
-        """Wait until no call is under way."""
+        """Wait until no call is in flight."""
         with self._condition:
             self._condition.wait_for(lambda: not self._calling)
 
@@ -105,7 +105,7 @@ class RacingPod(threading.Thread):
             self.mounted += 1
             for _ in range(2):
                 mounted = self._node.state.digest_at(self._target)
-                assert mounted == model.digest, f"{model.name} is not whole: it shows {mounted}"
+                assert mounted == model.digest, f"{model.name} is corrupt: it shows {mounted}"
                 self._node.state.check_mount(self._target)
                 self._pause()
         request = csi_pb2.NodeUnpublishVolumeRequest(
@@ -153,7 +153,7 @@ def race(time_is_up: Callable[[], bool], rng: random.Random, mutant: str = "") -
         try:
             kills = _kill_repeatedly(node, gate, pods, time_is_up, rng)
         except BaseException:
-            gate.abort()  # the plugin is dead, and Pods would ask it for ever
+            gate.abort()  # the plugin is dead, and Pods would retry forever
             raise
         finally:
             ended.set()

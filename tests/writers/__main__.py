@@ -42,12 +42,12 @@ def _walk(seed: int, hours: float) -> int:
             while walk.clock.monotonic() < end:
                 walk.step()
         except LostUpdateError as lost:
-            last = ", ".join(walk.acts[-12:])
+            last = ", ".join(walk.history[-12:])
             sys.stderr.write(
-                f"walk: lost with --seed {seed} after {len(walk.acts)} steps, {last}: {lost}\n"
+                f"walk: lost with --seed {seed} after {len(walk.history)} steps, {last}: {lost}\n"
             )
             return 1
-        steps = len(walk.acts)
+        steps = len(walk.history)
     sys.stdout.write(f"{steps} steps in {hours} hours (seed {seed})\n")
     return 0
 

@@ -35,7 +35,7 @@ class RandomActions:
         self._cluster = cluster
         self._client = cluster.client
         self._rng = rng
-        self._acts: list[Callable[[], object]] = [
+        self._actions: list[Callable[[], object]] = [
             self._put_prefetch,
             self._put_prefetch,
             self._drop_prefetch,
@@ -57,7 +57,7 @@ class RandomActions:
 
     def act(self) -> str:
         """Perform a random action and return its name."""
-        act = self._rng.choice(self._acts)
+        act = self._rng.choice(self._actions)
         name = getattr(act, "__name__", "").strip("_").replace("_", " ")
         try:
             act()
@@ -70,8 +70,8 @@ class RandomActions:
         for pod in self._client.list("v1", "Pod", namespace=TEAM):
             metadata = pod["metadata"]
             if "deletionTimestamp" in metadata:
-                at_once = DeleteOptions(grace_period_seconds=0)
-                self._client.delete("v1", "Pod", metadata["name"], namespace=TEAM, options=at_once)
+                force = DeleteOptions(grace_period_seconds=0)
+                self._client.delete("v1", "Pod", metadata["name"], namespace=TEAM, options=force)
 
     def _put_prefetch(self) -> None:
         pool = self._rng.choice([{}, {"matchLabels": {"pool": "gpu"}}])
@@ -109,8 +109,8 @@ class RandomActions:
             for item in self._client.list(API, "ModelArtifact", namespace=TEAM)
             if "resolved" in item.get("status", {})
         ]
-        held = [digest for digest in digests if self._rng.random() < 0.7]
-        models = [{"digest": digest, "state": self._rng.choice(_STATES)} for digest in held]
+        cached = [digest for digest in digests if self._rng.random() < 0.7]
+        models = [{"digest": digest, "state": self._rng.choice(_STATES)} for digest in cached]
         patch = {"status": {"models": models}}
         node = self._rng.choice(NODES)
         self._client.patch(API, "NodeModelStore", node, patch, subresource="status")
@@ -140,8 +140,8 @@ class RandomActions:
 
     def _toggle_driver(self) -> None:
         kind = ("storage.k8s.io/v1", "CSIDriver")
-        there = self._client.list(*kind)
-        if there and self._rng.random() < 0.3:
+        existing = self._client.list(*kind)
+        if existing and self._rng.random() < 0.3:
             self._client.delete(*kind, DRIVER)
         else:
             metadata, spec = {"name": DRIVER}, {"attachRequired": False}

@@ -77,7 +77,7 @@ def _stores(snapshot: ClusterSnapshot, concurrency: int) -> Iterator[str]:
 
 
 def _pins(snapshot: ClusterSnapshot) -> Iterator[str]:
-    """Every node pins the union of what the prefetches ask of it."""
+    """Every node pins the union of its prefetches' digests."""
     for name, store in snapshot.stores.items():
         wanted = {
             snapshot.resolved(prefetch).get("manifestDigest", "")
@@ -95,12 +95,12 @@ def _budget(snapshot: ClusterSnapshot) -> Iterator[str]:
     """A binding counts each digest of the namespace on every node that lists it."""
     resolved = [snapshot.resolved(prefetch) for prefetch in snapshot.prefetches.values()]
     sizes = {each.get("manifestDigest", ""): each.get("sizeBytes", 0) for each in resolved}
-    held = Counter(
+    node_counts = Counter(
         model["digest"]
         for store in snapshot.stores.values()
         for model in store.get("status", {}).get("models", ())
     )
-    used = None if "" in sizes else str(sum(size * held[d] for d, size in sizes.items()))
+    used = None if "" in sizes else str(sum(size * node_counts[d] for d, size in sizes.items()))
     for name, binding in snapshot.bindings.items():
         counted = binding.get("status", {}).get("usedBytes")
         if counted != used:
@@ -119,7 +119,7 @@ def _pods(snapshot: ClusterSnapshot) -> Iterator[str]:
         if owner is None:
             yield f"the Pod {name} is an orphan"
         elif node not in snapshot.targets(owner):
-            yield f"the Pod {name} is for {node}, which is no target"
+            yield f"the Pod {name} is for {node}, which is not a target"
         elif digest != snapshot.resolved(owner).get("manifestDigest"):
             yield f"the Pod {name} warms another digest"
         elif pod["status"].get("phase") not in {"Succeeded", "Failed"}:

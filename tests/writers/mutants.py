@@ -29,7 +29,7 @@ def trusts_its_last_list(patch: Patch) -> None:
     """Notify no listener of the changes that a relist finds."""
     read = Informer._list
 
-    def quietly(informer: Any) -> None:
+    def list_silently(informer: Any) -> None:
         listeners, informer._listeners = (
             informer._listeners,
             [] if informer.synced else informer._listeners,
@@ -37,19 +37,19 @@ def trusts_its_last_list(patch: Patch) -> None:
         read(informer)
         informer._listeners = listeners
 
-    patch.setattr(Informer, "_list", quietly)
+    patch.setattr(Informer, "_list", list_silently)
 
 
 def pins_for_one_prefetch(patch: Patch) -> None:
     """Let one prefetch's pins replace those of all others."""
     set_pins = Pins.set_pins
 
-    def alone(pins: Any, prefetch: Any, digest: str, nodes: frozenset[str]) -> None:
+    def replace_pins(pins: Any, prefetch: Any, digest: str, nodes: frozenset[str]) -> None:
         for other in set(pins._by_prefetch) - {prefetch} if nodes else ():
             pins.withdraw(other)
         set_pins(pins, prefetch, digest, nodes)
 
-    patch.setattr(Pins, "set_pins", alone)
+    patch.setattr(Pins, "set_pins", replace_pins)
 
 
 MUTANTS: Final[Mapping[str, Callable[[Patch], None]]] = {

@@ -42,7 +42,7 @@ class Walk:
         self._rng = random.Random(seed)  # noqa: S311 - repeatable
         random.seed(seed)  # for the worker's own jitter
         self.clock = ManualClock()
-        self.acts: list[str] = []
+        self.history: list[str] = []
         self._cluster = Cluster(clock=self.clock, translate=host_fault, seed=seed)
         self._stack = ExitStack()
         self._replicas: dict[str, Replica] = {}
@@ -88,14 +88,14 @@ class Walk:
         Raises:
             LostUpdateError: the cluster does not converge.
         """
-        acts: list[Callable[[], str]] = [
+        disruptions: list[Callable[[], str]] = [
             self._restart,
             self._crash,
             self._steal_lease,
             self._configure,
         ]
-        chosen = self._rng.choice([*acts, *[self._actions.act] * 16])
-        self.acts.append(chosen())
+        chosen = self._rng.choice([*disruptions, *[self._actions.act] * 16])
+        self.history.append(chosen())
         if self._rng.random() < 0.3:  # overlap this step with the next
             return
         self._converge()
@@ -110,7 +110,7 @@ class Walk:
         raise LostUpdateError("; ".join(found))
 
     def _advance(self) -> None:
-        self._cluster.paper_nodes.renew()
+        self._cluster.fake_nodes.renew()
         self._actions.remove_terminating_pods()
         self.clock.advance(STEP_SECONDS)
         self._cluster.settle()

@@ -73,6 +73,6 @@ def test_an_expired_certificate(cluster: Cluster) -> None:
         )
         side_effects.check_all(cluster)
         _store(cluster, valid_days=1)
-        eventually(lambda: not _create_error(cluster, namespace), "writes are taken again")
+        eventually(lambda: not _create_error(cluster, namespace), "writes succeed again")
     finally:
         install(cluster, ROOT, images(cluster.config))

@@ -74,7 +74,7 @@ def test_a_download_survives_killing_the_plugin(cluster: Cluster) -> None:
         cluster.apply(pod("reader", artifact, "node-1", _READ))
         eventually(
             lambda: cluster.received("node-1")["hub"] >= before + size // 3,
-            "a third is there",
+            "a third is downloaded",
         )
         kill_plugin(cluster, 1)
         hashes(cluster, "reader", namespace)

@@ -15,13 +15,13 @@ import pytest
 from emulator.clock import ManualClock
 from emulator.hubs import HuggingFaceHub
 
-PATIENCE_SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 DATA = bytes(range(256)) * 4000
 
 
 @dataclass(frozen=True)
-class Answer:
-    """One answer, whole; `error` tells how the body broke off."""
+class HttpResponse:
+    """A response; `error` is set if its body was truncated."""
 
     status: int
     headers: Mapping[str, str]  # names in lower case
@@ -33,15 +33,15 @@ class Answer:
         return json.loads(self.body)
 
 
-def ask(
+def send(
     url: str,
     method: str = "GET",
     *,
     token: str = "",
     context: ssl.SSLContext | None = None,
     **headers: str,
-) -> Answer:
-    """Send one request and return the answer; redirects are not followed.
+) -> HttpResponse:
+    """Send one request and return the response; redirects are not followed.
 
     Args:
         headers: further header fields, underscores for hyphens.
@@ -50,10 +50,10 @@ def ask(
     fields = {name.replace("_", "-"): value for name, value in headers.items()}
     if token:
         fields["Authorization"] = f"Bearer {token}"
-    connection = http.client.HTTPConnection(parts.netloc, timeout=PATIENCE_SECONDS)
+    connection = http.client.HTTPConnection(parts.netloc, timeout=TIMEOUT_SECONDS)
     if context:
         connection = http.client.HTTPSConnection(
-            parts.netloc, timeout=PATIENCE_SECONDS, context=context
+            parts.netloc, timeout=TIMEOUT_SECONDS, context=context
         )
     try:
         connection.request(method, url.partition(parts.netloc)[2], headers=fields)
@@ -66,7 +66,7 @@ def ask(
             body, error = broken.partial, "incomplete"
         except ConnectionResetError:
             error = "reset"
-        return Answer(response.status, names, body, error)
+        return HttpResponse(response.status, names, body, error)
     finally:
         connection.close()
 
@@ -87,7 +87,7 @@ def with_model(hub: HuggingFaceHub) -> HuggingFaceHub:
 def content_url(hub: HuggingFaceHub) -> str:
     """Return a signed URL of the large file."""
     url = f"{hub.url}/org/model/resolve/main/model.bin"
-    return ask(url, "HEAD").headers["location"]
+    return send(url, "HEAD").headers["location"]
 
 
 def tree_url(hub: HuggingFaceHub) -> str:

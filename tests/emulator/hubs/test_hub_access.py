@@ -7,7 +7,7 @@ import re
 import pytest
 
 from emulator.hubs import HuggingFaceHub
-from tests.emulator.hubs.conftest import ask
+from tests.emulator.hubs.conftest import send
 
 FILES = {"config.json": b"{}", "model.bin": b"weights"}
 
@@ -51,19 +51,22 @@ def test_access_by_token(hub: HuggingFaceHub, row: tuple[str, str, int, str, int
     """Each kind of repository answers each kind of caller as the real hub does."""
     repository, token, api_status, api_code, file_status, file_code = row
     for path in ("revision/main", "tree/main", ""):
-        answer = ask(f"{hub.url}/api/models/{repository}/{path}".rstrip("/"), token=token)
-        assert (answer.status, answer.headers.get("x-error-code", "")) == (api_status, api_code)
+        response = send(f"{hub.url}/api/models/{repository}/{path}".rstrip("/"), token=token)
+        assert (response.status, response.headers.get("x-error-code", "")) == (api_status, api_code)
     for method in ("GET", "HEAD"):
-        answer = ask(f"{hub.url}/{repository}/resolve/main/config.json", method, token=token)
-        assert (answer.status, answer.headers.get("x-error-code", "")) == (file_status, file_code)
-        assert ("x-error-message" in answer.headers) == (file_status >= 400)
+        response = send(f"{hub.url}/{repository}/resolve/main/config.json", method, token=token)
+        assert (response.status, response.headers.get("x-error-code", "")) == (
+            file_status,
+            file_code,
+        )
+        assert ("x-error-message" in response.headers) == (file_status >= 400)
 
 
 def test_gated_digests_are_masked(hub: HuggingFaceHub) -> None:
     """A gated listing shows LFS digests to readers only; git's ids show to all."""
 
     def digest(token: str) -> str:
-        listing = ask(f"{hub.url}/api/models/org/gated/tree/main", token=token).json
+        listing = send(f"{hub.url}/api/models/org/gated/tree/main", token=token).json
         (weights,) = (entry for entry in listing if entry["path"] == "model.bin")
         assert re.fullmatch(r"[0-9a-f]{40}", weights["oid"])
         oid = weights["lfs"]["oid"]
@@ -76,6 +79,6 @@ def test_gated_digests_are_masked(hub: HuggingFaceHub) -> None:
 
 def test_error_message_is_one_header_line(hub: HuggingFaceHub) -> None:
     """A revision with a line break in it cannot add headers of its own."""
-    answer = ask(f"{hub.url}/api/models/org/public/revision/a%0D%0AX-Evil:%20b%00%C3%A9")
-    assert answer.headers["x-error-message"] == "Invalid rev id: a??X-Evil: b??"
-    assert "x-evil" not in answer.headers
+    response = send(f"{hub.url}/api/models/org/public/revision/a%0D%0AX-Evil:%20b%00%C3%A9")
+    assert response.headers["x-error-message"] == "Invalid rev id: a??X-Evil: b??"
+    assert "x-evil" not in response.headers

@@ -22,9 +22,9 @@ from emulator.hubs.faults import Fault
 from spec_tests.waiting import eventually
 from tests.emulator.hubs.conftest import (
     DATA,
-    PATIENCE_SECONDS,
-    ask,
+    TIMEOUT_SECONDS,
     content_url,
+    send,
     tree_url,
     with_model,
 )
@@ -41,10 +41,10 @@ def test_rule_picks_place_path_method_and_count(hub: HuggingFaceHub) -> None:
     """A rule applies only to matching requests, after `skip` and at most `times` times."""
     rule = hub.faults.add(Status(503), at="resolve", path="*.json", method="GET", skip=1, times=2)
     url = f"{hub.url}/org/model/resolve/main"
-    assert ask(f"{url}/sub/a.txt").status == 200
-    assert ask(f"{url}/config.json", "HEAD").status == 200
-    assert ask(tree_url(hub)).status == 200
-    assert [ask(f"{url}/config.json").status for _ in range(4)] == [200, 503, 503, 200]
+    assert send(f"{url}/sub/a.txt").status == 200
+    assert send(f"{url}/config.json", "HEAD").status == 200
+    assert send(tree_url(hub)).status == 200
+    assert [send(f"{url}/config.json").status for _ in range(4)] == [200, 503, 503, 200]
     assert rule.hits == 2
 
 
@@ -71,8 +71,8 @@ def test_places(hub: HuggingFaceHub, at: str, statuses: tuple[int, ...]) -> None
         f"{hub.url}/org/model/resolve/main/model.bin",
         content,
     ]
-    assert tuple(ask(url).status for url in urls) == statuses
-    assert ask(f"{hub.url}/api/whoami-v2").status == (418 if at in {"whoami", "any"} else 401)
+    assert tuple(send(url).status for url in urls) == statuses
+    assert send(f"{hub.url}/api/whoami-v2").status == (418 if at in {"whoami", "any"} else 401)
 
 
 def test_status_with_retry_after(hub: HuggingFaceHub) -> None:
@@ -84,8 +84,8 @@ def test_status_with_retry_after(hub: HuggingFaceHub) -> None:
             at="tree",
             times=1,
         )
-    seconds, date, text, none = (ask(tree_url(hub)) for _ in range(4))
-    assert {answer.status for answer in (seconds, date, text, none)} == {429}
+    seconds, date, text, none = (send(tree_url(hub)) for _ in range(4))
+    assert {response.status for response in (seconds, date, text, none)} == {429}
     assert seconds.headers["retry-after"] == "120"
     assert parsedate_to_datetime(date.headers["retry-after"]) == when
     assert text.headers["retry-after"] == "soon"
@@ -103,9 +103,9 @@ def test_fault_at_a_byte_affects_only_its_range(hub: HuggingFaceHub, fault: Faul
     url = content_url(hub)
     rule = hub.faults.add(fault, times=1)
     for span in ("0-499999", "500001-600000", f"900000-{SIZE}"):
-        answer = ask(url, Range=f"bytes={span}")
-        assert (answer.status, answer.error) == (206, "")
-    assert ask(url, "HEAD").status == 200
+        response = send(url, Range=f"bytes={span}")
+        assert (response.status, response.error) == (206, "")
+    assert send(url, "HEAD").status == 200
     assert rule.hits == 0
 
 
@@ -114,17 +114,17 @@ def test_connection_closed(hub: HuggingFaceHub, offset: int) -> None:
     """The connection ends before the byte, and everything before it arrived."""
     url = content_url(hub)
     hub.faults.add(Close(offset=offset))
-    answer = ask(url)
-    assert (answer.status, answer.error, answer.body) == (200, "incomplete", DATA[:offset])
-    part = ask(url, Range=f"bytes={offset}-")
+    response = send(url)
+    assert (response.status, response.error, response.body) == (200, "incomplete", DATA[:offset])
+    part = send(url, Range=f"bytes={offset}-")
     assert (part.status, part.body) == (206, b"")
 
 
 def test_stall_ends_with_its_client(hub: HuggingFaceHub) -> None:
-    """A client that gives up frees the stalled answer, and what it got is counted."""
+    """A disconnect ends the stalled response, and the sent bytes are counted."""
     parts = urlsplit(content_url(hub))
     hub.faults.add(Stall(offset=1000))
-    with socket.create_connection((parts.hostname, parts.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection((parts.hostname, parts.port), TIMEOUT_SECONDS) as sock:
         request = f"GET {parts.path}?{parts.query} HTTP/1.1\r\nHost: {parts.netloc}\r\n\r\n"
         sock.sendall(request.encode())
         eventually(lambda: hub.faults.gate.waiting == 1)
@@ -137,6 +137,6 @@ def test_broken_chunks(hub: HuggingFaceHub) -> None:
     """A chunked body breaks off where a size should stand."""
     url = content_url(hub)
     hub.faults.add(BrokenChunks(offset=300_000))
-    answer = ask(url)
-    assert answer.error == "incomplete"
-    assert answer.body == DATA[:300_000]
+    response = send(url)
+    assert response.error == "incomplete"
+    assert response.body == DATA[:300_000]

@@ -12,7 +12,7 @@ import pytest
 from emulator.clock import ManualClock
 from emulator.hubs import ModelScopeHub
 from emulator.hubs.git_refs import ADVERTISEMENT
-from tests.emulator.hubs.conftest import Answer, ask
+from tests.emulator.hubs.conftest import HttpResponse, send
 
 FILES = {
     "config.json": b"{}",
@@ -23,31 +23,31 @@ FILES = {
 
 
 @pytest.fixture
-def scope(clock: ManualClock) -> Iterator[ModelScopeHub]:
+def hub(clock: ManualClock) -> Iterator[ModelScopeHub]:
     """Serve one public and one private repository, which ann may read."""
-    with ModelScopeHub(clock=clock) as hub:
-        hub.add_token("ms_ann", "ann")
-        hub.add_token("ms_bob", "bob")
-        hub.add_repository("org/model", FILES)
-        hub.add_repository("org/private", FILES, private=True, readers=["ann"])
-        yield hub
+    with ModelScopeHub(clock=clock) as started:
+        started.add_token("ms_ann", "ann")
+        started.add_token("ms_bob", "bob")
+        started.add_repository("org/model", FILES)
+        started.add_repository("org/private", FILES, private=True, readers=["ann"])
+        yield started
 
 
 def api(
     hub: ModelScopeHub, rest: str, name: str = "org/model", *, token: str = "", **headers: str
-) -> Answer:
-    """Ask for something below a model."""
-    return ask(f"{hub.url}/api/v1/models/{name}/{rest}", token=token, context=None, **headers)
+) -> HttpResponse:
+    """GET a path below a model's API URL."""
+    return send(f"{hub.url}/api/v1/models/{name}/{rest}", token=token, context=None, **headers)
 
 
-def test_access_by_token(scope: ModelScopeHub) -> None:
+def test_access_by_token(hub: ModelScopeHub) -> None:
     """A private repository answers 401 without a valid token and 404 to other users."""
     queries = ("commits?Ref=master", "repo/files?Revision=master", "repo?FilePath=config.json")
     for query in queries:
         seen = {
-            token: (answer.status, answer.json["Code"] if answer.status != 200 else 200)
+            token: (response.status, response.json["Code"] if response.status != 200 else 200)
             for token in ("", "ms_bob", "ms_forged", "ms_ann")
-            for answer in [api(scope, query, "org/private", token=token)]
+            for response in [api(hub, query, "org/private", token=token)]
         }
         assert seen == {
             "": (401, 10010200001),
@@ -55,7 +55,7 @@ def test_access_by_token(scope: ModelScopeHub) -> None:
             "ms_forged": (401, 10010200001),
             "ms_ann": (200, 200),
         }
-        assert api(scope, query, "org/none").json["Code"] == 10010205001
+        assert api(hub, query, "org/none").json["Code"] == 10010205001
 
 
 def basic(token: str) -> str:
@@ -63,27 +63,27 @@ def basic(token: str) -> str:
     return f"Basic {base64.b64encode(f'oauth2:{token}'.encode()).decode()}"
 
 
-def test_refs_need_the_same_rights(scope: ModelScopeHub) -> None:
+def test_refs_need_the_same_rights(hub: ModelScopeHub) -> None:
     """The ref advertisement needs a reader's token as the Basic password."""
-    url = f"{scope.url}/org/private.git/info/refs?service=git-upload-pack"
-    assert ask(url).status == 401
-    assert ask(url).headers["www-authenticate"].startswith("Basic ")
-    assert ask(url, Authorization=basic("ms_bob")).status == 404
-    assert ask(url, Authorization="Basic %%%").status == 401
-    answer = ask(url, Authorization=basic("ms_ann"))
-    assert (answer.status, answer.headers["content-type"]) == (200, ADVERTISEMENT)
-    dumb = ask(f"{scope.url}/org/model.git/info/refs")
+    url = f"{hub.url}/org/private.git/info/refs?service=git-upload-pack"
+    assert send(url).status == 401
+    assert send(url).headers["www-authenticate"].startswith("Basic ")
+    assert send(url, Authorization=basic("ms_bob")).status == 404
+    assert send(url, Authorization="Basic %%%").status == 401
+    response = send(url, Authorization=basic("ms_ann"))
+    assert (response.status, response.headers["content-type"]) == (200, ADVERTISEMENT)
+    dumb = send(f"{hub.url}/org/model.git/info/refs")
     assert dumb.status == 403
 
 
 @pytest.mark.needs("git")
-def test_git_reads_the_refs(scope: ModelScopeHub) -> None:
+def test_git_reads_the_refs(hub: ModelScopeHub) -> None:
     """The real `git ls-remote` understands the advertisement."""
-    repository = scope.find_repository("org/private")
+    repository = hub.find_repository("org/private")
     assert repository is not None
     commit = repository.refs()["refs/heads/master"].commit
     repository.tag("v1", commit)
-    url = f"{scope.url}/org/private.git".replace("://", "://oauth2:ms_ann@")
+    url = f"{hub.url}/org/private.git".replace("://", "://oauth2:ms_ann@")
     output = subprocess.run(  # noqa: S603 - the URL is the test's own
         ["git", "ls-remote", "--symref", url],  # noqa: S607 - whichever git the machine has
         check=True,

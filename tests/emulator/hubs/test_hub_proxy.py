@@ -12,7 +12,7 @@ import requests
 from emulator.clock import ManualClock
 from emulator.hubs import HuggingFaceHub, Proxy, Reset
 from spec_tests.waiting import eventually
-from tests.emulator.hubs.conftest import PATIENCE_SECONDS, ask
+from tests.emulator.hubs.conftest import TIMEOUT_SECONDS, send
 
 DATA = bytes(range(256)) * 4000
 
@@ -38,9 +38,9 @@ def test_plain_requests_are_forwarded(
     """An http:// download goes through the proxy whole, redirects and ranges included."""
     hub.add_repository("org/model", {"model.bin": DATA})
     url = f"{hub.url}/org/model/resolve/main/model.bin"
-    answer = session.get(url, headers={"Range": "bytes=5-"}, timeout=PATIENCE_SECONDS)
-    assert (answer.status_code, answer.content) == (206, DATA[5:])
-    assert session.head(url, timeout=PATIENCE_SECONDS).headers["X-Linked-Size"] == str(len(DATA))
+    response = session.get(url, headers={"Range": "bytes=5-"}, timeout=TIMEOUT_SECONDS)
+    assert (response.status_code, response.content) == (206, DATA[5:])
+    assert session.head(url, timeout=TIMEOUT_SECONDS).headers["X-Linked-Size"] == str(len(DATA))
     first, second, third = proxy.requests.entries()
     assert (first.method, first.path, first.status) == ("GET", url, 302)
     assert second.path.startswith(hub.content_url)
@@ -51,14 +51,14 @@ def test_plain_requests_are_forwarded(
     assert "Signature" not in proxy.requests.dump()
 
 
-def test_broken_answer_stays_broken(
+def test_truncated_response_stays_truncated(
     hub: HuggingFaceHub, proxy: Proxy, session: requests.Session
 ) -> None:
     """A response that the origin truncates is still truncated behind the proxy."""
     hub.add_repository("org/model", {"a.txt": DATA})
     hub.faults.add(Reset(offset=500_000))
     with pytest.raises((requests.ConnectionError, requests.exceptions.ChunkedEncodingError)):
-        session.get(f"{hub.url}/org/model/resolve/main/a.txt", timeout=PATIENCE_SECONDS)
+        session.get(f"{hub.url}/org/model/resolve/main/a.txt", timeout=TIMEOUT_SECONDS)
     eventually(lambda: proxy.requests.in_flight == 0)
 
 
@@ -67,18 +67,18 @@ def test_unreachable_origins(proxy: Proxy, session: requests.Session) -> None:
     with socket.socket() as taken:  # bound and not listening: nobody else can take the port
         taken.bind(("127.0.0.1", 0))
         port = taken.getsockname()[1]
-        answer = session.get(f"http://127.0.0.1:{port}/", timeout=PATIENCE_SECONDS)
-        assert answer.status_code == 502
+        response = session.get(f"http://127.0.0.1:{port}/", timeout=TIMEOUT_SECONDS)
+        assert response.status_code == 502
         with pytest.raises(requests.exceptions.ProxyError):
-            session.get(f"https://127.0.0.1:{port}/", timeout=PATIENCE_SECONDS)
+            session.get(f"https://127.0.0.1:{port}/", timeout=TIMEOUT_SECONDS)
     assert [entry.status for entry in proxy.requests.entries()] == [502, 502]
 
 
 def test_requests_that_are_not_for_a_proxy(proxy: Proxy) -> None:
     """An origin-form target is 400, an invalid CONNECT port 502."""
-    assert ask(f"{proxy.url}/path").status == 400
+    assert send(f"{proxy.url}/path").status == 400
     parts = urlsplit(proxy.url)
-    with socket.create_connection((parts.hostname, parts.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection((parts.hostname, parts.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(b"CONNECT host:port HTTP/1.1\r\nHost: host\r\n\r\n")
         assert sock.recv(1000).startswith(b"HTTP/1.1 502 ")
 
@@ -87,22 +87,22 @@ def test_tunnels_end_with_the_proxy(hub: HuggingFaceHub, proxy: Proxy) -> None:
     """Stopping the proxy ends open tunnels, and the log knows what went through."""
     parts = urlsplit(proxy.url)
     target = urlsplit(hub.url).netloc
-    with socket.create_connection((parts.hostname, parts.port), PATIENCE_SECONDS) as sock:
+    with socket.create_connection((parts.hostname, parts.port), TIMEOUT_SECONDS) as sock:
         sock.sendall(f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n\r\n".encode())
         assert sock.recv(1000) == b"HTTP/1.1 200 Connection established\r\n\r\n"
         sock.sendall(b"GET /api/whoami-v2 HTTP/1.1\r\nHost: a\r\n\r\n")
-        answer = sock.recv(10_000)
-        assert answer.startswith(b"HTTP/1.1 401 ")
+        response = sock.recv(10_000)
+        assert response.startswith(b"HTTP/1.1 401 ")
         proxy.stop()
         assert sock.recv(1000) == b""
     (entry,) = proxy.requests.entries()
     assert (entry.path, entry.status) == (target, 200)
     eventually(lambda: entry.ended is not None)
-    assert entry.sent_bytes == len(answer)
+    assert entry.sent_bytes == len(response)
 
 
 def test_post_is_forwarded(hub: HuggingFaceHub, proxy: Proxy, session: requests.Session) -> None:
     """A request with a body arrives with it, and the hub's own refusal comes back."""
-    answer = session.post(f"{hub.url}/api/models", data=b"body", timeout=PATIENCE_SECONDS)
-    assert answer.status_code == 405
+    response = session.post(f"{hub.url}/api/models", data=b"body", timeout=TIMEOUT_SECONDS)
+    assert response.status_code == 405
     assert proxy.requests.entries(method="POST")

@@ -19,7 +19,7 @@ FILES = {
 
 
 @pytest.fixture(autouse=True)
-def _alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _isolate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Give the SDK a cache and settings of its own, and no proxy."""
     for name in list(os.environ):
         if name.upper().startswith("MODELSCOPE_") or name.lower().endswith("_proxy"):

@@ -31,7 +31,7 @@ TOUCHED: Final = f"a change of {CHANGES} nodes"
 SETTLE_SECONDS: Final = 60.0
 HOUR_STEPS: Final = 6
 STEP_SECONDS: Final = 600.0
-SHARE: Final = 0.99
+QUANTILE: Final = 0.99
 
 SETTING_SECONDS: Final = 60.0
 PEAK_MIB: Final = 400.0
@@ -58,7 +58,7 @@ class Limit:
     at_most: float
 
     @property
-    def held(self) -> bool:
+    def met(self) -> bool:
         """Return whether the value is within the limit."""
         return self.measured <= self.at_most
 
@@ -100,7 +100,7 @@ def run_scenario(nodes: int, console: Console) -> ScaleResult:
         # Take the median, because a single run on a small cluster is too noisy.
         costs[SETTING] = sorted(settings, key=lambda cost: cost.cpu_seconds)[1]
         measure(TOUCHED, touch, lambda: True)
-        pass_seconds = worker.pass_seconds(SHARE)
+        pass_seconds = worker.pass_seconds(QUANTILE)
 
         measure("what the changes put off", settle, lambda: True)
 
@@ -141,7 +141,7 @@ def growth_limits(large: ScaleResult, small: ScaleResult) -> list[Limit]:
 def show(large: ScaleResult, small: ScaleResult, console: Console) -> None:
     """Print every figure of both clusters."""
     title = (
-        f"{large.nodes} nodes beside {small.nodes}: {ARTIFACTS} artifacts, "
+        f"{large.nodes} nodes compared with {small.nodes}: {ARTIFACTS} artifacts, "
         f"{PREFETCHES} prefetches, {POOLS} pools, {NAMESPACES} namespaces"
     )
     table = Table(title=title, title_justify="left")
@@ -156,7 +156,7 @@ def show(large: ScaleResult, small: ScaleResult, console: Console) -> None:
     console.print(f"peak memory: {large.peak_mib:.0f} MiB ({small.peak_mib:.0f})")
     for controller, longest in sorted(large.pass_seconds.items()):
         fewer = small.pass_seconds.get(controller, 0.0)
-        console.print(f"99 of 100 passes of {controller}: at most {longest} s ({fewer} s)")
+        console.print(f"p99 reconcile time of {controller}: at most {longest} s ({fewer} s)")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -179,17 +179,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
         show(large, small, console)
         limits += growth_limits(large, small)
     for limit in limits:
-        word = "held" if limit.held else "[red]missed[/red]"
+        word = "held" if limit.met else "[red]missed[/red]"
         console.print(f"{word}: {limit.name}: {limit.measured:.1f}, at most {limit.at_most:.0f}")
     console.print(f"load {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
-    held = all(limit.held for limit in limits)
+    met = all(limit.met for limit in limits)
     if options.json:
-        report = {"ok": held, "limits": [asdict(limit) for limit in limits]}
+        report = {"ok": met, "limits": [asdict(limit) for limit in limits]}
         sys.stdout.write(
             json.dumps(report | {"clusters": [asdict(each) for each in (small, large) if each]})
             + "\n"
         )
-    return 0 if held else 1
+    return 0 if met else 1
 
 
 if __name__ == "__main__":

@@ -68,9 +68,11 @@ def main() -> int:
             sys.stdout.write(line)
             sys.stdout.flush()
 
-    held = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # for the main thread
+    old_mask = signal.pthread_sigmask(
+        signal.SIG_BLOCK, signal.valid_signals()
+    )  # for the main thread
     threading.Thread(target=listen, name="clock", daemon=True).start()
-    signal.pthread_sigmask(signal.SIG_SETMASK, held)
+    signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
     return program.main(["worker", *sys.argv[1:]])
 
 

@@ -40,14 +40,14 @@ class RequestCounter:
         self._counts: Counter[str] = Counter()
         self.last_at = time.monotonic()
 
-    def apply(self, route: Route, answer: Callable[[], Response], gate: Gate) -> Response:
+    def apply(self, route: Route, handle: Callable[[], Response], gate: Gate) -> Response:
         """Count a request, unless it is for a Lease, and pass it on."""
         resource = f"{route.plural}/{route.subresource}" if route.subresource else route.plural
         if route.plural != "leases":
             with self._lock:
                 self._counts[f"{route.verb} {resource or 'others'}"] += 1
                 self.last_at = time.monotonic()
-        return answer()
+        return handle()
 
     def counts(self) -> Counter[str]:
         """Return the counts so far."""
@@ -85,7 +85,7 @@ class WorkerProcess:
         self._port = free_port()
 
     def __enter__(self) -> Self:
-        """Start it, and return when its webhooks answer."""
+        """Start the worker and wait until it is ready."""
         self._cluster.faults.add(self._requests, user=ACCOUNT)
         service = (NAMESPACE, f"{RELEASE}-worker")
         self._cluster.webhooks.routes[service] = ("127.0.0.1", self._port)
@@ -103,7 +103,7 @@ class WorkerProcess:
         self._process = subprocess.Popen(  # noqa: S603 - our own module
             command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
-        self.until(self._answers, "the worker's webhooks")
+        self.until(self._is_ready, "the worker's webhooks")
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -113,10 +113,10 @@ class WorkerProcess:
 
     def measure(self, act: Callable[[], object], reached: Callable[[], bool], what: str) -> Cost:
         """Run `act` and measure the resulting work until the worker is idle."""
-        before, spent, began = self._requests.counts(), self.cpu_seconds(), time.monotonic()
+        before, spent, started = self._requests.counts(), self.cpu_seconds(), time.monotonic()
         act()
         self.until(reached, what)
-        seconds = time.monotonic() - began
+        seconds = time.monotonic() - started
         self.wait_idle()
         done = self._requests.counts() - before
         return Cost(seconds, self.cpu_seconds() - spent, dict(done))
@@ -142,7 +142,7 @@ class WorkerProcess:
             if self._process.poll() is not None:
                 raise RuntimeError(f"the worker ended with status {self._process.returncode}")
             if time.monotonic() > deadline:
-                raise RuntimeError(f"not after {TIMEOUT_SECONDS:.0f} s: {what}")
+                raise RuntimeError(f"timed out after {TIMEOUT_SECONDS:.0f} s: {what}")
             pause.wait(0.05)
 
     def cpu_seconds(self) -> float:
@@ -157,7 +157,7 @@ class WorkerProcess:
         (line,) = (line for line in text.splitlines() if line.startswith("VmHWM"))
         return int(line.split()[1]) / 1024
 
-    def pass_seconds(self, share: float) -> dict[str, float]:
+    def pass_seconds(self, quantile: float) -> dict[str, float]:
         """Return each controller's reconcile time at a quantile, as a histogram bucket bound."""
         buckets: dict[str, list[tuple[float, float]]] = {}
         name = "gpustack_worker_reconcile_duration_seconds_bucket"
@@ -168,11 +168,11 @@ class WorkerProcess:
                 found = buckets.setdefault(pairs["controller"].strip('"'), [])
                 found.append((float(pairs["le"].strip('"')), float(count)))
         return {
-            controller: next(bound for bound, count in found if count >= share * found[-1][1])
+            controller: next(bound for bound, count in found if count >= quantile * found[-1][1])
             for controller, found in buckets.items()
         }
 
-    def _answers(self) -> bool:
+    def _is_ready(self) -> bool:
         try:
             return self._get("/readyz") == b"ok\n"
         except OSError:

@@ -58,8 +58,8 @@ class ScaledCluster:
         self.cluster.apply(_installed())
         client = self.cluster.client
         self._informers = (
-            Informer(client, (API, "NodeModelStore"), self._store_seen, name="bench:stores"),
-            Informer(client, (API, "ModelArtifact"), self._artifact_seen, name="bench:artifacts"),
+            Informer(client, (API, "NodeModelStore"), self._on_store, name="bench:stores"),
+            Informer(client, (API, "ModelArtifact"), self._on_artifact, name="bench:artifacts"),
         )
         for informer in self._informers:
             informer.start()
@@ -84,16 +84,16 @@ class ScaledCluster:
             selector = {"matchLabels": {"pool": f"p{pool}"}}
             create(_object("ModelStore", f"pool-{pool}", {"nodeSelector": selector}))
         for number in range(NAMESPACES):
-            space = f"team-{number}"
-            create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": space}})
+            namespace = f"team-{number}"
+            create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}})
             pools = range(number, POOLS, NAMESPACES)  # those of its prefetches
             stores = [{"name": f"pool-{pool}"} for pool in pools]
-            grant = {"storeRefs": stores, "quota": {"bytes": "1Ti"}, "allowPinned": True}
-            create(_object("ModelStoreBinding", "grant", grant, space))
+            binding = {"storeRefs": stores, "quota": {"bytes": "1Ti"}, "allowPinned": True}
+            create(_object("ModelStoreBinding", "grant", binding, namespace))
         for number in range(ARTIFACTS):
             source = {"huggingFace": {"repository": f"org/model-{number}"}}
-            name, space = _artifact(number)
-            create(_object("ModelArtifact", name, {"source": source}, space))
+            name, namespace = _artifact(number)
+            create(_object("ModelArtifact", name, {"source": source}, namespace))
 
     def configured(self) -> bool:
         """Return whether every node is in a pool and every artifact is resolved."""
@@ -102,9 +102,9 @@ class ScaledCluster:
     def report(self) -> None:
         """Report each pool's prefetched digests as ready on all its nodes."""
         for number in range(self.nodes):
-            self.report_of(f"n{number}", self._wanted(number % POOLS))
+            self.report_node(f"n{number}", self._wanted(number % POOLS))
 
-    def report_of(self, node: str, digests: list[str]) -> None:
+    def report_node(self, node: str, digests: list[str]) -> None:
         """Report digests as ready on one node."""
         models = [{"digest": d, "state": "Ready", "sizeBytes": SIZE_BYTES} for d in digests]
         capacity = {"totalBytes": 1 << 40, "storedBytes": 1 << 20, "usedPercent": 1}
@@ -118,19 +118,19 @@ class ScaledCluster:
         node, label = f"n{number}", {"metadata": {"labels": {"touched": "yes"}}}
         self.cluster.client.patch("v1", "Node", node, label)
         more = self.resolved[f"m{PREFETCHES + number % (ARTIFACTS - PREFETCHES)}"]
-        self.report_of(node, [*self._wanted(number % POOLS), more])
+        self.report_node(node, [*self._wanted(number % POOLS), more])
 
     def warm(self) -> None:
         """Create the prefetches."""
         for number in range(PREFETCHES):
-            name, space = _artifact(number)
+            name, namespace = _artifact(number)
             spec = {
                 "artifactRef": {"name": name},
                 "bindingRef": {"name": "grant"},
                 "placement": {"nodeSelector": {"matchLabels": {"pool": f"p{number % POOLS}"}}},
                 "retention": {"pinned": True},
             }
-            self.cluster.client.create(_object("ModelPrefetch", name, spec, space))
+            self.cluster.client.create(_object("ModelPrefetch", name, spec, namespace))
 
     def warmed(self) -> bool:
         """Return whether every node has its pool's pins."""
@@ -151,9 +151,9 @@ class ScaledCluster:
             lambda: self._all(lambda spec: spec["download"]["concurrency"] == value),
         )
 
-    def _all(self, holds: Callable[[Json], bool]) -> bool:
+    def _all(self, predicate: Callable[[Json], bool]) -> bool:
         specs = list(dict(self.specs).values())
-        return len(specs) == self.nodes and all(map(holds, specs))
+        return len(specs) == self.nodes and all(map(predicate, specs))
 
     def _wanted(self, pool: int) -> list[str]:
         """Return the digests that a pool's prefetches name."""
@@ -164,14 +164,14 @@ class ScaledCluster:
         while not self._stopped.wait(_RENEW_SECONDS):
             self.cluster.fake_nodes.renew()
 
-    def _store_seen(self, kind: str, store: Json) -> None:
+    def _on_store(self, kind: str, store: Json) -> None:
         name = store["metadata"]["name"]
         if kind == "DELETED":
             self.specs.pop(name, None)
         else:
             self.specs[name] = store["spec"]
 
-    def _artifact_seen(self, _kind: str, artifact: Json) -> None:
+    def _on_artifact(self, _kind: str, artifact: Json) -> None:
         found = artifact.get("status", {}).get("resolved", {}).get("manifestDigest")
         if found:
             self.resolved[artifact["metadata"]["name"]] = found
