@@ -17,8 +17,6 @@ from emulator.node import ALLOCATABLE
 
 
 class FakeNode:
-    """One fake node."""
-
     def __init__(self, objects: NodeObjects, address: str) -> None:
         self.address = address
         self.objects = objects

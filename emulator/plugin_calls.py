@@ -21,7 +21,6 @@ _ANSWERS: Final = {
 
 
 def method(channel: grpc.Channel, path: str) -> Any:
-    """Return the stub of a method."""
     return channel.unary_unary(
         path,
         request_serializer=lambda request: request.SerializeToString(),

@@ -63,7 +63,6 @@ class Kind(abc.ABC):
 
     @property
     def name_validator(self) -> Callable[[str], list[str]]:
-        """Return the name validator."""
         return metadata.subdomain_errors
 
     @property

@@ -90,7 +90,6 @@ class Cluster:
         return self.config.run("helm", f"--kubeconfig={self.config.kubeconfig}", *args)
 
     def apply(self, *objects: dict[str, Any]) -> None:
-        """Apply objects."""
         items = {"apiVersion": "v1", "kind": "List", "items": objects}
         self.kubectl("apply", "-f", "-", stdin=json.dumps(items))
 
@@ -109,7 +108,6 @@ class Cluster:
         return self.kubectl("create", "-f", "-", "-o", "name", stdin=item).strip().split("/")[1]
 
     def set_setting(self, setting: str, value: str) -> None:
-        """Patch a Setting."""
         patch = json.dumps({"spec": {"value": value}})
         where = ("-n", NAMESPACE, "--type=merge")
         self.kubectl("patch", "settings.gpustack.ai", setting, *where, "-p", patch)

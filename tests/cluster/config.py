@@ -75,7 +75,6 @@ class Config:
         return "10.90.0.1"
 
     def address(self, node: int) -> str:
-        """Return a node's address."""
         return f"10.90.0.{10 + node}"
 
     def network(self, machine: str) -> Path:

@@ -23,7 +23,6 @@ ROOT = Path(__file__).parents[2]
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare this folder's markers."""
     config.addinivalue_line("markers", "every_version: on the oldest Kubernetes as well")
 
 

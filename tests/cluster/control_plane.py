@@ -90,7 +90,6 @@ def _create_certificates(config: Config) -> None:
 
 
 def start_etcd(config: Config) -> None:
-    """Start etcd."""
     flags = {
         "data-dir": config.folder / "etcd",
         "listen-client-urls": "http://127.0.0.1:2379",
@@ -140,7 +139,6 @@ def start_api_server(config: Config) -> None:
 
 
 def start_controllers(config: Config) -> None:
-    """Start the controller manager."""
     folder = config.certificates
     flags = {
         "use-service-account-credentials": "true",
@@ -156,7 +154,6 @@ def start_controllers(config: Config) -> None:
 
 
 def start_scheduler(config: Config) -> None:
-    """Start the scheduler."""
     _start(
         config,
         "scheduler",

@@ -16,7 +16,6 @@ from tests.cluster.config import CONTROL_PLANE, Config
 
 
 def main(*args: str) -> None:
-    """Exec the command."""
     environment, command = dict(os.environ), list(args)
     kubeconfig = Path(os.environ.get("KUBECONFIG", "")).absolute()
     config = Config.from_environment(name=kubeconfig.parent.name)

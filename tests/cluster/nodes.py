@@ -147,7 +147,6 @@ def load(config: Config, node: int, images: Iterable[Image]) -> None:
 
 
 def _record_loaded(config: Config, node: int, images: Iterable[Image]) -> None:
-    """Record that a node has loaded the images."""
     for image in images:
         (config.disk(node) / f"{image.archive.name}.loaded").write_text(image.state)
 

@@ -76,7 +76,6 @@ def wait_for_more_reads(cluster: Cluster, name: str, namespace: str) -> None:
 
 
 def warnings(cluster: Cluster, name: str, namespace: str) -> list[str]:
-    """Return the warnings about a Pod."""
     return [
         f"{event['reason']}: {event['message']}"
         for event in cluster.get("events", namespace=namespace)["items"]

@@ -53,7 +53,7 @@ def find(config: Config) -> Config:
     if missing := _absent(_DEBIAN, path):
         packages = " ".join(_DEBIAN[program] for program in missing)
         raise ClusterUnavailable(f"{', '.join(missing)} not found: apt-get install {packages}")
-    found = replace(config, path=path, cni_plugins=_plugins(path))
+    found = replace(config, path=path, cni_plugins=_cni_plugins())
     if _complete(found):
         return found
     own = config.downloads / f"programs-{config.kubernetes}"
@@ -77,7 +77,6 @@ def install(config: Config) -> list[str]:
 
 
 def _path() -> str:
-    """Return the search path."""
     named = os.environ.get("CLUSTER_PROGRAMS")
     folders = [named, f"{named}/bin"] if named else []
     return os.pathsep.join([*folders, os.environ.get("PATH", os.defpath), "/usr/sbin", "/sbin"])
@@ -94,7 +93,7 @@ def _complete(config: Config) -> bool:
     return f"v{config.kubernetes}." in config.run("kubelet", "--version")
 
 
-def _plugins(path: str) -> str:
+def _cni_plugins() -> str:
     """Return the directory of the CNI plugins, or ""."""
     found = shutil.which("bridge", path=os.pathsep.join(_CNI_FOLDERS)) or ""
     return found and str(Path(found).parent)

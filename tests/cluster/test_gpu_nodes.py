@@ -66,7 +66,6 @@ def test_a_prefetch_warms_the_nodes_of_an_instance_type(gpu_cluster: Cluster) ->
 
 
 def _object(kind: str, name: str, spec: dict[str, Any], namespace: str = "") -> dict[str, Any]:
-    """Return a custom resource."""
     metadata = {"name": name, **({"namespace": namespace} if namespace else {})}
     version = f"{GROUP}/{STORED_VERSION}"
     return {"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec}

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -123,14 +122,6 @@ class Plugin:
         if self._pool is not None:
             self._pool.shutdown()
             self._pool = None
-
-    @contextmanager
-    def running(self) -> Iterator[Plugin]:
-        self.start()
-        try:
-            yield self
-        finally:
-            self.stop()
 
     def named(self, method: str) -> list[Call]:
         with self._lock:

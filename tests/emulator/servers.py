@@ -16,6 +16,7 @@ from emulator.state import State
 from tests.emulator.replay import FOLDER, Session, SteppingClock
 
 ROOT_CA = "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n"
+MAPS = "/api/v1/namespaces/default/configmaps"
 MERGE = "application/merge-patch+json"
 WIDGETS = "/apis/rig.example.io/v1/namespaces/{}/widgets"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"

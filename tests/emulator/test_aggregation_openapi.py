@@ -96,8 +96,8 @@ def test_version_2_is_merged_and_a_definition_that_differs_is_renamed(
     opened: AggregatedSession,
 ) -> None:
     """Paths bring the definitions that they refer to, and none is overwritten."""
-    opened.backend.override = OpenApiBackend()
     before = get(opened, "/openapi/v2")["definitions"][META]
+    opened.backend.override = OpenApiBackend()
     merged = get(opened, "/openapi/v2")
     assert list(merged["paths"]) == [f"{ROOT}/gizmos"]
     definitions = merged["definitions"]

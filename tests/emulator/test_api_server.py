@@ -16,8 +16,8 @@ from emulator.api_server import ApiServer
 from emulator.clock import SystemClock
 from emulator.http_server import Server
 from emulator.state import State
+from tests.emulator.servers import MAPS
 
-MAPS = "/api/v1/namespaces/default/configmaps"
 WATCHES = 500
 
 

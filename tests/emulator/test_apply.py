@@ -67,26 +67,24 @@ class Applier:
         self.object: Json | None = None
         self.minute = 0
 
-    def _write(self, manager: str, operation: str, subresource: str, *, force: bool) -> FieldWrite:
+    def _write(self, manager: str, operation: str, *, force: bool) -> FieldWrite:
         self.minute += 1
         time = f"2026-01-01T00:{self.minute:02}:00Z"
-        return FieldWrite(manager, operation, time, subresource, force, self.schema)
+        return FieldWrite(manager, operation, time, "", force, self.schema)
 
-    def apply(
-        self, manager: str, document: Json, *, force: bool = False, subresource: str = ""
-    ) -> Json:
+    def apply(self, manager: str, document: Json, *, force: bool = False) -> Json:
         """Apply a document and keep the result."""
-        target = Target(self.resource, "t1", "s", subresource)
+        target = Target(self.resource, "t1", "s")
         patch = Patch("application/apply-patch+yaml", document)
-        write = self._write(manager, "Apply", subresource, force=force)
+        write = self._write(manager, "Apply", force=force)
         self.object = self.patcher.apply(target, patch, self.object, write)
         return self.object
 
-    def update(self, manager: str, document: Json, *, subresource: str = "") -> Json:
+    def update(self, manager: str, document: Json) -> Json:
         """Replace the object as a plain write does."""
-        target = Target(self.resource, "t1", "s", subresource)
+        target = Target(self.resource, "t1", "s")
         updated = copy.deepcopy(document)
-        write = self._write(manager, "Update", subresource, force=False)
+        write = self._write(manager, "Update", force=False)
         self.patcher.track(target, self.object, updated, write)
         self.object = updated
         return updated

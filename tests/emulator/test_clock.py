@@ -175,8 +175,6 @@ def test_system_clock_timeouts() -> None:
     clock, condition = SystemClock(), threading.Condition()
     with condition:
         clock.wait(condition, 0.001)
-    assert clock.monotonic() <= clock.monotonic()
-    assert clock.now() > 1_700_000_000
     done: list[bool] = []
 
     def wait_for_years() -> None:

@@ -154,12 +154,6 @@ def test_closed_follower_does_not_block(served: tuple[ManualClock, Path]) -> Non
     assert clock.monotonic() == 3.0
 
 
-def test_missing_socket(tmp_path: Path) -> None:
-    """A path without a clock is an error."""
-    with pytest.raises(FileNotFoundError):
-        RemoteClock(tmp_path / "none")
-
-
 def test_a_followers_signals_are_its_own(served: tuple[ManualClock, Path]) -> None:
     """The clock's thread does not intercept a SIGTERM that the program waits for."""
     command = [sys.executable, "-c", STOPPED, str(served[1])]

@@ -80,42 +80,38 @@ def _watched_for_a_while(cluster: Cluster, clock: ManualClock) -> list[str]:
     return sorted(set(seen))
 
 
-def test_kubeconfig_is_private_and_names_its_user() -> None:
+def test_kubeconfig_is_private_and_names_its_user(cluster: Cluster) -> None:
     """The file is readable only by its owner, and holds server, CA and a token of the user."""
-    with Cluster() as cluster:
-        path = cluster.kubeconfig()
-        content = json.loads(path.read_text("utf-8"))
-        assert stat.S_IMODE(path.stat().st_mode) == 0o600
-        assert content["clusters"][0]["cluster"]["server"] == cluster.url
-        assert content["users"][0]["user"]["token"]
-        assert cluster.kubeconfig("alice") != path
-        with pytest.raises(LookupError, match="create it first"):
-            cluster.kubeconfig("system:serviceaccount:default:nobody")
+    path = cluster.kubeconfig()
+    content = json.loads(path.read_text("utf-8"))
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    assert content["clusters"][0]["cluster"]["server"] == cluster.url
+    assert content["users"][0]["user"]["token"]
+    assert cluster.kubeconfig("alice") != path
+    with pytest.raises(LookupError, match="create it first"):
+        cluster.kubeconfig("system:serviceaccount:default:nobody")
 
 
-def test_a_kubeconfigs_token_outlives_a_test() -> None:
+def test_a_kubeconfigs_token_outlives_a_test(cluster: Cluster) -> None:
     """A file's token is accepted after hours on a manual clock, unless its Pod has gone."""
-    with Cluster(clock=ManualClock()) as cluster:
-        spec = {"containers": [{"name": "c", "image": "i"}]}
-        metadata = {"name": "p", "namespace": "default"}
-        cluster.client.create(
-            {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
-        )
-        account = "system:serviceaccount:default:default"
-        path = cluster.kubeconfig(account, pod=("default", "p"))
-        token = json.loads(path.read_text("utf-8"))["users"][0]["user"]["token"]
+    spec = {"containers": [{"name": "c", "image": "i"}]}
+    metadata = {"name": "p", "namespace": "default"}
+    cluster.client.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    account = "system:serviceaccount:default:default"
+    path = cluster.kubeconfig(account, pod=("default", "p"))
+    token = json.loads(path.read_text("utf-8"))["users"][0]["user"]["token"]
 
-        def authenticated() -> bool:
-            review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview"}
-            body = {**review, "metadata": {}, "spec": {"token": token}}
-            return bool(cluster.client.create(body)["status"].get("authenticated"))
+    def authenticated() -> bool:
+        review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview"}
+        body = {**review, "metadata": {}, "spec": {"token": token}}
+        return bool(cluster.client.create(body)["status"].get("authenticated"))
 
-        assert isinstance(cluster.clock, ManualClock)
-        cluster.clock.advance(3 * 3600)
-        assert authenticated()
-        cluster.client.delete("v1", "Pod", "p", namespace="default")
-        cluster.clock.advance(60)
-        assert not authenticated()
+    assert isinstance(cluster.clock, ManualClock)
+    cluster.clock.advance(3 * 3600)
+    assert authenticated()
+    cluster.client.delete("v1", "Pod", "p", namespace="default")
+    cluster.clock.advance(60)
+    assert not authenticated()
 
 
 def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
@@ -136,39 +132,37 @@ def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
         assert "c" in listed
 
 
-def test_removed_nodes_name_can_be_reused() -> None:
+def test_removed_nodes_name_can_be_reused(cluster: Cluster) -> None:
     """Another machine may have the name: a new Node with a new uid, and nothing on its disk."""
-    with Cluster(clock=ManualClock()) as cluster:
-        first = cluster.add_node("node-a")
-        with pytest.raises(ValueError, match="already"):
-            cluster.add_node("node-a")
-        uid = cluster.client.get("v1", "Node", "node-a")["metadata"]["uid"]
-        (first.cache_root / "left").touch()
-        first.remove()
-        second = cluster.add_node("node-a")
-        assert cluster.nodes == (second,)
-        assert cluster.client.get("v1", "Node", "node-a")["metadata"]["uid"] != uid
-        assert list(second.cache_root.iterdir()) == []
-        assert second.address != first.address
-
-
-def test_dump() -> None:
-    """The dump shows nodes, Pods, events, faults and hubs, and no tokens."""
-    with Cluster(clock=ManualClock()) as cluster:
+    first = cluster.add_node("node-a")
+    with pytest.raises(ValueError, match="already"):
         cluster.add_node("node-a")
-        cluster.add_hub().add_repository("org/model", {"config.json": b"{}"})
-        kubeconfig = json.loads(cluster.kubeconfig().read_text("utf-8"))
-        cluster.faults.add(Refuse(503), verb="write", times=3)
-        pod = {"name": "lost", "namespace": "default"}
-        mount = {"name": "v", "mountPath": "/v"}
-        spec = {
-            "nodeName": "node-a",
-            "containers": [{"name": "c", "image": "i", "volumeMounts": [mount]}],
-            "volumes": [{"name": "v", "csi": {"driver": "absent.example.io"}}],
-        }
-        cluster.apply({"apiVersion": "v1", "kind": "Pod", "metadata": pod, "spec": spec})
-        cluster.settle()
-        dump = cluster.dump()
+    uid = cluster.client.get("v1", "Node", "node-a")["metadata"]["uid"]
+    (first.cache_root / "left").touch()
+    first.remove()
+    second = cluster.add_node("node-a")
+    assert cluster.nodes == (second,)
+    assert cluster.client.get("v1", "Node", "node-a")["metadata"]["uid"] != uid
+    assert list(second.cache_root.iterdir()) == []
+    assert second.address != first.address
+
+
+def test_dump(cluster: Cluster) -> None:
+    """The dump shows nodes, Pods, events, faults and hubs, and no tokens."""
+    cluster.add_node("node-a")
+    cluster.add_hub().add_repository("org/model", {"config.json": b"{}"})
+    kubeconfig = json.loads(cluster.kubeconfig().read_text("utf-8"))
+    cluster.faults.add(Refuse(503), verb="write", times=3)
+    pod = {"name": "lost", "namespace": "default"}
+    mount = {"name": "v", "mountPath": "/v"}
+    spec = {
+        "nodeName": "node-a",
+        "containers": [{"name": "c", "image": "i", "volumeMounts": [mount]}],
+        "volumes": [{"name": "v", "csi": {"driver": "absent.example.io"}}],
+    }
+    cluster.apply({"apiVersion": "v1", "kind": "Pod", "metadata": pod, "spec": spec})
+    cluster.settle()
+    dump = cluster.dump()
     lines = dump.splitlines()
     assert lines[0].startswith("2026-01-01T00:00:00Z, version ")
     assert "1 nodes" in lines[0]
@@ -182,33 +176,32 @@ def test_dump() -> None:
     assert kubeconfig["users"][0]["user"]["token"] not in dump
 
 
-def test_watches_that_break_are_opened_again() -> None:
+def test_watches_that_break_are_opened_again(cluster: Cluster) -> None:
     """Pods are still scheduled and deleted after dropped watches and a compaction."""
-    with Cluster(clock=ManualClock()) as cluster:
-        cluster.add_node("node-a")
-        pod: Json = {
-            "apiVersion": "v1",
-            "kind": "Pod",
-            "metadata": {"name": "before", "namespace": "default"},
-            "spec": {"containers": [{"name": "c", "image": "i"}]},
-        }
-        cluster.client.create(pod)
-        cluster.settle()
-        cluster.api.drop_watches()
-        cluster.client.delete("v1", "Pod", "before", namespace="default")
-        cluster.api.compact()
-        cluster.client.create({**pod, "metadata": {"name": "after", "namespace": "default"}})
-        cluster.settle()
-        found = cluster.client.list("v1", "Pod")
-        assert [(one["metadata"]["name"], one["status"]["phase"]) for one in found] == [
-            ("after", "Running")
-        ]
+    cluster.add_node("node-a")
+    pod: Json = {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "before", "namespace": "default"},
+        "spec": {"containers": [{"name": "c", "image": "i"}]},
+    }
+    cluster.client.create(pod)
+    cluster.settle()
+    cluster.api.drop_watches()
+    cluster.client.delete("v1", "Pod", "before", namespace="default")
+    cluster.api.compact()
+    cluster.client.create({**pod, "metadata": {"name": "after", "namespace": "default"}})
+    cluster.settle()
+    found = cluster.client.list("v1", "Pod")
+    assert [(one["metadata"]["name"], one["status"]["phase"]) for one in found] == [
+        ("after", "Running")
+    ]
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_kernel_mounts_show_in_a_pods_view(tmp_path: Path) -> None:
+def test_kernel_mounts_show_in_a_pods_view() -> None:
     """A node on the kernel's mounts binds for real, in a process of its own, and leaves nothing."""
-    program = f"""
+    program = """
 from emulator import Cluster
 with Cluster(kernel_mounts=True) as cluster:
     node = cluster.add_node("node-a")
@@ -220,7 +213,5 @@ with Cluster(kernel_mounts=True) as cluster:
     folder = cluster.folder
 print(folder)
 assert not folder.exists()
-open({str(tmp_path / "done")!r}, "w").close()
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)  # noqa: S603 - our own program
-    assert (tmp_path / "done").exists()

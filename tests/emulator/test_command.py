@@ -17,10 +17,10 @@ import pytest
 from emulator.__main__ import main
 from emulator.gpu import GPU_LABELS
 from tests.emulator.http_client import HttpClient
+from tests.emulator.servers import MAPS
 from tests.emulator.webhook_server import WebhookServer, webhook_server
 
 HOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
-MAPS = "/api/v1/namespaces/default/configmaps"
 
 
 @contextmanager
@@ -130,12 +130,12 @@ def test_hub_serve(model: Path) -> None:
     [
         (["up", "--hub", "nowhere"], "write it as DIR=ORG/NAME"),
         (["up", "--hub", "dir=name"], "write it as DIR=ORG/NAME"),
-        (["up", "--hub", "{tmp}/none=org/name"], "none"),
+        (["up", "--hub", "{tmp}/none=org/name"], "there is no folder"),
         (["up", "--chart", "{tmp}"], "has no Chart.yaml"),
         (["up", "--kubernetes", "one"], "choose one from 1.29 to 1.36"),
         (["up", "--route", "team-a/hook"], "write it as NS/SERVICE=HOST:PORT"),
         (["up", "--route", "hook=127.0.0.1:1"], "write it as NS/SERVICE=HOST:PORT"),
-        (["hub", "serve", "{tmp}/none"], "none"),
+        (["hub", "serve", "{tmp}/none"], "there is no folder"),
     ],
 )
 def test_invalid_input_gets_a_hint(

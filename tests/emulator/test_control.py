@@ -17,9 +17,9 @@ from emulator.clock import ManualClock
 from emulator.clock_service import RemoteClock
 from emulator.control import CommandError, Endpoint, run, usage
 from tests.emulator.http_client import HttpClient
+from tests.emulator.servers import MAPS
 from tests.emulator.test_command import started
 
-MAPS = "/api/v1/namespaces/default/configmaps"
 FILE = {"model.bin": bytes(1000)}
 
 

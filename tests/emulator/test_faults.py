@@ -16,12 +16,10 @@ from spec_tests.waiting import eventually
 from tests.emulator.csi_plugin import NAME
 from tests.emulator.http_client import HttpClient, event
 from tests.emulator.kubelet_env import kubelet_env
-from tests.emulator.servers import config_map
+from tests.emulator.servers import MAPS, MERGE, config_map
 from tests.emulator.webhook_server import webhook_server
 
-MAPS = "/api/v1/namespaces/default/configmaps"
 WATCH = f"{MAPS}?watch=true"
-MERGE = "application/merge-patch+json"
 
 
 @pytest.fixture

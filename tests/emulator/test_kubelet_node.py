@@ -14,58 +14,51 @@ from tests.emulator.kubelet_env import KubeletEnv, kubelet_env, recorded, withou
 FILE = "35-kubelet-node-objects"
 
 
-def test_node_and_csinode() -> None:
+def test_node_and_csinode(env: KubeletEnv) -> None:
     """Labels, annotations, conditions and addresses have the recorded form."""
-    with kubelet_env() as env:
-        node, wanted = env.node_object(), recorded(FILE, "Node")["object"]
-        assert node["metadata"]["labels"] == wanted["metadata"]["labels"]
-        summary = [
-            (c["type"], c["status"], c["reason"], c["message"])
-            for c in node["status"]["conditions"]
-        ]
-        assert summary == [
-            (c["type"], c["status"], c["reason"], c["message"])
-            for c in wanted["status"]["conditions"]
-        ]
-        kinds = [address["type"] for address in node["status"]["addresses"]]
-        assert kinds == [address["type"] for address in wanted["status"]["addresses"]]
-        assert set(node["status"]["nodeInfo"]) >= {
-            "kubeletVersion",
-            "operatingSystem",
-            "architecture",
-        }
-        assert node["spec"].get("taints") is None
-        assert env.csinode()["spec"] == recorded(FILE, "CSINode")["object"]["spec"]
+    node, wanted = env.node_object(), recorded(FILE, "Node")["object"]
+    assert node["metadata"]["labels"] == wanted["metadata"]["labels"]
+    summary = [
+        (c["type"], c["status"], c["reason"], c["message"]) for c in node["status"]["conditions"]
+    ]
+    assert summary == [
+        (c["type"], c["status"], c["reason"], c["message"]) for c in wanted["status"]["conditions"]
+    ]
+    kinds = [address["type"] for address in node["status"]["addresses"]]
+    assert kinds == [address["type"] for address in wanted["status"]["addresses"]]
+    assert set(node["status"]["nodeInfo"]) >= {
+        "kubeletVersion",
+        "operatingSystem",
+        "architecture",
+    }
+    assert node["spec"].get("taints") is None
+    assert env.csinode()["spec"] == recorded(FILE, "CSINode")["object"]["spec"]
 
 
-def test_the_lease_is_renewed() -> None:
+def test_the_lease_is_renewed(env: KubeletEnv) -> None:
     """The Lease has the recorded form, and its time moves every ten seconds."""
-    with kubelet_env() as env:
-        client = env.cluster.client
+    client = env.cluster.client
 
-        def lease() -> Json:
-            return client.get(
-                "coordination.k8s.io/v1", "Lease", "node-a", namespace="kube-node-lease"
-            )
+    def lease() -> Json:
+        return client.get("coordination.k8s.io/v1", "Lease", "node-a", namespace="kube-node-lease")
 
-        wanted = recorded(FILE, "Lease")["object"]
-        first = lease()
-        assert without_ids(first["metadata"]["ownerReferences"]) == without_ids(
-            wanted["metadata"]["ownerReferences"]
-        )
-        assert {**first["spec"], "renewTime": ""} == {**wanted["spec"], "renewTime": ""}
-        assert first["spec"]["renewTime"] == "2026-01-01T00:00:00.000000Z"
-        env.advance(25)
-        assert lease()["spec"]["renewTime"] == "2026-01-01T00:00:20.000000Z"
+    wanted = recorded(FILE, "Lease")["object"]
+    first = lease()
+    assert without_ids(first["metadata"]["ownerReferences"]) == without_ids(
+        wanted["metadata"]["ownerReferences"]
+    )
+    assert {**first["spec"], "renewTime": ""} == {**wanted["spec"], "renewTime": ""}
+    assert first["spec"]["renewTime"] == "2026-01-01T00:00:00.000000Z"
+    env.advance(25)
+    assert lease()["spec"]["renewTime"] == "2026-01-01T00:00:20.000000Z"
 
 
-def test_a_quiet_node_writes_nothing_but_its_heartbeat() -> None:
+def test_a_quiet_node_writes_nothing_but_its_heartbeat(env: KubeletEnv) -> None:
     """The only writes are a Lease renewal every ten seconds and a status every five minutes."""
-    with kubelet_env() as env:
-        before = env.cluster.api.store.version
-        env.advance(600)
-        written = env.cluster.api.store.version - before
-        assert written == 60 + 2
+    before = env.cluster.api.store.version
+    env.advance(600)
+    written = env.cluster.api.store.version - before
+    assert written == 60 + 2
 
 
 def test_configz_through_the_proxy() -> None:
@@ -123,16 +116,15 @@ def test_a_pod_that_is_not_restarted_succeeds(env: KubeletEnv) -> None:
     assert len(env.plugin.named("NodeUnpublishVolume")) == 1
 
 
-def test_pods_have_addresses_of_their_own() -> None:
+def test_pods_have_addresses_of_their_own(env: KubeletEnv) -> None:
     """Each Pod gets an address in its node's network; a freed one is given again."""
-    with kubelet_env() as env:
-        first = simple(env, "one", hostNetwork=False)["status"]["podIP"]
-        second = simple(env, "two", hostNetwork=False)["status"]["podIP"]
-        assert first != second
-        assert first.rpartition(".")[0] == env.node.address.rpartition(".")[0]
-        env.delete_pod("one")
-        assert simple(env, "three", hostNetwork=False)["status"]["podIP"] == first
-        assert simple(env, "host")["status"]["podIP"] == env.node.address
+    first = simple(env, "one", hostNetwork=False)["status"]["podIP"]
+    second = simple(env, "two", hostNetwork=False)["status"]["podIP"]
+    assert first != second
+    assert first.rpartition(".")[0] == env.node.address.rpartition(".")[0]
+    env.delete_pod("one")
+    assert simple(env, "three", hostNetwork=False)["status"]["podIP"] == first
+    assert simple(env, "host")["status"]["podIP"] == env.node.address
 
 
 def test_status_and_events_of_older_versions() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from emulator import Cluster
 from emulator.clock import ManualClock
-from emulator.contracts import Json
+from emulator.contracts import Json, condition_of
 
 
 @pytest.fixture
@@ -50,14 +50,10 @@ def test_the_emptier_node_is_taken(cluster: Cluster) -> None:
     assert names == ["node-a", "node-b", "node-a", "node-b"]
 
 
-def condition(pod: Json) -> Json:
-    return next(c for c in pod["status"]["conditions"] if c["type"] == "PodScheduled")
-
-
 def test_a_pod_that_fits_nowhere_waits_and_says_why(cluster: Cluster) -> None:
     """The condition and one event carry the scheduler's sentence; a fitting node ends the wait."""
     pod = schedule(cluster, "far", nodeSelector={"zone": "c"})
-    scheduled = condition(pod)
+    scheduled = condition_of(pod, "PodScheduled")
     message = (
         "0/2 nodes are available: 2 node(s) didn't match Pod's node affinity/selector. "
         "preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling."
@@ -76,7 +72,7 @@ def test_a_pod_that_fits_nowhere_waits_and_says_why(cluster: Cluster) -> None:
     assert cluster.settle()
     pod = cluster.client.get("v1", "Pod", "far", namespace="default")
     assert pod["spec"]["nodeName"] == "node-a"
-    assert condition(pod)["status"] == "True"
+    assert condition_of(pod, "PodScheduled")["status"] == "True"
 
 
 def test_a_cordoned_node_gets_nothing(cluster: Cluster) -> None:
@@ -85,7 +81,7 @@ def test_a_cordoned_node_gets_nothing(cluster: Cluster) -> None:
     assert cluster.settle()
     assert schedule(cluster, "other")["spec"]["nodeName"] == "node-b"
     waiting = schedule(cluster, "here", affinity=by_name("node-a"))
-    assert "1 node(s) were unschedulable" in condition(waiting)["message"]
+    assert "1 node(s) were unschedulable" in condition_of(waiting, "PodScheduled")["message"]
     assert schedule(cluster, "named", nodeName="node-a")["status"]["phase"] == "Running"
 
 
@@ -94,4 +90,6 @@ def test_unsupported_constraint_is_reported(cluster: Cluster) -> None:
     term = {"topologyKey": "zone", "labelSelector": {"matchLabels": {"a": "b"}}}
     wanted = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
     pod = schedule(cluster, "close", affinity=wanted)
-    assert "does not support spec.affinity.podAffinity" in condition(pod)["message"]
+    assert (
+        "does not support spec.affinity.podAffinity" in condition_of(pod, "PodScheduled")["message"]
+    )

@@ -45,12 +45,8 @@ def opened() -> Iterator[SecuredSession]:
         yield session
 
 
-def _request(
-    opened: SecuredSession, method: str, path: str, body: Any = None, content_type: str = ""
-) -> tuple[int, Json]:
+def _request(opened: SecuredSession, method: str, path: str, body: Any = None) -> tuple[int, Json]:
     headers = certificate("kubernetes-admin", "system:masters")
-    if content_type:
-        headers["Content-Type"] = content_type
     response = opened.send(method, path, body, headers)
     assert isinstance(response.body, bytes)
     found: Any = json.loads(response.body) if response.body.startswith(b"{") else {}

@@ -37,7 +37,6 @@ class HubRepository:
     files: dict[str, tuple[int, str]]
 
     def file_url(self, path: str) -> str:
-        """Return a file's download URL."""
         return f"{self.url}/{self.repository}/resolve/{self.commit}/{quote(path)}"
 
 

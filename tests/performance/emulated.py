@@ -76,7 +76,6 @@ class ApiConnection:
         return self._file.readline()
 
     def close(self) -> None:
-        """Close the connection."""
         self._file.close()
         self._socket.close()
 
@@ -212,7 +211,6 @@ def resident_mib() -> float:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Measure and print."""
     parser = Parser(description=__doc__)
     parser.add_argument("--nodes", type=whole_number(1, 100_000), default=5000)
     parser.add_argument("--watches", type=whole_number(1, 10_000), default=500)

@@ -139,7 +139,7 @@ def _until_running(
         durations: dict[str, float] = {}
         while len(durations) < len(pods):
             for change in kube.watch(selection, version):
-                version, name = change.object["metadata"]["resourceVersion"], ""
+                version = change.object["metadata"]["resourceVersion"]
                 if change.object.get("status", {}).get("phase") == "Running":
                     name = change.object["metadata"]["name"]
                     durations.setdefault(name, monotonic() - created[name])

@@ -35,7 +35,6 @@ class MeasuredRow:
         return too_high or (row.at_least is not None and self.checked_value < row.at_least)
 
     def to_wire(self) -> dict[str, Any]:
-        """Return the row as JSON."""
         return {
             "row": self.row.name,
             "peer": self.row.peer,

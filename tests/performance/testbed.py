@@ -61,7 +61,6 @@ class PluginProcess:
 
     @property
     def pid(self) -> int:
-        """Return the process's id."""
         pid: int = self._running.pid
         return pid
 
@@ -74,7 +73,6 @@ class PluginProcess:
         self._channel = CsiChannel(self._emulated.csi_socket, CALL_SECONDS)
 
     def stop(self) -> None:
-        """Stop the plugin."""
         self._close_channel()
         self._running.stop()
 
@@ -102,13 +100,9 @@ class PluginProcess:
                 return called_at
             pause(_RETRY_SECONDS)
 
-    def try_mount(self, call: PublishCall) -> bool:
-        """Publish once and return whether the volume is mounted."""
-        return self._publish(call) == "OK"
-
     def mount(self, call: PublishCall) -> None:
         """Publish until the volume is mounted."""
-        while not self.try_mount(call):
+        while self._publish(call) != "OK":
             pause(_RETRY_SECONDS)
 
     def unmount(self, call: PublishCall) -> None:
@@ -187,7 +181,6 @@ class Testbed:
 
     @property
     def plugin(self) -> PluginProcess:
-        """Return the first node's plugin."""
         return self.plugins[0]
 
     def secure_hub(self) -> HuggingFaceHub:

@@ -103,7 +103,6 @@ class SoakCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop the API server and the hub."""
         self._stack.close()
 
     def requested_bytes(self) -> int:

@@ -89,11 +89,9 @@ class NodeState:
         return f"sha256:{_mounted_hex(found[-1])}" if found else None
 
     def mounted_digests(self) -> set[str]:
-        """Return every digest that is mounted."""
         return {f"sha256:{_mounted_hex(mount)}" for mount in self._kubelet_mounts()}
 
     def published(self) -> set[str]:
-        """Return every published digest."""
         return {f"sha256:{path.name}" for path in self._children("published") if _has_marker(path)}
 
     def missing_bytes(self, unwanted: Set[str] = frozenset()) -> int:

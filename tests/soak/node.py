@@ -128,7 +128,6 @@ class SoakNode:
         assert self.state.digest_at(target) is None
 
     def target(self, pod: str) -> Path:
-        """Return a Pod's target."""
         return self.kubelet / "pods" / pod / "volumes" / "kubernetes.io~csi" / "model" / "mount"
 
     def damage(self, model: SoakModel) -> None:

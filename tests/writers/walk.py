@@ -79,7 +79,6 @@ class Walk:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop the replicas and the cluster."""
         self._stack.close()
 
     def step(self) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import ssl
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -38,7 +37,6 @@ def send(
     method: str = "GET",
     *,
     token: str = "",
-    context: ssl.SSLContext | None = None,
     **headers: str,
 ) -> HttpResponse:
     """Send one request and return the response; redirects are not followed.
@@ -51,10 +49,6 @@ def send(
     if token:
         fields["Authorization"] = f"Bearer {token}"
     connection = http.client.HTTPConnection(parts.netloc, timeout=TIMEOUT_SECONDS)
-    if context:
-        connection = http.client.HTTPSConnection(
-            parts.netloc, timeout=TIMEOUT_SECONDS, context=context
-        )
     try:
         connection.request(method, url.partition(parts.netloc)[2], headers=fields)
         response = connection.getresponse()

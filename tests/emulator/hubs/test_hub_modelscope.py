@@ -37,7 +37,7 @@ def api(
     hub: ModelScopeHub, rest: str, name: str = "org/model", *, token: str = "", **headers: str
 ) -> HttpResponse:
     """GET a path below a model's API URL."""
-    return send(f"{hub.url}/api/v1/models/{name}/{rest}", token=token, context=None, **headers)
+    return send(f"{hub.url}/api/v1/models/{name}/{rest}", token=token, **headers)
 
 
 def test_access_by_token(hub: ModelScopeHub) -> None:

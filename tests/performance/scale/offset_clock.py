@@ -58,7 +58,6 @@ class OffsetClock(SystemClock):
 
 
 def main() -> int:
-    """Run the worker."""
     clock = OffsetClock()
     vars(process)["SystemClock"] = lambda: clock
 

@@ -50,7 +50,6 @@ class RequestCounter:
         return handle()
 
     def counts(self) -> Counter[str]:
-        """Return the counts so far."""
         with self._lock:
             return Counter(self._counts)
 
@@ -107,7 +106,6 @@ class WorkerProcess:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop it."""
         self._process.terminate()
         self._process.communicate()
 
@@ -122,7 +120,6 @@ class WorkerProcess:
         return Cost(seconds, self.cpu_seconds() - spent, dict(done))
 
     def advance(self, seconds: float) -> None:
-        """Advance the worker's clock."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(f"{seconds}\n")

@@ -70,7 +70,6 @@ class ScaledCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Stop the cluster."""
         self._stopped.set()
         self._kubelets.join()
         for informer in self._informers:
