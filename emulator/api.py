@@ -96,7 +96,7 @@ class Api:
         self._loop.close()
         self.drop_watches()
         with self._state.store.lock:
-            self._state.store.moved.notify_all()
+            self._state.store.changed.notify_all()
 
     def idle(self) -> bool:
         """Return whether the controllers have acted on every change so far."""
@@ -159,7 +159,7 @@ class Api:
         self._state.registry.replace(group, plural, ())
 
     def kind(self, resource: Resource) -> Kind:
-        """Return the rules of a resource, for tables. Raises ApiError 404."""
+        """Return the strategy of a resource, for tables. Raises ApiError 404."""
         return self._state.kind(resource)
 
     def schema(self, resource: Resource) -> Json | None:

@@ -23,7 +23,7 @@ from emulator.timestamps import seconds_of, time
 _GRACE_HEARTBEATS = 4
 _MISSING_SECONDS = 40.0
 _NOT_READY, _UNREACHABLE = "node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"
-_OURS = {_NOT_READY, _UNREACHABLE}
+_MANAGED_TAINTS = {_NOT_READY, _UNREACHABLE}
 
 
 class NodeLifecycle(InformerController):
@@ -31,13 +31,13 @@ class NodeLifecycle(InformerController):
 
     def __init__(self, client: Client, clock: Clock) -> None:
         leases = ("coordination.k8s.io/v1", "Lease")
-        space = "kube-node-lease"
+        namespace = "kube-node-lease"
         super().__init__(
             clock,
             "node-lifecycle",
             Informer(client, ("v1", "Node"), self._on_node, name="lifecycle:nodes"),
             Informer(client, ("v1", "Pod"), self._on_pod, name="lifecycle:pods"),
-            Informer(client, leases, self._on_lease, name="lifecycle:leases", namespace=space),
+            Informer(client, leases, self._on_lease, name="lifecycle:leases", namespace=namespace),
         )
         self._client = client
         self._node_events = Recorder(client, clock, "node-controller")
@@ -103,21 +103,21 @@ class NodeLifecycle(InformerController):
     def _reconcile_node(self, node: Json, pods: list[Json], nodes: dict[str, Json]) -> float | None:
         """Reconcile a node's taints and Pods; return when to check again."""
         name = node["metadata"]["name"]
-        there = [
+        node_pods = [
             p for p in pods if p["spec"].get("nodeName") == name and not predicates.finished(p)
         ]
         with self._condition:
             expired, registered = self._is_expired(name), name in self._leased
-            again = self._last_heartbeat.get(name, 0.0) + self._grace_seconds
+            expires_at = self._last_heartbeat.get(name, 0.0) + self._grace_seconds
         if expired and _ready(node) != "Unknown":
-            self._mark_unknown(node, there)
+            self._mark_unknown(node, node_pods)
             return None  # the write comes back by the watch
         if not registered and not expired:
-            return again
+            return expires_at
         wanted = _taints(node, evicting=any(_ready(other) == "True" for other in nodes.values()))
         self._taint(node, wanted)
-        evictions = [self._evict(pod, node) for pod in there]
-        times = [t for t in evictions if t is not None] + ([] if expired else [again])
+        evictions = [self._evict(pod, node) for pod in node_pods]
+        times = [t for t in evictions if t is not None] + ([] if expired else [expires_at])
         return min(times, default=None)
 
     def _mark_unknown(self, node: Json, pods: list[Json]) -> None:
@@ -150,7 +150,11 @@ class NodeLifecycle(InformerController):
     def _taint(self, node: Json, wanted: list[tuple[str, str]]) -> None:
         """Set the not-ready and unreachable taints, keeping all others."""
         taints = node["spec"].get("taints") or []
-        kept = [t for t in taints if t["key"] not in _OURS or (t["key"], t["effect"]) in wanted]
+        kept = [
+            t
+            for t in taints
+            if t["key"] not in _MANAGED_TAINTS or (t["key"], t["effect"]) in wanted
+        ]
         have = {(t["key"], t["effect"]) for t in kept}
         now = time(self._clock.now())
         added = [
@@ -170,17 +174,17 @@ class NodeLifecycle(InformerController):
         taints = [t for t in node["spec"].get("taints") or () if t["effect"] == "NoExecute"]
         if not taints or "deletionTimestamp" in pod["metadata"]:
             return None
-        moments = []
+        deadlines = []
         for taint in taints:
             toleration = predicates.toleration(pod, taint)
             seconds = 0.0 if toleration is None else toleration.get("tolerationSeconds")
             if seconds is not None:
-                moments.append(
+                deadlines.append(
                     seconds_of(taint.get("timeAdded") or time(self._clock.now())) + seconds
                 )
-        if not moments:
+        if not deadlines:
             return None
-        left = min(moments) - self._clock.now()
+        left = min(deadlines) - self._clock.now()
         if left > 0:
             return self._clock.monotonic() + left
         metadata = pod["metadata"]

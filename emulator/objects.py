@@ -103,7 +103,7 @@ class ObjectCollection:
         self.keys: list[str] = []
         self.objects: dict[str, Json] = {}
         self.changes: deque[Change] = deque()
-        self.moved = False  # whether anything was written since the server began
+        self.written = False  # whether anything was written since the server began
         self._listeners: dict[Interest, list[Listener]] = {}
 
     def listen(self, interest: Interest, listener: Listener) -> None:
@@ -112,19 +112,19 @@ class ObjectCollection:
 
     def unlisten(self, interest: Interest, listener: Listener) -> None:
         """Unsubscribe. Idempotent."""
-        told = self._listeners.get(interest, [])
-        if listener in told:
-            told.remove(listener)
-            if not told:
+        listeners = self._listeners.get(interest, [])
+        if listener in listeners:
+            listeners.remove(listener)
+            if not listeners:
                 del self._listeners[interest]
 
     @property
     def listener_count(self) -> int:
         return sum(map(len, self._listeners.values()))
 
-    def note(self, change: Change) -> None:
+    def record(self, change: Change) -> None:
         """Record a change and notify the listeners."""
-        self.moved = True
+        self.written = True
         self.changes.append(change)
         if len(self.changes) > HISTORY:
             self.oldest = self.changes.popleft().version
@@ -134,8 +134,8 @@ class ObjectCollection:
 
     def end(self) -> None:
         """Tell every listener that the collection is gone."""
-        for told in tuple(self._listeners.values()):
-            for listener in tuple(told):
+        for listeners in tuple(self._listeners.values()):
+            for listener in tuple(listeners):
                 listener(None)
 
     def span(self, namespace: str, start: str = "") -> range:
@@ -167,7 +167,7 @@ class ObjectStore:
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
-        self.moved = threading.Condition(self.lock)  # notified at each new version
+        self.changed = threading.Condition(self.lock)  # notified at each new version
         self.version = 1
         self.observers: list[Callable[[Change], None]] = []  # called for every change
         self._collections: dict[CollectionKey, ObjectCollection] = {}
@@ -207,36 +207,40 @@ class ObjectStore:
         Args:
             key: the collection.
             object_: taken over; only its resourceVersion is set.
-            expected: the very dict that is stored now; None when nothing may be.
+            expected: the stored dict, compared by identity; None for a create.
         """
         metadata = object_["metadata"]
-        place = f"{metadata.get('namespace', '')}/{metadata['name']}"
+        object_key = f"{metadata.get('namespace', '')}/{metadata['name']}"
         with self.lock:
             collection = self._collections.get(key)
-            if collection is None or collection.objects.get(place) is not expected:
+            if collection is None or collection.objects.get(object_key) is not expected:
                 return None
             self.version += 1
             metadata["resourceVersion"] = str(self.version)
-            collection.objects[place] = object_
+            collection.objects[object_key] = object_
             if expected is None:
-                insort(collection.keys, place)
+                insort(collection.keys, object_key)
             type_ = "ADDED" if expected is None else "MODIFIED"
-            self._publish(collection, Change(type_, key, place, self.version, expected, object_))
+            self._publish(
+                collection, Change(type_, key, object_key, self.version, expected, object_)
+            )
             return object_
 
     def remove(self, key: CollectionKey, expected: Json) -> Json | None:
         """Delete an object; return its last state at the new version, None as in `put`."""
         metadata = expected["metadata"]
-        place = f"{metadata.get('namespace', '')}/{metadata['name']}"
+        object_key = f"{metadata.get('namespace', '')}/{metadata['name']}"
         with self.lock:
             collection = self._collections.get(key)
-            if collection is None or collection.objects.get(place) is not expected:
+            if collection is None or collection.objects.get(object_key) is not expected:
                 return None
             self.version += 1
-            del collection.objects[place]
-            del collection.keys[bisect_left(collection.keys, place)]
+            del collection.objects[object_key]
+            del collection.keys[bisect_left(collection.keys, object_key)]
             gone = versioned(expected, self.version)
-            self._publish(collection, Change("DELETED", key, place, self.version, expected, gone))
+            self._publish(
+                collection, Change("DELETED", key, object_key, self.version, expected, gone)
+            )
             return gone
 
     def rewrite(self, key: CollectionKey, change: Callable[[Json], Json]) -> None:
@@ -245,7 +249,8 @@ class ObjectStore:
             collection = self._collections.get(key)
             if collection is not None:
                 collection.objects = {
-                    place: change(object_) for place, object_ in collection.objects.items()
+                    object_key: change(object_)
+                    for object_key, object_ in collection.objects.items()
                 }
 
     def compact(self) -> None:
@@ -259,10 +264,10 @@ class ObjectStore:
         """Mark all collections as unwritten, as after a server restart."""
         with self.lock:
             for collection in self._collections.values():
-                collection.moved = False
+                collection.written = False
 
     def _publish(self, collection: ObjectCollection, change: Change) -> None:
-        collection.note(change)
-        for tap in self.observers:
-            tap(change)
-        self.moved.notify_all()
+        collection.record(change)
+        for observer in self.observers:
+            observer(change)
+        self.changed.notify_all()

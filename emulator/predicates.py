@@ -111,9 +111,9 @@ def _term(term: Json, node: Json) -> bool:
     )
 
 
-def holds(expression: Json, facts: Mapping[str, str]) -> bool:
-    """Return whether labels, or fields, are as an expression of a selector wants them."""
-    value = facts.get(expression["key"])
+def holds(expression: Json, labels: Mapping[str, str]) -> bool:
+    """Return whether labels or fields match a selector expression."""
+    value = labels.get(expression["key"])
     values = expression.get("values") or ()
     operator = expression["operator"]
     if operator == "In":

@@ -26,7 +26,7 @@ from emulator.objects import CollectionKey, ObjectStore
 from emulator.patches import FieldPatcher
 from emulator.timestamps import time
 
-PATIENCE_SECONDS = 3.0
+_VERSION_TIMEOUT_SECONDS = 3.0
 HEARTBEAT_SECONDS = 10.0
 """How often a kubelet renews its Lease."""
 _ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
@@ -97,7 +97,7 @@ class State:
         return found
 
     def kind(self, resource: Resource) -> Kind:
-        """Return the rules of a resource. Raises ApiError 404 when it is no longer served."""
+        """Return the strategy of a resource. Raises ApiError 404 when it is no longer served."""
         return self.registry.kind(resource)
 
     def await_version(self, version: int) -> None:
@@ -105,9 +105,9 @@ class State:
         with self.store.lock:
             if not wait_until(
                 self.clock,
-                self.store.moved,
+                self.store.changed,
                 lambda: self.closed or self.store.version >= version,
-                PATIENCE_SECONDS,
+                _VERSION_TIMEOUT_SECONDS,
             ):
                 raise version_ahead(version, self.store.version)
 

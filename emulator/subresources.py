@@ -95,7 +95,7 @@ class Scales:
     def patch(self, caller: Caller, target: Target, patch: Patch, options: WriteOptions) -> Outcome:
         """Patch the scale of an object. Raises ApiError."""
         scale = self.get(target)
-        patched = self._state.patcher.patch(target, patch, scale, {"type": "object"})
+        patched = self._state.patcher.patch(target, patch, scale)
         if "resourceVersion" not in str(patch.body):
             patched = {**patched, "metadata": {**patched["metadata"], "resourceVersion": ""}}
         return self.update(caller, target, patched, options)
@@ -155,7 +155,7 @@ class PodSubresources:
         return _created()
 
     def evict(self, caller: Caller, target: Target, body: Json, options: WriteOptions) -> Outcome:
-        """Delete a Pod and say in its status why; disruption budgets are not looked at."""
+        """Set DisruptionTarget and delete a Pod, ignoring disruption budgets."""
         eviction = {"kind": "Eviction", "apiVersion": "policy/v1", **body}
         deleting = read_delete_options(body.get("deleteOptions") or {})
         deleting = replace(deleting, dry_run=deleting.dry_run or options.dry_run)

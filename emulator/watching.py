@@ -164,7 +164,7 @@ class ServerWatch:
         """Return whether bookmarks are sent; up to 1.32 only after the resource's first write."""
         if self._state.bookmarks_before_first_write:
             return True
-        return self._collection is not None and self._collection.moved
+        return self._collection is not None and self._collection.written
 
     def close(self) -> None:
         """End the watch. Thread-safe and idempotent."""

@@ -49,7 +49,7 @@ class WriteSteps:
             return patcher.apply(write.target, patch, current, self.field_write(write))
         if current is None:
             raise not_found(write.target.resource, write.target.name)
-        return patcher.patch(write.target, patch, current, write.kind.schema)
+        return patcher.patch(write.target, patch, current)
 
     def field_write(self, write: Write) -> FieldWrite:
         return FieldWrite(
@@ -68,10 +68,8 @@ class WriteSteps:
             self._state.patcher.track(write.target, old, object_, self.field_write(write))
         if old is None:
             name = object_["metadata"].get("name", "")
-            given = AdmissionContext(
-                write.caller, self._state.store.get, lambda: self._state.suffix(name)
-            )
-            write.kind.admit(object_, given)
+            context = AdmissionContext(self._state.store.get, lambda: self._state.suffix(name))
+            write.kind.admit(object_, context)
         if admission is None or write.silent:
             return object_
         mutated = admission.mutate(self.attributes(write, old, object_), write.warnings.append)

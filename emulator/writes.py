@@ -35,7 +35,7 @@ from emulator.reads import parsed_version
 from emulator.state import State, collection_of
 from emulator.write_steps import APPLY, Write, WriteSteps, preserve_metadata
 
-_LARGEST_BYTES = 1_572_864
+_MAX_OBJECT_BYTES = 1_572_864
 _NAME_ATTEMPTS = 8
 
 
@@ -153,7 +153,7 @@ class Writes:
 
     def _created(self, write: Write, object_: Json) -> Json:
         state, kind, metadata = self._state, write.kind, object_["metadata"]
-        asked_version = metadata.pop("resourceVersion", "")
+        sent_version = metadata.pop("resourceVersion", "")
         for part in ("deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "generation"):
             metadata.pop(part, None)
         place = f"{kind.resource.plural} {metadata.get('namespace', '')}/{metadata.get('name', '')}"
@@ -164,7 +164,7 @@ class Writes:
         kind.prepare_for_create(object_)
         self._steps.check(write, None, object_)
         self._steps.validate(write, None, object_)
-        if asked_version:
+        if sent_version:
             raise internal("resourceVersion should not be set on objects to be created")
         _check_size(object_)
         key = collection_of(write.target.resource)
@@ -194,11 +194,11 @@ class Writes:
                 "message": text,
                 "field": "metadata.namespace",
             }
-            sentence = (
+            message = (
                 f"unable to create new content in namespace {target.namespace} because it is "
                 f"being terminated"
             )
-            raise forbidden(target.resource, name, sentence, [cause])
+            raise forbidden(target.resource, name, message, [cause])
 
     # update
 
@@ -306,5 +306,5 @@ def _without_times(metadata: Json) -> Json:
 
 
 def _check_size(object_: Json) -> None:
-    if len(msgspec.json.encode(object_)) > _LARGEST_BYTES:
+    if len(msgspec.json.encode(object_)) > _MAX_OBJECT_BYTES:
         raise internal("etcdserver: request is too large")

@@ -42,7 +42,7 @@ class FaultRule(CountedRule):
 
     def matches(self, request: Request, subject: Subject, reply: HubReply) -> bool:
         return (
-            (self.at == "any" or self.at in subject.places)
+            (self.at == "any" or self.at in subject.endpoints)
             and fnmatch.fnmatchcase(subject.path, self.path)
             and fnmatch.fnmatchcase(request.method, self.method)
             and self.fault.applies_to(request, reply)

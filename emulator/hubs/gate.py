@@ -43,7 +43,7 @@ class Gate:
             self._condition.notify_all()
 
     def wait(self, seconds: float | None, cancelled: Callable[[], bool] = lambda: False) -> None:
-        """Wait until opened, given up, or `seconds` have passed on the clock (None: for ever)."""
+        """Wait until opened, cancelled, or `seconds` have passed on the clock (None: for ever)."""
         with self._condition:
             opened = self._opened
             self._waiting += 1

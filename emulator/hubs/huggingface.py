@@ -171,7 +171,7 @@ class HuggingFaceHub(Hub):
         file = commit.files.get(route.path)
         if file is None:
             raise Problem(404, "EntryNotFound", "Entry not found", commit=commit.id)
-        places = {"resolve"}
+        endpoints = {"resolve"}
         if file.lfs:
             reply = redirect_reply(302, self.signed_url(file))
             reply.headers.append(("X-Linked-Size", str(file.size_bytes)))
@@ -180,9 +180,9 @@ class HuggingFaceHub(Hub):
             reply = content_reply(file.content, file.etag, request)
             name = quote(file.path.rpartition("/")[2], safe="")
             reply.headers.append(("Content-Disposition", f"inline; filename*=UTF-8''{name}"))
-            places.add("bytes")
+            endpoints.add("bytes")
         reply.headers.append(("X-Repo-Commit", commit.id))
-        return reply, Subject(frozenset(places), route.path)
+        return reply, Subject(frozenset(endpoints), route.path)
 
 
 _SWITCHES = ("recursive", "expand")

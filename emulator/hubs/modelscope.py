@@ -82,16 +82,16 @@ class ModelScopeHub(Hub):
     def reply_to(self, request: Request) -> tuple[HubReply, Subject]:
         query = {name: values[0] for name, values in parse_qs(request.query).items()}
         path = query.get("FilePath", query.get("Root", ""))
-        place, action = self._route(request)
-        subject = Subject(frozenset({place}), path)
+        endpoint, action = self._route(request)
+        subject = Subject(frozenset({endpoint}), path)
         try:
             if request.method not in {"GET", "HEAD"}:
                 raise _Problem(405, 405, "only downloads are emulated")
             reply = action(request, query)
         except _Problem as problem:
             return problem.reply(), subject
-        if place == "resolve" and reply.status in {200, 206}:
-            subject = Subject(frozenset({place, "bytes"}), path)
+        if endpoint == "resolve" and reply.status in {200, 206}:
+            subject = Subject(frozenset({endpoint, "bytes"}), path)
         return reply, subject
 
     def _route(self, request: Request) -> tuple[str, _Action]:
@@ -107,7 +107,7 @@ class ModelScopeHub(Hub):
                 return "whoami", self._me
             case [owner, name, "info", "refs"] if name.endswith(".git"):
                 return "git", partial(self._refs, f"{owner}/{name.removesuffix('.git')}")
-        return "none", _nothing
+        return "none", _not_found
 
     def _user(self, request: Request) -> str:
         """Return the request's user, "" if it is anonymous."""
@@ -122,9 +122,9 @@ class ModelScopeHub(Hub):
     def _repository(self, name: str, request: Request) -> Repository:
         user = self._user(request)
         repository = self.find_repository(name)
-        closed = repository is not None and (repository.private or repository.gated)
-        if repository is None or (closed and user not in repository.readers):
-            if closed and not user:
+        restricted = repository is not None and (repository.private or repository.gated)
+        if repository is None or (restricted and user not in repository.readers):
+            if restricted and not user:
                 raise _Problem(401, LOGIN_REQUIRED, "log in to see this model")
             raise _Problem(404, NOT_ACCESSIBLE, "the model does not exist or is not accessible")
         return repository
@@ -181,7 +181,7 @@ class ModelScopeHub(Hub):
 _Action: TypeAlias = Callable[[Request, Mapping[str, str]], HubReply]
 
 
-def _nothing(request: Request, query: Mapping[str, str]) -> HubReply:
+def _not_found(request: Request, query: Mapping[str, str]) -> HubReply:
     return text_reply(404, "404 page not found")
 
 

@@ -51,12 +51,12 @@ class HubReply:
 class Subject:
     """The endpoint and file of a request, which fault rules select by.
 
-    `places` are the names that faults aim at: `info`, `tree`, `resolve`, `whoami`, `cdn`, and
+    `endpoints` are the values of a rule's `at`: `info`, `tree`, `resolve`, `whoami`, `cdn`, and
     `bytes` for any response with a file's content. `path` is the file's within its
     repository, or empty.
     """
 
-    places: frozenset[str] = field(default_factory=frozenset)
+    endpoints: frozenset[str] = field(default_factory=frozenset)
     path: str = ""
 
 

@@ -6,7 +6,6 @@ A ref may move between two requests, so a handler calls `resolve` once and uses 
 from __future__ import annotations
 
 import fnmatch
-import re
 import threading
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -22,7 +21,6 @@ Files = Path | str | Mapping[str, bytes | Content]
 """A folder, or contents by path."""
 
 _FIRST_COMMIT_SECONDS = 1_767_225_600  # the beginning of 2026; each commit is a minute later
-_COMMIT = re.compile(r"[0-9a-f]{40}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +119,7 @@ class Repository:
         lfs: LfsRule | None = None,
     ) -> None:
         if not 1 <= len(name.split("/")) <= 2 or not all(name.split("/")):
-            raise HubError(f"{name!r} is no repository: write owner/name")
+            raise HubError(f"{name!r} is not a repository name: write owner/name")
         self.name = name
         self.private = private
         self.gated = gated
@@ -174,7 +172,7 @@ class Repository:
             for ref in (f"refs/heads/{revision}", f"refs/tags/{revision}", revision):
                 if ref in self._refs:
                     return self._commits[self._refs[ref].commit]
-            return self._commits.get(revision) if _COMMIT.fullmatch(revision) else None
+            return self._commits.get(revision)
 
     def refs(self) -> dict[str, Ref]:
         """Return every ref by its full name, as it is now."""

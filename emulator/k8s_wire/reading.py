@@ -93,12 +93,12 @@ def decode(body: bytes) -> Json:
         message.ParseFromString(unknown.raw)
     except DecodeError as error:
         raise bad_request(f"the body is not Kubernetes protobuf: {error}") from None
-    strange = _undeclared(message)
-    if strange:
+    undeclared = _undeclared(message)
+    if undeclared:
         raise failure(
             415,
             "UnsupportedMediaType",
-            f"the emulator does not read {strange} of {kind} as protobuf: send it as JSON",
+            f"the emulator does not read {undeclared} of {kind} as protobuf: send it as JSON",
         )
     return {"apiVersion": api_version, "kind": kind, **_object(message)}
 

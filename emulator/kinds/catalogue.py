@@ -32,23 +32,31 @@ _POD_FIELDS = {
     "status.podIP": "status.podIP",
     "status.nominatedNodeName": "status.nominatedNodeName",
 }
-_ABOUT = ("kind", "namespace", "name", "uid", "apiVersion", "resourceVersion", "fieldPath")
+_REFERENCE_FIELDS = (
+    "kind",
+    "namespace",
+    "name",
+    "uid",
+    "apiVersion",
+    "resourceVersion",
+    "fieldPath",
+)
 _EVENT_FIELDS = {
-    **{f"involvedObject.{part}": f"involvedObject.{part}" for part in _ABOUT},
+    **{f"involvedObject.{part}": f"involvedObject.{part}" for part in _REFERENCE_FIELDS},
     "reason": "reason",
     "type": "type",
     "source": "source.component",
     "reportingComponent": "reportingComponent",
 }
 _NEW_EVENT_FIELDS = {
-    **{f"regarding.{part}": f"regarding.{part}" for part in _ABOUT},
+    **{f"regarding.{part}": f"regarding.{part}" for part in _REFERENCE_FIELDS},
     "reason": "reason",
     "type": "type",
     "reportingController": "reportingController",
 }
 
 
-_USUAL = "create delete deletecollection get list patch update watch"
+_ALL_VERBS = "create delete deletecollection get list patch update watch"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +68,7 @@ class R:
     short: str = ""
     namespaced: bool = True
     subresources: str = ""
-    verbs: str = _USUAL
+    verbs: str = _ALL_VERBS
     categories: str = ""
     columns: Sequence[PrinterColumn] = columns.PLAIN
     profile: Profile = _PLAIN
@@ -88,7 +96,7 @@ GROUPS: dict[str, tuple[R, ...]] = {
         R("events", "Event", "ev", columns=columns.EVENTS, rules=CoreEvents,
           profile=Profile(fields=_EVENT_FIELDS)),
         R("namespaces", "Namespace", "ns", namespaced=False, subresources="status finalize",
-          verbs=_USUAL.replace("deletecollection ", ""),
+          verbs=_ALL_VERBS.replace("deletecollection ", ""),
           columns=columns.NAMESPACES, rules=Namespaces,
           profile=Profile(returns_deleted=True, name_validator=metadata.label_errors,
                           fields={"status.phase": "status.phase"})),
@@ -197,7 +205,7 @@ SHARED = {("events.k8s.io", "events"): ("", "events")}
 
 
 def builtin_kinds() -> list[Kind]:
-    """Return the rules of every built-in resource, in the order that discovery lists them."""
+    """Return the strategy of every built-in resource, in the order that discovery lists them."""
     return [
         row.rules(_resource(api_version, row), row.columns, row.profile)
         for api_version, rows in GROUPS.items()

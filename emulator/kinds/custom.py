@@ -142,9 +142,9 @@ class Custom(Kind):
 
     def bumps_generation(self, object_: Json, old: Json) -> bool:
         """Count every change outside metadata, and outside status where that is a subresource."""
-        apart = {"metadata", "status"} if self.has_status else {"metadata"}
-        return {name: part for name, part in object_.items() if name not in apart} != {
-            name: part for name, part in old.items() if name not in apart
+        ignored = {"metadata", "status"} if self.has_status else {"metadata"}
+        return {name: part for name, part in object_.items() if name not in ignored} != {
+            name: part for name, part in old.items() if name not in ignored
         }
 
     def validate(self, object_: Json, old: Json | None, subresource: str) -> list[Cause]:
@@ -219,21 +219,21 @@ def _selected(value: Any) -> str:
 
 def _scale_errors(object_: Json, path: tuple[str, ...]) -> Iterator[Cause]:
     field = "." + ".".join(path)
-    held: Any = object_
+    value: Any = object_
     for part in path:
-        if not isinstance(held, dict):
-            go_type = "string" if isinstance(held, str) else type(held).__name__
+        if not isinstance(value, dict):
+            go_type = "string" if isinstance(value, str) else type(value).__name__
             text = (
-                f"{field} accessor error: {held} is of the type {go_type}, expected "
+                f"{field} accessor error: {value} is of the type {go_type}, expected "
                 f"map[string]interface{{}}"
             )
             yield Cause(field, "FieldValueInvalid", f"Invalid value: 0: {text}")
             return
-        held = held.get(part)
-        if held is None:
+        value = value.get(part)
+        if value is None:
             return
-    if isinstance(held, int) and held < 0:
-        yield invalid_value(field, held, "should be a non-negative integer")
+    if isinstance(value, int) and value < 0:
+        yield invalid_value(field, value, "should be a non-negative integer")
 
 
 def _columns(declared: list[Json] | None) -> tuple[PrinterColumn, ...]:

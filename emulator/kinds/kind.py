@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from emulator.contracts import Caller, Json, Resource
+from emulator.contracts import Json, Resource
 from emulator.errors import Cause, invalid_value
 from emulator.kinds import metadata
 
@@ -17,9 +17,8 @@ Lookup = Callable[[tuple[str, str], str, str], Json | None]
 
 @dataclass(frozen=True, slots=True)
 class AdmissionContext:
-    """The context of built-in admission: the caller, other objects and random suffixes."""
+    """The context of built-in admission: object lookup and random suffixes."""
 
-    caller: Caller
     lookup: Lookup
     suffix: Callable[[], str]
 

@@ -47,7 +47,7 @@ class Pods(Builtin):
         """Give the Pod account, token, priority and tolerations. Raises ApiError 403."""
         spec = object_["spec"]
         _account(self.resource, object_, given)
-        _tolerate(spec)
+        _add_default_tolerations(spec)
         priority = 0
         name = spec.get("priorityClassName")
         if name:
@@ -61,7 +61,7 @@ class Pods(Builtin):
 
     def prepare_for_create(self, object_: Json) -> None:
         super().prepare_for_create(object_)
-        object_["status"] = {"phase": "Pending", "qosClass": _quality(object_["spec"])}
+        object_["status"] = {"phase": "Pending", "qosClass": _qos_class(object_["spec"])}
 
     def prepare_for_update(self, object_: Json, old: Json, subresource: str) -> None:
         """Let a binding write node and condition; keep the node in every other update."""
@@ -75,9 +75,9 @@ class Pods(Builtin):
     def prepare_for_status_update(self, object_: Json, old: Json) -> None:
         """Keep the spec, and the quality class that the server computed."""
         super().prepare_for_status_update(object_, old)
-        quality = old.get("status", {}).get("qosClass")
-        if quality:
-            object_.setdefault("status", {}).setdefault("qosClass", quality)
+        qos_class = old.get("status", {}).get("qosClass")
+        if qos_class:
+            object_.setdefault("status", {}).setdefault("qosClass", qos_class)
 
     def grace_seconds(self, object_: Json, requested: int | None) -> int:
         """Return the grace period, none for a Pod that does not run on a node."""
@@ -142,7 +142,7 @@ def _mount_token(spec: Json, volume: str) -> None:
     spec.setdefault("volumes", []).append(token)
 
 
-def _tolerate(spec: Json) -> None:
+def _add_default_tolerations(spec: Json) -> None:
     tolerations = spec.setdefault("tolerations", [])
     for key in ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"):
         covered = any(
@@ -160,7 +160,7 @@ def _tolerate(spec: Json) -> None:
             )
 
 
-def _quality(spec: Json) -> str:
+def _qos_class(spec: Json) -> str:
     """Return the quality of service class: Guaranteed, Burstable or BestEffort."""
     amounts = [
         (
@@ -179,23 +179,23 @@ def _quality(spec: Json) -> str:
 
 def _immutable_part(spec: Json) -> Json:
     """Return the immutable part of a spec."""
-    free = {
+    mutable = {
         "activeDeadlineSeconds",
         "tolerations",
         "terminationGracePeriodSeconds",
         "containers",
         "initContainers",
     }
-    sealed: Json = {name: part for name, part in spec.items() if name not in free}
+    immutable: Json = {name: part for name, part in spec.items() if name not in mutable}
     for part in ("containers", "initContainers"):
-        sealed[part] = [
+        immutable[part] = [
             {name: value for name, value in one.items() if name != "image"}
             for one in spec.get(part, [])
         ]
     if spec.get("schedulingGates"):
         for part in ("schedulingGates", "nodeSelector", "affinity"):
-            sealed.pop(part, None)
-    return sealed
+            immutable.pop(part, None)
+    return immutable
 
 
 def _only_added(before: list[Json], after: list[Json]) -> bool:

@@ -43,7 +43,7 @@ class KindRegistry:
         return self.find(*_key(resource))
 
     def find(self, group: str, version: str, plural: str) -> Kind:
-        """Return the rules of a resource by name. Raises ApiError 404, or 501 (`unserved`)."""
+        """Return the strategy of a resource by name. Raises ApiError 404, or 501 (`unserved`)."""
         found = self._kinds.get((group, version, plural))
         if found is None:
             if (group, version, plural) in RESOURCES:
@@ -52,7 +52,7 @@ class KindRegistry:
         return found
 
     def find_kind(self, api_version: str, kind: str) -> Kind | None:
-        """Return the rules of the resource whose objects carry this apiVersion and kind."""
+        """Return the strategy of the resource whose objects carry this apiVersion and kind."""
         group, _, version = api_version.rpartition("/")
         for found in self.kinds():
             resource = found.resource

@@ -117,8 +117,8 @@ class Kubelet:
     def _recover(self, pods: Mapping[str, Json]) -> None:
         """Wait for the plugins and tear down orphaned volumes, before any Pod is handled."""
         self._plugins.wait_for_first_scan()
-        for place in volumes_on_disk(self._machine.kubelet_dir):
-            uid = place.pod_uid
+        for paths in volumes_on_disk(self._machine.kubelet_dir):
+            uid = paths.pod_uid
             if uid not in pods and uid not in self._orphans:
                 self._orphans[uid] = self._pod_volumes(uid)
                 self._orphans[uid].clean_up_orphan()
@@ -139,7 +139,7 @@ class Kubelet:
             worker.deleted()
             self._forget(uid)
         else:
-            worker.seen(pod)
+            worker.update(pod)
 
     def _forget(self, uid: str) -> None:
         """Drop a worker once its Pod is both deleted and cleaned up.

@@ -81,7 +81,7 @@ class PodVolumes:
         self.changed()
 
     def _volume(self, name: str, state: VolumeState) -> Volume:
-        place = VolumePath(self._kubelet_dir, self._uid, name)
-        volume = Volume(self._publisher, place, self._clock, self._notify, state=state)
+        paths = VolumePath(self._kubelet_dir, self._uid, name)
+        volume = Volume(self._publisher, paths, self._clock, self._notify, state=state)
         self._volumes[name] = volume
         return volume

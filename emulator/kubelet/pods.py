@@ -80,7 +80,7 @@ class PodWorker:
     def start(self) -> None:
         self._thread.start()
 
-    def seen(self, pod: Json) -> None:
+    def update(self, pod: Json) -> None:
         with self._condition:
             self._pod = pod
             self._condition.notify_all()
@@ -117,7 +117,7 @@ class PodWorker:
         try:
             self._sync()
         except ApiError as error:
-            _log.warning("pod held up uid=%s error=%s", self.uid, error)
+            _log.warning("pod sync failed uid=%s error=%s", self.uid, error)
             return False
         return True
 

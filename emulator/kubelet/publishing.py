@@ -33,7 +33,7 @@ class StateAfterFailure(Enum):
     """A volume's state after a failed operation."""
 
     UNCHANGED = "unchanged"
-    NOTHING = "nothing"
+    NOT_MOUNTED = "not mounted"
     UNCERTAIN = "uncertain"
 
 
@@ -104,7 +104,7 @@ class Publisher:
         self._mounts = mounts
         self._node_name = node_name
 
-    def set_up(self, pod: Json, volume: Json, place: VolumePath, *, mounted: bool) -> None:
+    def set_up(self, pod: Json, volume: Json, paths: VolumePath, *, mounted: bool) -> None:
         """Call NodePublishVolume; `mounted` marks a republish. Raises VolumeError."""
         if "csi" not in volume:
             kind = next(key for key in volume if key != "name")
@@ -113,41 +113,41 @@ class Publisher:
         driver = self._driver(source["driver"], "mounter.SetUpAt")
         spec = self._ephemeral_spec(source["driver"])
         secrets = self._secrets(pod, source)
-        request = self._request(pod, source, place, driver, spec)
+        request = self._request(pod, source, paths, driver, spec)
         request.secrets.update(secrets)
         self._add_tokens(request, pod, spec)
         try:
-            place.make()
-            self._save(place, driver.name)
+            paths.make()
+            self._save(paths, driver.name)
         except OSError as error:
-            text = f"mounter.SetUpAt failed to create dir {place.folder}: {error.strerror}"
+            text = f"mounter.SetUpAt failed to create dir {paths.folder}: {error.strerror}"
             raise VolumeError(f"kubernetes.io/csi: {text}") from error
         try:
             driver.publish(request)
         except CallError as error:
             if not error.final:
                 raise VolumeError(str(error), StateAfterFailure.UNCERTAIN) from error
-            if not mounted and self._mounts.seen_at(place.target) is None:
+            if not mounted and self._mounts.seen_at(paths.target) is None:
                 with suppress(OSError):  # what the driver left there does not hide its error
-                    place.remove()
-            raise VolumeError(str(error), StateAfterFailure.NOTHING) from error
+                    paths.remove()
+            raise VolumeError(str(error), StateAfterFailure.NOT_MOUNTED) from error
 
-    def tear_down(self, place: VolumePath) -> None:
+    def tear_down(self, paths: VolumePath) -> None:
         """Call NodeUnpublishVolume and remove the volume's folder.
 
         Raises:
             VolumeError: the volume is still there, perhaps mounted.
         """
         try:
-            data = json.loads(place.data.read_bytes())
+            data = json.loads(paths.data.read_bytes())
             driver = self._driver(data["driverName"], "Unmounter.TearDownAt")
-            driver.unpublish(data["volumeHandle"], place.target)
-            if self._mounts.seen_at(place.target) is not None:
-                raise VolumeError(f"{place.target} is still mounted after NodeUnpublishVolume")
-            place.remove()
+            driver.unpublish(data["volumeHandle"], paths.target)
+            if self._mounts.seen_at(paths.target) is not None:
+                raise VolumeError(f"{paths.target} is still mounted after NodeUnpublishVolume")
+            paths.remove()
         except (CallError, OSError, ValueError, KeyError) as error:
             raise VolumeError(
-                f"UnmountVolume.TearDown failed for volume {place.volume!r}: {error}"
+                f"UnmountVolume.TearDown failed for volume {paths.volume!r}: {error}"
             ) from error
 
     def republishes(self, volume: Json) -> bool:
@@ -201,12 +201,12 @@ class Publisher:
             ) from error
 
     def _request(
-        self, pod: Json, source: Json, place: VolumePath, driver: Driver, spec: Json
+        self, pod: Json, source: Json, paths: VolumePath, driver: Driver, spec: Json
     ) -> Any:
         """Build NodePublishVolume; asks for the driver's capabilities twice, as kubelet does."""
         request = plugins_pb2.NodePublishVolumeRequest(
-            volume_id=place.handle,
-            target_path=str(place.target),
+            volume_id=paths.handle,
+            target_path=str(paths.target),
             readonly=bool(source.get("readOnly")),
             volume_context=source.get("volumeAttributes") or {},
         )
@@ -274,16 +274,16 @@ class Publisher:
         status = response["status"]
         return {"token": status["token"], "expirationTimestamp": status["expirationTimestamp"]}
 
-    def _save(self, place: VolumePath, driver: str) -> None:
+    def _save(self, paths: VolumePath, driver: str) -> None:
         content = {
-            "attachmentID": attachment_id(place.handle, driver, self._node_name),
+            "attachmentID": attachment_id(paths.handle, driver, self._node_name),
             "driverName": driver,
             "nodeName": self._node_name,
-            "specVolID": place.volume,
-            "volumeHandle": place.handle,
+            "specVolID": paths.volume,
+            "volumeHandle": paths.handle,
             "volumeLifecycleMode": "Ephemeral",
         }
-        place.data.write_text(json.dumps(content, separators=(",", ":")) + "\n", encoding="utf-8")
+        paths.data.write_text(json.dumps(content, separators=(",", ":")) + "\n", encoding="utf-8")
 
 
 def volumes_on_disk(kubelet_dir: Path) -> list[VolumePath]:

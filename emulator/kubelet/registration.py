@@ -40,7 +40,7 @@ class _Socket:
     identity: tuple[int, int]  # inode and modification time: these detect a recreated socket
     backoff: Backoff
     driver: str = ""  # the CSI driver that was registered through it
-    settled: bool = False
+    registered: bool = False
 
 
 class Plugins:
@@ -102,7 +102,7 @@ class Plugins:
             while self._wait():
                 self._compare()
                 for path, socket in list(self._sockets.items()):
-                    if not socket.settled and not self._seconds_left(socket):
+                    if not socket.registered and not self._seconds_left(socket):
                         self._register(path, socket)
                 with self._changed:
                     self._scanned = True
@@ -114,7 +114,9 @@ class Plugins:
         """Wait until there is something to do; return False when stopped."""
         with self._changed:
             while not self._stopped and not self._rescan:
-                waiting = [self._seconds_left(s) for s in self._sockets.values() if not s.settled]
+                waiting = [
+                    self._seconds_left(s) for s in self._sockets.values() if not s.registered
+                ]
                 if waiting and not min(waiting):
                     break
                 self._clock.wait(self._changed, min(waiting, default=None))
@@ -153,11 +155,11 @@ class Plugins:
             except _RefusedError as error:
                 registration.notify(f"RegisterPlugin error -- {error}")
                 raise
-            socket.settled = True
+            socket.registered = True
             registration.notify()
         except (CallError, _RefusedError, ApiError) as error:
             _log.info("plugin not registered socket=%s error=%s", path, error)
-            if not socket.settled:
+            if not socket.registered:
                 socket.backoff.failed("register", self._clock.monotonic())
 
     def _add_driver(self, info: Any, path: Path) -> str:
@@ -200,11 +202,11 @@ def _sockets_in(folder: Path) -> list[tuple[Path, tuple[int, int]]]:
     found = []
     for path in sorted(folder.rglob("*")):
         try:
-            facts = path.lstat()
+            info = path.lstat()
         except OSError:
             continue  # removed during the scan
-        if stat.S_ISSOCK(facts.st_mode) and not path.name.startswith("."):
-            found.append((path, (facts.st_ino, facts.st_mtime_ns)))
+        if stat.S_ISSOCK(info.st_mode) and not path.name.startswith("."):
+            found.append((path, (info.st_ino, info.st_mtime_ns)))
     return found
 
 

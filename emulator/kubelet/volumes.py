@@ -35,13 +35,13 @@ class Volume:
     def __init__(
         self,
         publisher: Publisher,
-        place: VolumePath,
+        paths: VolumePath,
         clock: Clock,
         changed: Callable[[], None],
         *,
         state: VolumeState = VolumeState.ABSENT,
     ) -> None:
-        self.place = place
+        self.paths = paths
         self._publisher = publisher
         self._clock = clock
         self._notify = changed
@@ -90,7 +90,7 @@ class Volume:
         """Wake the thread, or start one. The condition is held."""
         self._condition.notify_all()
         if self._thread is None and not self._stopped:
-            name = f"volume:{self.place.pod_uid}/{self.place.volume}"
+            name = f"volume:{self.paths.pod_uid}/{self.paths.volume}"
             self._thread = threading.Thread(target=self._run, name=name, daemon=True)
             self._thread.start()
 
@@ -134,10 +134,10 @@ class Volume:
         failure: VolumeError | None = None
         try:
             if operation == "take down":
-                self._publisher.tear_down(self.place)
+                self._publisher.tear_down(self.paths)
             elif wanted is not None:
                 mounted = before is VolumeState.PUBLISHED
-                self._publisher.set_up(wanted[0], wanted[1], self.place, mounted=mounted)
+                self._publisher.set_up(wanted[0], wanted[1], self.paths, mounted=mounted)
         except VolumeError as error:
             failure = error
         if failure is not None and operation == "set up" and wanted is not None:
@@ -155,7 +155,8 @@ class Volume:
             if failure.after is StateAfterFailure.UNCERTAIN and self._state is VolumeState.ABSENT:
                 self._state = VolumeState.UNCERTAIN
             elif (
-                failure.after is StateAfterFailure.NOTHING and self._state is VolumeState.UNCERTAIN
+                failure.after is StateAfterFailure.NOT_MOUNTED
+                and self._state is VolumeState.UNCERTAIN
             ):
                 self._state = VolumeState.ABSENT
             return

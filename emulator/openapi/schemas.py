@@ -25,7 +25,7 @@ _META_CLASSES = frozenset(
         "V1LabelSelectorRequirement",
     }
 )
-_PLACES = {
+_PARENT_FIELDS = {
     "V1Container": "containers",
     "V1EphemeralContainer": "ephemeralContainers",
     "V1NodeStatus": "status",
@@ -166,13 +166,13 @@ def _field_schema(name: str, kind: str, class_name: str) -> Json:
         return {"type": "object", "additionalProperties": _field_schema("", rest, class_name)}
     if form in _SIMPLE:
         return dict(_SIMPLE[form])
-    # A reference stands in allOf beside other words; alone inside lists and maps.
+    # A property wraps its reference in allOf; list items and map values do not.
     target = reference(_class_schema_name(form))
     return {"allOf": [target]} if name else target
 
 
 def _merging(name: str, class_name: str) -> Json:
-    keys = builtin.list_keys(name, _PLACES.get(class_name, ""))
+    keys = builtin.list_keys(name, _PARENT_FIELDS.get(class_name, ""))
     if keys:
         return {
             "x-kubernetes-list-type": "map",

@@ -132,7 +132,7 @@ def _index(items: list[Any], token: str, *, insert: bool) -> int:
     return index
 
 
-def _place(root: list[Any], path: str) -> tuple[Any, str]:
+def _parent(root: list[Any], path: str) -> tuple[Any, str]:
     """Return the parent container of a path, and its last token."""
     tokens = ["0", *_tokens(path)]
     container: Any = root
@@ -150,11 +150,11 @@ def _member(container: Any, token: str) -> Any:
 
 
 def _find(root: list[Any], path: str) -> Any:
-    return _member(*_place(root, path))
+    return _member(*_parent(root, path))
 
 
 def _take(root: list[Any], path: str) -> Any:
-    container, token = _place(root, path)
+    container, token = _parent(root, path)
     value = _member(container, token)
     if value is MISSING or container is root:
         raise rejected()
@@ -164,7 +164,7 @@ def _take(root: list[Any], path: str) -> Any:
 
 
 def _put(root: list[Any], path: str, value: Any, *, insert: bool) -> None:
-    container, token = _place(root, path)
+    container, token = _parent(root, path)
     if isinstance(container, dict):
         container[token] = value
     elif insert and container is not root:

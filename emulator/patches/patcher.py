@@ -1,7 +1,7 @@
 """Applies patches and keeps metadata.managedFields.
 
 Plain writes move ownership of what they changed to their manager (`track`); server-side apply
-merges a document into the object, takes out what its manager no longer says, and refuses to take
+merges a document into the object, removes fields that its manager dropped, and refuses to take
 fields from others unless forced (`apply`).
 """
 
@@ -46,7 +46,7 @@ class FieldPatcher:
         # Keyed by identity, and holding the schema so that its identity stays taken.
         self._shapes: dict[int, tuple[Json, MergeShape]] = {}
 
-    def patch(self, target: Target, patch: Patch, current: Json, schema: Json | None) -> Json:
+    def patch(self, target: Target, patch: Patch, current: Json) -> Json:
         """Return a new object: `current` with a JSON, merge or strategic merge patch applied.
 
         Raises:
@@ -78,50 +78,50 @@ class FieldPatcher:
         shape = self._shape(target.resource, write.schema)
         config = _config(target.resource, patch.body, shape)
         live = _empty(target.resource) if current is None else _unmanaged(current)
-        held = self._held_before_apply(target, current, live, write)
+        entries = self._entries_before_apply(target, current, live, write)
         version = target.resource.api_version
         everything = typed.owned(config, shape)
         applied_fields = _writable(target, everything)
         writer = managed.owner(write.manager, APPLY, version, write.subresource)
-        last = held.get(writer)
-        held[writer] = ManagedEntry(applied_fields, version, last.time if last else write.time)
+        last = entries.get(writer)
+        entries[writer] = ManagedEntry(applied_fields, version, last.time if last else write.time)
         merged: Json = typed.merge(live, config, shape)
         if last is not None:
-            merged = typed.prune(merged, shape, last.owned, everything.union(_all_owned(held)))
-        held = self._resolve(target, live, merged, held, write)
+            merged = typed.prune(merged, shape, last.owned, everything.union(_all_owned(entries)))
+        entries = self._resolve(target, live, merged, entries, write)
         changed = merged != live or last is None or last.owned != applied_fields
-        if changed and writer in held:
-            held[writer] = replace(held[writer], time=write.time)
+        if changed and writer in entries:
+            entries[writer] = replace(entries[writer], time=write.time)
         _refresh_last_applied(merged, config, write.manager)
-        merged["metadata"]["managedFields"] = managed.write(held)
+        merged["metadata"]["managedFields"] = managed.write(entries)
         return merged
 
     def track(self, target: Target, current: Json | None, updated: Json, write: FieldWrite) -> None:
         """Update managedFields in place after a create, update or non-apply patch."""
         metadata = updated.setdefault("metadata", {})
         sent = metadata.pop("managedFields", None)
-        held = _starting_point(current, sent, write.subresource)
-        if held is None:
+        entries = _starting_point(current, sent, write.subresource)
+        if entries is None:
             return
         live = _empty(target.resource) if current is None else _unmanaged(current)
         change = self._change(target, live, updated, self._shape(target.resource, write.schema))
-        held = managed.disown(held, None, change)
+        entries = managed.disown(entries, None, change)
         gained = change.added.union(change.modified)
         if gained:
             version = target.resource.api_version
             writer = managed.owner(write.manager, UPDATE, version, write.subresource)
-            before = held[writer].owned if writer in held else FieldSet()
-            held[writer] = ManagedEntry(before.union(gained), version, write.time)
-        if held:
-            metadata["managedFields"] = managed.write(held)
+            before = entries[writer].owned if writer in entries else FieldSet()
+            entries[writer] = ManagedEntry(before.union(gained), version, write.time)
+        if entries:
+            metadata["managedFields"] = managed.write(entries)
 
-    def _held_before_apply(
+    def _entries_before_apply(
         self, target: Target, current: Json | None, live: Json, write: FieldWrite
     ) -> Managed:
         """Return the managed fields; an object without any gets the manager before-first-apply."""
-        held = managed.read(((current or {}).get("metadata") or {}).get("managedFields"))
-        if current is None or held:
-            return held
+        entries = managed.read(((current or {}).get("metadata") or {}).get("managedFields"))
+        if current is None or entries:
+            return entries
         before = self._change(
             target, _empty(target.resource), live, self._shape(target.resource, write.schema)
         )
@@ -130,21 +130,21 @@ class FieldPatcher:
         return {owner: ManagedEntry(before.added.union(before.modified), version, write.time)}
 
     def _resolve(
-        self, target: Target, live: Json, merged: Json, held: Managed, write: FieldWrite
+        self, target: Target, live: Json, merged: Json, entries: Managed, write: FieldWrite
     ) -> Managed:
         """Take changed fields from their other managers. Raises ApiError 409 on a conflict."""
         writer = managed.owner(write.manager, APPLY, target.resource.api_version, write.subresource)
-        if held.keys() == {writer} and held[writer].owned:
-            return held  # there is nobody to take from
+        if entries.keys() == {writer} and entries[writer].owned:
+            return entries  # no other managers
         change = self._change(target, live, merged, self._shape(target.resource, write.schema))
-        found = managed.conflicts(held, writer, change)
+        found = managed.conflicts(entries, writer, change)
         if found and not write.force:
             allowed = self._left_by_client_side_apply(target, live, write)
             refused = {who: fields.difference(allowed) for who, fields in found.items()}
             refused = {who: fields for who, fields in refused.items() if fields}
             if refused:
                 raise managed.conflict_error(refused)
-        return managed.disown(held, writer, change)
+        return managed.disown(entries, writer, change)
 
     def _left_by_client_side_apply(self, target: Target, live: Json, write: FieldWrite) -> FieldSet:
         """Return what kubectl may take over without force: what its own client-side apply wrote.
@@ -214,12 +214,12 @@ def _starting_point(current: Json | None, sent: Any, subresource: str) -> Manage
     """
     live = managed.read(((current or {}).get("metadata") or {}).get("managedFields"))
     if subresource:
-        held = live
+        entries = live
     elif sent == [{}]:
-        held = {}
+        entries = {}
     else:
-        held = managed.read(sent) or live
-    return held if held or current is None else None
+        entries = managed.read(sent) or live
+    return entries if entries or current is None else None
 
 
 def _empty(resource: Resource) -> Json:
@@ -244,15 +244,15 @@ def _writable(target: Target, paths: FieldSet) -> FieldSet:
     return paths.without(("f:status",)) if "status" in target.resource.subresources else paths
 
 
-def _all_owned(held: Managed) -> FieldSet:
+def _all_owned(entries: Managed) -> FieldSet:
     result = FieldSet()
-    for entry in held.values():
+    for entry in entries.values():
         result = result.union(entry.owned)
     return result
 
 
 def _refresh_last_applied(merged: Json, config: Json, manager: str) -> None:
-    """Keep the annotation of client-side apply true when kubectl goes over to server-side apply."""
+    """Update the last-applied annotation when kubectl migrates to server-side apply."""
     annotations = (merged.get("metadata") or {}).get("annotations") or {}
     if manager != _KUBECTL or _LAST_APPLIED not in annotations:
         return

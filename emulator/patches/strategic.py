@@ -32,7 +32,9 @@ def _merge_map(target: Json, patch: Json, name: str) -> Json:
         return {}
     content = {key: value for key, value in patch.items() if not key.startswith("$")}
     if directive == "replace":
-        return {key: _settled(value) for key, value in content.items() if value is not None}
+        return {
+            key: _without_directives(value) for key, value in content.items() if value is not None
+        }
     if directive not in {None, "merge"}:
         raise bad_request(f"Unknown patch type found: {directive}")
     merged = _reduced(target, patch)
@@ -71,9 +73,9 @@ def _merge_value(target: Any, patch: Any, name: str, parent: str) -> Any:
         if key:
             return _merge_list(target if isinstance(target, list) else [], patch, key, name)
         if name in builtin.STRATEGIC_SETS:
-            held = target if isinstance(target, list) else []
-            return [*held, *(item for item in patch if item not in held)]
-    return _settled(patch)
+            existing = target if isinstance(target, list) else []
+            return [*existing, *(item for item in patch if item not in existing)]
+    return _without_directives(patch)
 
 
 def _merge_list(target: list[Any], patch: list[Any], key: str, name: str) -> list[Any]:
@@ -89,7 +91,9 @@ def _merge_list(target: list[Any], patch: list[Any], key: str, name: str) -> lis
             continue
         if key not in item:
             raise bad_request(f"map: {item} does not contain declared merge key: {key}")
-        at = next((index for index, held in enumerate(merged) if held.get(key) == item[key]), None)
+        at = next(
+            (index for index, existing in enumerate(merged) if existing.get(key) == item[key]), None
+        )
         if item.get("$patch") == "delete":
             if at is not None:
                 del merged[at]
@@ -115,14 +119,14 @@ def _identity(item: Any, key: str) -> Any:
     return item.get(key) if key and isinstance(item, dict) else item
 
 
-def _settled(value: Any) -> Any:
+def _without_directives(value: Any) -> Any:
     """Return a copy without directives and without nulls, as a value that replaces another."""
     if isinstance(value, dict):
         return {
-            key: _settled(item)
+            key: _without_directives(item)
             for key, item in value.items()
             if item is not None and not key.startswith("$")
         }
     if isinstance(value, list):
-        return [_settled(item) for item in value]
+        return [_without_directives(item) for item in value]
     return copy.deepcopy(value)

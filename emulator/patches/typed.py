@@ -82,13 +82,13 @@ def compare(before: Any, after: Any, shape: MergeShape) -> Comparison:
 
 def _compare(before: Any, after: Any, shape: MergeShape, path: Path, result: Comparison) -> None:
     if before == after:
-        return  # most of an object is as it was: this is what makes small changes cheap
+        return  # skipping equal subtrees keeps small changes cheap
     if isinstance(before, dict) and isinstance(after, dict):
-        places = _differing(before, after, shape)
-        for name, inner in places.items():
+        shapes = _differing(before, after, shape)
+        for name, inner in shapes.items():
             inside = (*path, fields.member(name))
             _compare(before.get(name, ABSENT), after.get(name, ABSENT), inner, inside, result)
-        if places:
+        if shapes:
             return
     old = _parts(before, shape) if before is not ABSENT else {}
     new = _parts(after, shape) if after is not ABSENT else {}
@@ -99,14 +99,14 @@ def _compare(before: Any, after: Any, shape: MergeShape, path: Path, result: Com
             result.added.insert(path)
         elif after is ABSENT:
             result.removed.insert(path)
-        elif (both_plain and before != after) or _plain(before, old) != _plain(after, new):
+        elif (both_plain and before != after) or _is_leaf(before, old) != _is_leaf(after, new):
             result.modified.insert(path)
     for element in (old or {}).keys() | (new or {}).keys():
         old_content, below = (old or {}).get(element, (ABSENT, None))
         new_content, new_below = (new or {}).get(element, (ABSENT, None))
-        place = below or new_below
-        if place is not None:
-            _compare(old_content, new_content, place, (*path, element), result)
+        member_shape = below or new_below
+        if member_shape is not None:
+            _compare(old_content, new_content, member_shape, (*path, element), result)
 
 
 def _differing(before: Json, after: Json, shape: MergeShape) -> dict[str, MergeShape]:
@@ -118,11 +118,11 @@ def _differing(before: Json, after: Json, shape: MergeShape) -> dict[str, MergeS
         for name in before.keys() | after.keys()
         if before.get(name, ABSENT) != after.get(name, ABSENT)
     ]
-    places = ((name, shape.member(name)) for name in names)
-    return {name: place for name, place in places if place is not None}
+    shapes = ((name, shape.member(name)) for name in names)
+    return {name: member_shape for name, member_shape in shapes if member_shape is not None}
 
 
-def _plain(value: Any, parts: Parts | None) -> bool:
+def _is_leaf(value: Any, parts: Parts | None) -> bool:
     """Return whether a value is a true leaf: no container, nor the null that stands for one."""
     return parts is None and value is not None
 
