@@ -110,6 +110,11 @@ class Hub(ABC):
         with self._lock:
             self._users[token] = user
 
+    def remove_token(self, token: str) -> None:
+        """Revoke a token."""
+        with self._lock:
+            self._users.pop(token, None)
+
     def start(self) -> Self:
         """Listen; a restart keeps the ports."""
         with self._lifecycle_lock:
