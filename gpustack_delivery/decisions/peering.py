@@ -24,7 +24,7 @@ from gpustack_delivery.vocabulary.plugin_pods import PluginPod
 
 PATIENCE_SECONDS: Final = 300.0
 SLOWEST_BYTES_PER_SECOND: Final = 4 << 20
-"""A download that is slower is not worth its waiting for."""
+"""A slower download is not worth waiting for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,19 +41,23 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class DownloadState:
-    """How far a node's download is, as it says itself.
+    """The progress that a node reports for its download; unverified.
 
     Args:
-        readable_bytes: what others can read of the tree.
-        requests: how many of them it answers now.
-        source: the node that it reads from itself, "" for the hub.
-        restarts: how many files it has begun anew, because what it had of them was wrong.
+        readable_bytes: what others can read of the tree, linked files included.
+        requests: the file requests that it is serving.
+        source: its predecessor in the chain, "" if it has none.
+        restarts: how many corrupt files it has restarted.
+        preparing: it is still listing or linking files, so `readable_bytes` may jump.
+        at_hub: it is downloading from the hub.
     """
 
     readable_bytes: int
     requests: int = 0
     source: str = ""
     restarts: int = 0
+    preparing: bool = False
+    at_hub: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,41 +127,68 @@ def downloading(states: PeerStates) -> dict[str, Peer]:
 
 
 def nearest_before(digest: str, own_node: str, nodes: Iterable[str], count: int) -> list[str]:
-    """Return so many nodes, those first that stand just before this one in the digest's line."""
-    own = _rank(digest, own_node)
-    line = sorted(nodes, key=lambda node: _rank(digest, node), reverse=True)
-    before = [node for node in line if _rank(digest, node) < own]
-    return [*before, *line[: len(line) - len(before)]][:count]
+    """Return the `count` nodes before this one in the hash order, nearest first; wraps around."""
+    descending = sorted(nodes, key=lambda node: _rank(digest, node), reverse=True)
+    return sorted(descending, key=lambda node: not precedes(digest, node, own_node))[:count]
+
+
+def precedes(digest: str, node: str, other: str) -> bool:
+    """Say whether a node comes before another in the digest's hash order."""
+    return _rank(digest, node) < _rank(digest, other)
 
 
 def choose_downloading(
-    digest: str, own_node: str, own_bytes: int, others: Mapping[str, DownloadState]
+    digest: str,
+    own_node: str,
+    own_bytes: int,
+    others: Mapping[str, DownloadState],
+    *,
+    at_hub: bool = False,
 ) -> str:
     """Return the node to read from while it downloads, "" if none is ahead of this one.
 
-    That is the end of the line: of those with the fewest readers the one that has least, and among
-    equals the last in the digest's order.
+    That is the end of the chain: the node with the fewest readers, then the fewest bytes, then the
+    nearest in the hash order.
 
     Args:
         own_bytes: what this node has of the tree.
         others: the nodes that can be read from.
+        at_hub: whether this node already downloads from the hub.
     """
-    line = sorted([own_node, *others], key=lambda node: _rank(digest, node), reverse=True)
-    before = line[line.index(own_node) + 1 :]
+    usable = [
+        node
+        for node in nearest_before(digest, own_node, others, len(others))
+        if others[node].readable_bytes >= own_bytes and not reads_from(node, own_node, others)
+    ]
     ahead = [
         node
-        for node in line
-        if node != own_node
-        and others[node].readable_bytes >= own_bytes + (node not in before)
-        and not reads_from(node, own_node, others)
+        for node in usable
+        if others[node].readable_bytes > own_bytes or precedes(digest, node, own_node)
     ]
+    if not ahead and not at_hub:  # a chain that already reads from the hub wins a tie
+        heads = [node for node, state in others.items() if state.at_hub]
+        ahead = [n for n in usable if any(n == h or reads_from(n, h, others) for h in heads)]
     readers = Counter(state.source for state in others.values())
 
     def load(node: str) -> tuple[int, int, int]:
-        # Requests also tell of readers that were not asked.
+        # Requests also reveal readers that were not asked.
         return readers[node], others[node].requests, others[node].readable_bytes
 
     return min(ahead, key=load, default="")
+
+
+def must_ask_all(
+    digest: str, own_node: str, choice: str, asked: Mapping[str, DownloadState]
+) -> bool:
+    """Say whether a choice among the nearest nodes has to be repeated among all.
+
+    A node with a reader is not the end of the chain, and one that is later in the hash order may
+    read from this node through others. The hub is the obvious choice only while no node has data.
+    """
+    if not choice:
+        return not asked or any(state.readable_bytes for state in asked.values())
+    has_reader = asked[choice].requests > 0 or any(s.source == choice for s in asked.values())
+    return has_reader or precedes(digest, own_node, choice)
 
 
 def reads_from(node: str, source: str, states: Mapping[str, DownloadState]) -> bool:
@@ -172,10 +203,9 @@ def reads_from(node: str, source: str, states: Mapping[str, DownloadState]) -> b
 
 
 def patience_seconds(entry: ModelEntry) -> float:
-    """Return how long another node's entry may stand still before it is waited for no more.
+    """Return how long to wait for a node whose status does not change.
 
-    A status tells of progress in steps of 5% of the size, and a step of the largest trees takes
-    longer than the whole download of another. A plugin that is at work ends a download that hangs.
+    A status reports progress in steps of 5%, which take long for a large tree.
     """
     step_bytes = entry.size_bytes * PROGRESS_PERCENT / 100
     return max(PATIENCE_SECONDS, step_bytes / SLOWEST_BYTES_PER_SECOND)

@@ -67,7 +67,7 @@ def follows_links_out_of_a_tree(tree: Any, part: Any) -> int:
 @breaks("PS-CLI-01")
 def ignores_downloading_peers(patch: Patch) -> None:
     """Neither read from nor wait for peers that are still downloading."""
-    patch.setattr(searching, "choose_downloading", lambda *_: "")
+    patch.setattr(searching, "choose_downloading", lambda *_, **__: "")
     patch.setattr(searching, "awaited", lambda *_, **__: "")
 
 

@@ -38,6 +38,7 @@ class PartialTree:
         self._restarts = 0
         self._over = False
         self.source = ""  # the node that this one reads from
+        self.at_hub = False
         self._workspace: Workspace | None = None
         self._manifest: Manifest | None = None
 
@@ -61,9 +62,16 @@ class PartialTree:
 
     @property
     def state(self) -> DownloadState:
-        """Return how much there is, and how many requests read it."""
+        """Return the progress to report to peers."""
         with self._moved:
-            return DownloadState(self._total, self._readers, self.source, self._restarts)
+            return DownloadState(
+                self._total,
+                self._readers,
+                self.source,
+                self._restarts,
+                preparing=self._manifest is None,
+                at_hub=self.at_hub,
+            )
 
     @contextmanager
     def reading(self) -> Iterator[None]:
@@ -122,7 +130,7 @@ class PartialTrees:
         self._of: dict[str, PartialTree] = {}
 
     def of(self, digest: str) -> PartialTree | None:
-        """Return what there is of a digest, None where nothing downloads it."""
+        """Return a digest's partial tree, None if it is not being downloaded."""
         with self._lock:
             return self._of.get(digest)
 

@@ -19,12 +19,14 @@ from functools import partial
 from typing import Final
 
 from gpustack_delivery.decisions.peering import (
+    DownloadState,
     Peer,
     PeerStates,
     awaited,
     choose_downloading,
     downloading,
     holders,
+    must_ask_all,
     nearest_before,
     reads_from,
 )
@@ -49,7 +51,10 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 
 GATHER_SECONDS: Final = 2.0
 ASKED_NODES: Final = 8
-"""How many nodes are asked how far they are."""
+"""How many nodes are asked for their progress at first."""
+PREPARING_PAUSES: Final = (0.25, 0.25, 0.5, 1.0, 2.0)
+"""Seconds between checks whether those nodes have linked their files."""
+_Answers = dict[str, DownloadState | None]
 _log = logging.getLogger(__name__)
 
 
@@ -82,6 +87,7 @@ class PeerSearch:
         self._left_for_hub = ""
         self._begun = False
         self._gathered = False
+        self._preparing_pauses = iter(PREPARING_PAUSES)
         self._listed: set[str] = set()
         self._failed: set[str] = set()
         self._stuck: set[str] = set()
@@ -145,6 +151,7 @@ class PeerSearch:
             return bool(self._holder(states) or self._ahead(states)[0])
 
         trial, check = self._hub_switch.due, self._hub_switch.hub_check(held_bytes, has_better)
+        self._own.at_hub = True
         try:
             with monitored(check, self._clock, self._cancellation) as download:
                 yield download
@@ -152,6 +159,8 @@ class PeerSearch:
             if not trial or _is_local(fault):
                 raise
             raise BetterSource(fault.reason, str(fault), detail=fault.detail) from None
+        finally:
+            self._own.at_hub = False
 
     def _holder(self, states: PeerStates) -> Peer | None:
         ready = holders(self._directory.own_node, states)
@@ -164,15 +173,36 @@ class PeerSearch:
         Args:
             before: the previous source, preferred even if it is a little behind by now.
         """
-        running = self._running(states)
-        answers = self._peers.download_states(running.values(), self._digest)
-        downloads = {node: state for node, state in answers.items() if state is not None}
-        held, own = self._own.state.readable_bytes, self._directory.own_node
-        node = choose_downloading(self._digest, own, held, downloads)
+        own, digest = self._directory.own_node, self._digest
+        self._others = list(states.peers.values())
+        running = {n: p for n, p in downloading(states).items() if p.url not in self._failed}
+        nearest = [running[node] for node in nearest_before(digest, own, running, len(running))]
+        answers = self._prepared_states(nearest[:ASKED_NODES])
+        node, downloads = self._choose(answers)
+        if self._begun and (before or must_ask_all(digest, own, node, downloads)):
+            rest = (peer for peer in nearest[ASKED_NODES:] if not self._cancellation.requested)
+            answers |= self._peers.download_states(rest, digest)
+            node, downloads = self._choose(answers)
         if before in downloads and not reads_from(before, own, downloads):
             node = before
         peer = replace(running[node], partial=True) if node else None
         return peer, answers.keys() - downloads.keys()
+
+    def _prepared_states(self, peers: list[Peer]) -> _Answers:
+        """Ask peers for their progress; wait briefly for those that may link the same files."""
+        while True:
+            answers, own = self._peers.download_states(peers, self._digest), self._own.state
+            preparing = any(state and state.preparing for state in answers.values())
+            wait = preparing and own.readable_bytes and not own.at_hub
+            if not (wait and (pause := next(self._preparing_pauses, 0))):
+                return answers
+            self._cancellation.sleep(self._clock, pause)
+
+    def _choose(self, answers: _Answers) -> tuple[str, dict[str, DownloadState]]:
+        downloads = {node: state for node, state in answers.items() if state is not None}
+        held, own = self._own.state.readable_bytes, self._directory.own_node
+        node = choose_downloading(self._digest, own, held, downloads, at_hub=self._own.at_hub)
+        return node, downloads
 
     def listing(self) -> Manifest | None:
         """Return the manifest from the first peer that has a valid one, None if none has.
@@ -198,9 +228,8 @@ class PeerSearch:
         if not peer.partial:
             self._fetch_ready(peer, manifest, workspace, received)
             return
-        others = [other for other in self._others if other.url not in self._failed | {peer.url}]
         own_node = self._directory.own_node
-        monitor = SourceMonitor(self._peers, self._clock, own_node, self._own, peer, others)
+        monitor = SourceMonitor(self._peers, self._clock, own_node, self._own, peer, self._others)
         self._own.source = peer.node
         monitor.started(self._digest)
         self._hub_switch.start_measuring(monitor.state.readable_bytes)
@@ -288,14 +317,6 @@ class PeerSearch:
         self._failed.add(peer.url)
         if not isinstance(fault, SlowSource | CircularSource):
             self._directory.set_aside(peer)
-
-    def _running(self, states: PeerStates) -> dict[str, Peer]:
-        """Return the nodes that download the tree and have not failed, as many as can be asked."""
-        own = self._directory.own_node
-        running = {n: p for n, p in downloading(states).items() if p.url not in self._failed}
-        nearest = nearest_before(self._digest, own, running, ASKED_NODES)
-        self._others = [running[node] for node in nearest]
-        return {node: running[node] for node in nearest}
 
     def _listing(self, peer: Peer, *, quick: bool = False) -> Manifest:
         try:

@@ -1,9 +1,8 @@
 """Decides when to leave a peer that is still downloading.
 
-While files come from it, a thread compares every few seconds what this node has with what others
-have. The source is left, in mid-file, when it answers no more, when it stands still for minutes, or
-when its own source got twice as much as this node in the same time. It is also left when it had
-wrong bytes itself and began a file anew; that is not its fault.
+A thread checks the source every few seconds. It is left, even in mid-file, if it stops answering,
+sends nothing for minutes, reads from this node, or its own source received twice as much as this
+node. It is also left, without blame, when it restarts a corrupt file.
 
 `searching` uses it. Rules: PS-CLI-02.
 """
@@ -20,6 +19,7 @@ from gpustack_delivery.decisions.peering import (
     PATIENCE_SECONDS,
     DownloadState,
     Peer,
+    precedes,
     reads_from,
 )
 from gpustack_delivery.errors import AttemptFault, FailureReason
@@ -29,7 +29,7 @@ from gpustack_delivery.ports import Clock
 
 CHECK_SECONDS: Final = 3.0
 COMPARED_BYTES: Final = 256 << 20
-"""What the source's source receives before speeds are compared: less is chance."""
+"""What the source's source receives before speeds are compared: smaller samples are noise."""
 _MISSED_CHECKS: Final = 2
 _OTHERS_EVERY: Final = 5
 """Checks from one comparison with other nodes to the next."""
@@ -102,7 +102,7 @@ class SourceMonitor:
         own_node: this node's name.
         own: what it has.
         source: where it reads.
-        others: what it could read in its place.
+        others: the nodes that may be upstream of it.
     """
 
     def __init__(
@@ -119,18 +119,19 @@ class SourceMonitor:
         self._own_node = own_node
         self._own = own
         self._source = source
-        self._others = others
+        self._others = {peer.node: peer for peer in others}
         self._restarts = 0
         self.state = DownloadState(0)
         """The source's, when it was last seen."""
         self._missed_checks = 0
         self._checks = 0
-        self._seen: tuple[int, ...] = ()
+        self._own_bytes = 0
         self._progress_at = clock.monotonic()
         self._compared = ("", 0, 0)  # with which node, and what this one and that one had
 
     def started(self, digest: str) -> None:
         """Note the source's state before anything is read from it."""
+        self._own_bytes = self._own.state.readable_bytes
         if state := self._states(digest, self._source).get(self._source.node):
             self.state, self._restarts = state, state.restarts
 
@@ -140,9 +141,9 @@ class SourceMonitor:
 
     def check(self, digest: str) -> AttemptFault | None:
         """Return why the source is to be left, None to stay."""
-        others = () if self._checks % _OTHERS_EVERY else self._others
+        ask_upstream = not self._checks % _OTHERS_EVERY
         self._checks += 1
-        states = self._states(digest, self._source, *others)
+        states = self._states(digest, self._source)
         source, own_bytes = states.get(self._source.node), self._own.state.readable_bytes
         if source is None:
             self._missed_checks += 1
@@ -153,9 +154,14 @@ class SourceMonitor:
         self.state = source
         if restarted := self._started_over(states):
             return restarted
+        if ask_upstream:
+            # A cycle stalls, and has a node that precedes its source. Only that one looks for it.
+            stalled = own_bytes == self._own_bytes
+            suspect = stalled and precedes(digest, self._own_node, self._source.node)
+            states |= self._upstream(digest, len(self._others) if suspect else 1)
         if reads_from(self._source.node, self._own_node, states):
             return CircularSource(FailureReason.SOURCE_UNAVAILABLE, "it reads from this node")
-        if self._stalled(source.readable_bytes, own_bytes):
+        if self._stalled(own_bytes):
             return AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "its download is stalled")
         # Only the node right behind a slow link leaves. If all nodes further down did, they would
         # share the link of the last fast node.
@@ -168,10 +174,20 @@ class SourceMonitor:
         answers = self._client.download_states(peers, digest)
         return {node: state for node, state in answers.items() if state is not None}
 
-    def _stalled(self, *moving: int) -> bool:
+    def _upstream(self, digest: str, count: int) -> dict[str, DownloadState]:
+        """Follow the chain from the source towards its head, for at most `count` nodes."""
+        states: dict[str, DownloadState] = {}
+        node = self.state.source
+        while len(states) < count and node in self._others and node not in states:
+            states |= self._states(digest, self._others[node])
+            node = states[node].source if node in states else ""
+        return states
+
+    def _stalled(self, own_bytes: int) -> bool:
+        """Say whether nothing has arrived for minutes, whatever progress the source claims."""
         now = self._clock.monotonic()
-        if moving != self._seen:
-            self._seen, self._progress_at = moving, now
+        if own_bytes != self._own_bytes:
+            self._own_bytes, self._progress_at = own_bytes, now
         return now - self._progress_at >= PATIENCE_SECONDS
 
     def _started_over(self, states: Mapping[str, DownloadState]) -> StartedOver | None:

@@ -1,4 +1,4 @@
-"""Which nodes of a line leave their source when one of them is slow."""
+"""When a node in a chain leaves its source."""
 
 from __future__ import annotations
 
@@ -9,11 +9,21 @@ from typing import Any
 import pytest
 
 from emulator.clock import ManualClock
-from gpustack_delivery.decisions.peering import DownloadState, Peer
-from gpustack_delivery.node.peers.source_monitor import COMPARED_BYTES, SlowSource, SourceMonitor
+from gpustack_delivery.decisions.peering import (
+    PATIENCE_SECONDS,
+    DownloadState,
+    Peer,
+    nearest_before,
+)
+from gpustack_delivery.node.peers.source_monitor import (
+    COMPARED_BYTES,
+    CircularSource,
+    SlowSource,
+    SourceMonitor,
+)
 
-LINE = "abcdef"
-SOURCES = {reader: source for source, reader in pairwise(LINE)}
+CHAIN = "abcdef"
+SOURCES = {reader: source for source, reader in pairwise(CHAIN)}
 
 
 def leaves(node: str, slow: str) -> bool:
@@ -23,10 +33,10 @@ def leaves(node: str, slow: str) -> bool:
     client: Any = SimpleNamespace(
         download_states=lambda peers, _: {peer.node: states[peer.node] for peer in peers}
     )
-    others = [Peer(name, "") for name in LINE if name not in {node, SOURCES[node]}]
+    others = [Peer(name, "") for name in CHAIN if name not in {node, SOURCES[node]}]
     monitor = SourceMonitor(client, ManualClock(), node, own, Peer(SOURCES[node], ""), others)
     for step in range(12):
-        for name in LINE:
+        for name in CHAIN:
             held = step * COMPARED_BYTES // (10 if name in slow else 1)
             states[name] = DownloadState(held, source=SOURCES.get(name, ""))
         own.state = states[node]
@@ -39,3 +49,32 @@ def leaves(node: str, slow: str) -> bool:
 def test_only_the_nodes_at_a_slow_link_leave(slow: str, leaving: str) -> None:
     """If those behind them left too, all would share the link of the last fast node."""
     assert "".join(node for node in SOURCES if leaves(node, slow)) == leaving
+
+
+def test_claimed_progress_does_not_keep_a_reader() -> None:
+    """A source that reports ever more bytes and sends none is left."""
+    clock = ManualClock()
+    own: Any = SimpleNamespace(state=DownloadState(0))
+    client: Any = SimpleNamespace(
+        download_states=lambda *_: {"a": DownloadState(int(clock.monotonic()))}
+    )
+    monitor = SourceMonitor(client, clock, "b", own, Peer("a", ""), [])
+    assert monitor.check("digest") is None
+    clock.advance(PATIENCE_SECONDS)
+    assert monitor.check("digest") is not None
+
+
+def test_one_node_leaves_a_long_cycle() -> None:
+    """The others keep their sources, and do not follow the chain."""
+    nodes = nearest_before("digest", "", map(str, range(40)), 40)
+    states = {a: DownloadState(0, source=b) for a, b in pairwise([*nodes, nodes[0]])}
+    own: Any = SimpleNamespace(state=DownloadState(0))
+    client: Any = SimpleNamespace(
+        download_states=lambda peers, _: {peer.node: states[peer.node] for peer in peers}
+    )
+    faults = []
+    for node, state in states.items():
+        others = [Peer(name, "") for name in nodes if name != node]
+        monitor = SourceMonitor(client, ManualClock(), node, own, Peer(state.source, ""), others)
+        faults.append(monitor.check("digest"))
+    assert [type(fault) for fault in faults if fault] == [CircularSource]

@@ -1,0 +1,146 @@
+"""The chains that real searches form in a large fleet, without a network."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from gpustack_delivery.decisions.peering import DownloadState, Peer, PeerStates, _rank
+from gpustack_delivery.node.downloading import Cancellation
+from gpustack_delivery.node.peers.partial_trees import PartialTree
+from gpustack_delivery.node.peers.searching import ASKED_NODES, PeerSearch
+from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
+from tests.unit.fakes import ManualClock
+
+DIGEST = "sha256:" + "ab" * 32
+NODES = sorted((f"node-{n}" for n in range(40)), key=lambda node: _rank(DIGEST, node))
+
+
+class Fleet:
+    """Stands in for the API server and the peers' servers."""
+
+    def __init__(self) -> None:
+        self.trees: dict[str, PartialTree] = {}
+        self.searches: dict[str, PeerSearch] = {}
+        self.asked = 0
+        self.on_sleep: Callable[[], None] = lambda: None
+
+    def start(self, *nodes: str) -> None:
+        """Start an attempt on each node."""
+        for node in nodes:
+            directory: Any = SimpleNamespace(own_node=node, states=lambda _, n=node: self._seen(n))
+            cancellation: Any = Cancellation()
+            cancellation.sleep = lambda *_: self.on_sleep()
+            clients: Any = self
+            clock = ManualClock()
+            tree = self.trees[node] = PartialTree(clock)
+            self.searches[node] = PeerSearch(directory, clients, clock, DIGEST, cancellation, tree)
+
+    def hold(self, size_bytes: int, *nodes: str) -> None:
+        """Give nodes their listing and so many bytes."""
+        unused: Any = SimpleNamespace()
+        for node in nodes:
+            self.searches[node].begun(unused, unused, {"file": size_bytes})
+
+    def choose(self, *nodes: str) -> None:
+        """Let nodes choose their sources, one after the other."""
+        for node in nodes:
+            self.trees[node].source = ""
+            peer = self.searches[node].next_peer(wait=True)
+            self.trees[node].source = peer.node if peer else ""
+
+    def form_chain(self, nodes: list[str]) -> None:
+        """Start nodes together, and stall them at 100 bytes."""
+        self.start(*nodes)
+        self.hold(0, *nodes)
+        self.choose(*sorted(nodes))  # not in the hash order
+        self.hold(100, *nodes)
+
+    def assert_one_chain(self) -> None:
+        """Check that the hub and every node have at most one reader, and that there is no cycle."""
+        sources = Counter(tree.source for tree in self.trees.values())
+        assert {source or "hub": count for source, count in sources.items() if count > 1} == {}
+        readers, node = {tree.source: name for name, tree in self.trees.items()}, ""
+        while node in readers:
+            node = readers.pop(node)
+        assert not readers, "a cycle"
+
+    def download_states(self, peers: Iterable[Peer], _: str) -> dict[str, DownloadState]:
+        with ExitStack() as requests:
+            for tree in self.trees.values():
+                if tree.source in self.trees:
+                    requests.enter_context(self.trees[tree.source].reading())
+            found = {peer.node: self.trees[peer.node].state for peer in peers}
+        self.asked += len(found)
+        return found
+
+    def _seen(self, own: str) -> PeerStates:
+        peers = {node: Peer(node, node) for node in self.trees if node != own}
+        return PeerStates(peers, dict.fromkeys(peers, ModelEntry(DIGEST, ModelState.DOWNLOADING)))
+
+
+@pytest.fixture
+def fleet() -> Fleet:
+    """Give a fleet without nodes."""
+    return Fleet()
+
+
+def test_nodes_that_start_together_ask_only_their_neighbours(fleet: Fleet) -> None:
+    """Requests grow linearly with the fleet."""
+    fleet.form_chain(NODES)
+    fleet.assert_one_chain()
+    assert fleet.asked == ASKED_NODES * len(NODES)
+
+
+@pytest.mark.parametrize("dead", [0, 1, 20, 38])
+def test_the_chain_closes_around_a_dead_node(fleet: Fleet, dead: int) -> None:
+    """Only its reader changes its source."""
+    fleet.form_chain(NODES)
+    del fleet.trees[NODES[dead]]
+    fleet.choose(NODES[dead + 1])
+    fleet.assert_one_chain()
+
+
+def test_late_nodes_find_the_end_of_a_long_chain(fleet: Fleet) -> None:
+    """A second reader would halve the bandwidth of all nodes downstream."""
+    late = NODES[::10]
+    fleet.form_chain([node for node in NODES if node not in late])
+    for node in late:
+        fleet.form_chain([node])
+        fleet.assert_one_chain()
+
+
+def test_the_head_never_reads_from_a_distant_reader(fleet: Fleet) -> None:
+    """A reader that linked files has more bytes than the head, but depends on it."""
+    fleet.form_chain(NODES)
+    fleet.hold(900, NODES[-1])
+    fleet.choose(NODES[0])
+    fleet.assert_one_chain()
+
+
+@pytest.mark.parametrize("count", [2, 40])
+def test_a_restarted_node_joins_a_stalled_chain(fleet: Fleet, count: int) -> None:
+    """It is first in the hash order and has as much as the others, but one is at the hub."""
+    fleet.form_chain(NODES[1:count])
+    with fleet.searches[NODES[1]].monitor_hub(lambda: 100):
+        fleet.start(NODES[0])
+        fleet.hold(100, NODES[0])
+        fleet.choose(NODES[0])
+    fleet.assert_one_chain()
+
+
+def test_the_first_node_to_link_files_waits_for_the_others(fleet: Fleet) -> None:
+    """It only seems to be ahead of nodes that are about to link the same files."""
+    fleet.start(*NODES)
+    fleet.searches[NODES[20]].next_peer(wait=True)  # as an attempt does before it lists
+    fleet.hold(900, NODES[20])
+    fleet.on_sleep = lambda: fleet.hold(900, *NODES)
+    fleet.choose(NODES[20])
+    fleet.hold(900, *NODES)
+    fleet.choose(*NODES[:20], *NODES[21:])
+    fleet.assert_one_chain()
