@@ -129,6 +129,11 @@ class PartialTrees:
         self._lock = threading.Lock()
         self._of: dict[str, PartialTree] = {}
 
+    def count(self) -> int:
+        """Return how many downloads are running."""
+        with self._lock:
+            return len(self._of)
+
     def of(self, digest: str) -> PartialTree | None:
         """Return a digest's partial tree, None if it is not being downloaded."""
         with self._lock:

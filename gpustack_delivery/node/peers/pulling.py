@@ -10,8 +10,8 @@ Rules: PS-CLI-01, PS-CLI-02, NS-DL-05.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Final
 from urllib.parse import quote
 
@@ -55,17 +55,50 @@ _UNREADABLE: Final = (
 _log = logging.getLogger(__name__)
 
 
+class _SlotShare(RequestSlots):
+    """A peer's request slots, of which one download may hold at most `share()`.
+
+    A request to a downloading peer holds one of the node's slots while it waits for data. If such
+    requests held them all, the chains of two models could wait for each other.
+    """
+
+    def __init__(self, clock: Clock, slots: RequestSlots, share: Callable[[], int]) -> None:
+        super().__init__(clock, slots.count)
+        self._peer_slots = slots
+        self._own_slots = RequestSlots(clock, share())
+        self._share = share
+
+    @contextmanager
+    def hold(self, aborted: Callable[[], bool]) -> Iterator[None]:
+        if (share := self._share()) != self._own_slots.count:
+            self._own_slots.count = share
+            self._own_slots.wake()
+        with self._own_slots.hold(aborted), self._peer_slots.hold(aborted):
+            yield
+
+    def wake(self) -> None:
+        self._own_slots.wake()
+        self._peer_slots.wake()
+
+
 class PeerClients:
     """The node's connections to its peers. Thread-safe.
 
     Args:
         options: the flags.
         limits: the node's, which hold for peers as well.
+        downloads: returns how many downloads share those limits.
     """
 
     def __init__(
-        self, options: PeerOptions, limits: NodeDownloadLimits, clock: Clock, disk: Disk
+        self,
+        options: PeerOptions,
+        limits: NodeDownloadLimits,
+        clock: Clock,
+        disk: Disk,
+        downloads: Callable[[], int] = lambda: 1,
     ) -> None:
+        self._downloads = downloads
         self._options = options
         self._limits = limits
         self._slots: dict[str, RequestSlots] = {}
@@ -139,9 +172,15 @@ class PeerClients:
         servers = {}
         for peer in peers:
             slots = RequestSlots(self._clock, self._options.streams_per_source)
+            slots = self._slots.setdefault(peer.url, slots)
+            if peer.partial:
+                slots = _SlotShare(self._clock, slots, self._share)
             url = _tree_url(peer, digest, partial=peer.partial)
-            servers[peer] = FileServer(self._clock, url, self._slots.setdefault(peer.url, slots))
+            servers[peer] = FileServer(self._clock, url, slots)
         return servers
+
+    def _share(self) -> int:
+        return max(1, self._limits.concurrency // self._downloads())
 
     def fetch(
         self,

@@ -50,10 +50,10 @@ class PeerSync:
         self._clock = clock
         self._where = f"{options.host}:{options.port}"
         self._directory = PeerDirectory(kube, self._clock, node_name, namespace)
-        self._peers = PeerClients(options, limits, self._clock, disk)
+        self._partial_trees = PartialTrees(self._clock)
+        self._peers = PeerClients(options, limits, self._clock, disk, self._partial_trees.count)
         account = f"system:serviceaccount:{namespace}:{options.service_account}"
         authenticator = TokenAuthenticator(kube, self._clock, account)
-        self._partial_trees = PartialTrees(self._clock)
         self._server = PeerServer(
             (options.host, options.port),
             trees,

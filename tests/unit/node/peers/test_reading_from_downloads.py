@@ -90,6 +90,7 @@ class Node:
             disk=KernelDisk(),
         )
         self.name = name
+        self.limits = limits
         self.workspace = Workspace(root / name, 1)
         self.workspace.tree.mkdir(parents=True)
         self.cancellation = Cancellation()
@@ -311,3 +312,19 @@ def test_only_the_node_that_sends_wrong_bytes_is_blamed(
     assert last.received["hub"] == 0
     assert last.received["peer"] <= 2 * SIZE
     assert fleet.hub.sent <= 2 * SIZE
+
+
+def test_waiting_for_a_peer_leaves_request_slots_for_other_models(fleet: Fleet) -> None:
+    """Otherwise two nodes that each head one chain and read the other would block each other."""
+    with ExitStack() as stack:
+        for node in fleet.nodes:
+            node.limits.change(concurrency=4, bytes_per_second=0)
+            stack.enter_context(node.sync.search("sha256:other", Cancellation()))
+            node.start()
+        head = eventually(lambda: next((n for n in fleet.nodes if n.received["hub"] >= HALF), None))
+        readers = [node for node in fleet.nodes if node is not head]
+        eventually(lambda: all(node.received["peer"] >= HALF // 4 for node in readers), "data")
+        for node in readers:
+            for _ in range(2):
+                stack.enter_context(node.limits.slot(lambda: True))  # raises if none is free
+        fleet.finish(fleet.nodes)
