@@ -23,7 +23,7 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.waiting import wait_until
 
 HELD_SECONDS: Final = 20.0
-"""How long an answer waits for bytes that have not come: less than a client's timeout."""
+"""How long a request waits for missing bytes: less than a client's timeout."""
 
 
 class PartialTree:
@@ -85,12 +85,12 @@ class PartialTree:
                 self._readers -= 1
 
     def manifest(self) -> Manifest | None:
-        """Return the tree's listing, None if it does not come within a while."""
+        """Return the tree's listing, None if it is still missing after `HELD_SECONDS`."""
         self._wait(lambda: self._manifest is not None)
         return self._manifest
 
     def readable(self, path: str, wanted: int) -> int:
-        """Wait a while for so many bytes of a file; return how many can be read by then."""
+        """Wait up to `HELD_SECONDS` for `wanted` bytes of a file; return how many are readable."""
         self._wait(lambda: self._readable.get(path, 0) >= wanted)
         return self._readable.get(path, 0)
 

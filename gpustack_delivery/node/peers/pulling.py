@@ -1,8 +1,7 @@
 """The HTTP client for peers: the listing of a tree, and its files.
 
-The listing must make the digest that was asked for, or nothing it says counts. Files come through
-the download engine like a hub's: verified while they arrive, with checkpoints that any later source
-goes on from.
+A listing must hash to the requested digest. Files go through the download engine, as from a hub:
+they are verified as they arrive, and any later source resumes at their checkpoints.
 
 Rules: PS-CLI-01, PS-CLI-02, NS-DL-05.
 """
@@ -42,7 +41,7 @@ LISTING_BYTES: Final = 64 << 20
 QUICK_TIMEOUT_SECONDS: Final = 3.0
 _PUBLISHED: Final = DownloadOptions(retries=1)
 _PARTIAL: Final = DownloadOptions(segment_bytes=1 << 20, retries=1000, in_order=True)
-"""Small segments go down a line of nodes sooner, and a request for a later file would hold a stream
+"""Small segments pass along the chain sooner, and a request for a later file would hold a stream
 until the source gets there. `source_monitor` says when to give up."""
 _UNREADABLE: Final = (
     msgspec.DecodeError,
@@ -86,7 +85,7 @@ class PeerClients:
 
     Args:
         options: the flags.
-        limits: the node's, which hold for peers as well.
+        limits: the node's download limits, which also apply to peers.
         downloads: returns how many downloads share those limits.
     """
 
@@ -105,7 +104,7 @@ class PeerClients:
         self._clock = clock
         self._disk = disk
         self._hashing = Hashing()
-        # No proxy stands between nodes, and their certificates prove nothing: digests do.
+        # Peers are reached without a proxy. Digests verify their data, certificates do not.
         self._http = Http(verify=False, environment={})
         self._quick = Http(verify=False, environment={}, timeout_seconds=QUICK_TIMEOUT_SECONDS)
 
@@ -153,8 +152,8 @@ class PeerClients:
     ) -> dict[str, DownloadState | None]:
         """Return how far each peer's download is, by node.
 
-        One that does not answer is left out. None stands for one that has no download to read from,
-        as every node of a version that lets nobody read from them.
+        A peer that does not answer is omitted. None means that it serves no partial tree of this
+        digest, as is always the case for older plugins.
         """
         found: dict[str, DownloadState | None] = {}
         for peer in peers:

@@ -1,10 +1,9 @@
 """Chooses the next source of one attempt: peers, or the hub.
 
-`next_peer` answers with a peer that holds the tree, with one that downloads it and is ahead of this
-node, or with None when there is none. It waits a short moment at first, for the statuses of nodes
-that began together to be published.
+`next_peer` returns a ready peer, a downloading peer that is ahead of this node, or None. It first
+waits briefly for the statuses of nodes that started at the same time.
 
-A peer that fails in any way is set aside for a minute by the node, and for good by the attempt.
+This attempt never returns to a failed peer; the node's other attempts skip it for a minute.
 
 Rules: PS-CLI-01, PS-CLI-02, NS-REQ-05.
 """
@@ -223,7 +222,7 @@ class PeerSearch:
         A ready peer must show the right listing first.
 
         Raises:
-            AttemptFault: it did not deliver, or another does much better; what came stays.
+            AttemptFault: the peer failed, or another source is faster; the checkpoints stay.
         """
         if not peer.partial:
             self._fetch_ready(peer, manifest, workspace, received)

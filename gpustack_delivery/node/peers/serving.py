@@ -9,7 +9,7 @@ A path is looked up in the listing, letter by letter after one decoding: what is
 exist, and so no spelling of `..` leads anywhere. The file is then opened one directory after the
 other without following a symlink, should somebody have put one into the tree.
 
-At most so many file responses run at once; the next ones wait. A tree that is collected while it is
+File responses over the concurrency limit wait for a free slot. A tree that is collected while it is
 being read stays readable to its end. Several ranges in one request are answered with the whole
 file, as HTTP allows.
 
@@ -267,8 +267,8 @@ def _resolve_range(request: Request, manifest: Manifest | None, encoded: str) ->
 def _parse_range(request: Request, size: int) -> tuple[int, int] | None:
     """Return start and exclusive end of the requested range; None for the whole file.
 
-    What is no single byte range is answered with the whole file, as RFC 9110 allows: several at
-    once, other units, and what is no range at all. So is `If-Range`: nothing here has a validator.
+    Anything but a single byte range gets the whole file, as RFC 9110 allows. So does a request with
+    `If-Range`, because responses have no validator.
 
     Raises:
         _ErrorResponse: the file ends before the range begins.
@@ -292,7 +292,7 @@ def _open_published(tree: Path, part: _Range) -> int:
     """Open a published file.
 
     Raises:
-        OSError: something else than that file stands there.
+        OSError: the path is not the published file.
     """
     descriptor, size_bytes = open_file(tree, part.path)
     if size_bytes != part.size_bytes:

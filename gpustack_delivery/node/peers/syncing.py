@@ -32,7 +32,7 @@ class PeerSync:
         node_name: this node's.
         namespace: the operator's.
         trees: what is served.
-        limits: the node's, which hold for peers as well.
+        limits: the node's download limits, which also apply to peers.
     """
 
     def __init__(
@@ -75,7 +75,7 @@ class PeerSync:
             raise ConfigurationFault(f"cannot listen on {self._where}: {error.strerror}") from error
 
     def stop(self) -> None:
-        """Close the listener and every connection to others; safe twice."""
+        """Close the listener and every connection to others; idempotent."""
         self._server.stop()
         self._peers.close()
 

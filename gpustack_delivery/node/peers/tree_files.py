@@ -1,6 +1,6 @@
 """Opens a tree's file for serving, without following any symlink.
 
-`serving` opens published files so, `partial_trees` others. Rules: PS-SRV-03.
+Used for published and partial trees. Rules: PS-SRV-03.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ def open_file(tree: Path, path: str) -> tuple[int, int]:
     """Return a descriptor of a regular file below a tree, and the file's size.
 
     Raises:
-        OSError: something else than a file stands there.
+        OSError: the path is not a regular file.
     """
     *folders, name = path.split("/")
     folder = os.open(tree, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)

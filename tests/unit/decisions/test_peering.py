@@ -137,8 +137,8 @@ def test_a_large_download_may_stand_still_for_one_step_of_its_status() -> None:
     assert patience > 3 * 3600
 
 
-def test_nodes_that_begin_together_line_up() -> None:
-    """One asks the hub; of the others each reads from another one, and all see the same line."""
+def test_nodes_that_begin_together_form_a_chain() -> None:
+    """One asks the hub; of the others each reads from another one, and all see the same chain."""
     fresh = dict.fromkeys(NODES, DownloadState(0))
     sources = {
         node: choose_downloading(
@@ -154,7 +154,7 @@ def test_nodes_that_begin_together_line_up() -> None:
 
 
 def test_a_late_node_reads_where_fewest_do() -> None:
-    """Whatever its place in the line, and never from one that has less than itself."""
+    """Whatever its place in the hash order, and never from one that has less than itself."""
     for late in NODES:
         others = {name: DownloadState(10, requests=4) for name in NODES if name != late}
         idle = next(iter(others))
@@ -171,7 +171,7 @@ def test_no_two_nodes_read_from_each_other() -> None:
     assert choose_downloading(DIGEST, "d", 5, others) != ""
 
 
-def test_nodes_that_come_late_together_line_up_behind_the_last() -> None:
+def test_nodes_that_come_late_together_extend_the_chain() -> None:
     """Wherever the first two stand in the digest's order, no node gets a second reader."""
     for first, second in pairwise(NODES):
         states = dict.fromkeys(NODES, DownloadState(0))
