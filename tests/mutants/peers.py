@@ -14,7 +14,7 @@ from gpustack_delivery.decisions import admission
 from gpustack_delivery.node import delivery
 from gpustack_delivery.node.attempt import Attempt
 from gpustack_delivery.node.downloading import RequestSlots
-from gpustack_delivery.node.peers import pulling, searching, serving, syncing, tokens
+from gpustack_delivery.node.peers import chain, pulling, searching, serving, syncing, tokens
 from gpustack_delivery.node.peers.tokens import TokenAuthenticator
 from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from gpustack_delivery.vocabulary.node_store import ByteSource
@@ -67,7 +67,7 @@ def follows_links_out_of_a_tree(tree: Any, part: Any) -> int:
 @breaks("PS-CLI-01")
 def ignores_downloading_peers(patch: Patch) -> None:
     """Neither read from nor wait for peers that are still downloading."""
-    patch.setattr(searching, "choose_downloading", lambda *_, **__: "")
+    patch.setattr(chain, "choose_downloading", lambda *_, **__: "")
     patch.setattr(searching, "awaited", lambda *_, **__: "")
 
 

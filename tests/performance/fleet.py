@@ -25,6 +25,7 @@ from tests.performance.testbed import MIB, PluginProcess, ServedModel, Testbed, 
 _NODE_COUNTS: Final = (1, 4, 8)
 _LINK_BITS_PER_SECOND: Final = 100_000_000  # at twice that, eight plugins fill two cores
 _MODEL: Final = Scenario("four files of 64 MiB", 4, 64 << 20, tls=False, limits={})
+_SCALED_OUT: Final = Row("7 nodes at once from one peer", "s", "one node", at_most=1.3)
 _FROM_PEERS: Final = Row("from 4 peers at a quarter of the rate", "s", "one node", at_most=1.3)
 
 
@@ -48,16 +49,23 @@ def concurrent(bench: Bench) -> list[MeasuredRow]:
                 ours[count] = measure(testbed, partial(deliver, testbed.plugins[:count], model))
                 baseline = partial(_snapshots, names[:count], model, network, folder)
                 theirs[count] = measure(testbed, baseline)
+            bench.log("fleet: seven more nodes, from one ready peer")
+            scaled = _from_peers(testbed, testbed.plugins[1:], models[_NODE_COUNTS.index(1)])
             bench.log("fleet: one more node, from four ready peers")
             for name in names[:4]:
                 network.limit(name, _LINK_BITS_PER_SECOND // 4)
-            late, from_hub = measure(
-                testbed, partial(deliver, testbed.plugins[-1:], models[_NODE_COUNTS.index(4)])
-            )
-            assert from_hub < 1, "the late node downloaded from the hub instead of its peers"
+            late = _from_peers(testbed, testbed.plugins[-1:], models[_NODE_COUNTS.index(4)])
     size_mib = sum(size for size, _ in model.source.files.values()) / MIB
     rows = [row for count in _NODE_COUNTS for row in _rows(count, size_mib, ours, theirs)]
-    return [*rows, _FROM_PEERS.compare([late], [ours[1][0]])]
+    one = [ours[1][0]]
+    return [*rows, _SCALED_OUT.compare([scaled], one), _FROM_PEERS.compare([late], one)]
+
+
+def _from_peers(testbed: Testbed, plugins: Sequence[PluginProcess], model: ServedModel) -> float:
+    """Return the seconds to deliver a model that other nodes have."""
+    seconds, from_hub = measure(testbed, partial(deliver, plugins, model))
+    assert from_hub < 1, "a node downloaded from the hub instead of its peers"
+    return seconds
 
 
 def _rows(

@@ -12,6 +12,7 @@
     discovery       finding the nodes that have or download a digest
     pulling         the HTTP client for listings and files
     ready_peers     choosing among peers that have the whole tree
+    chain           choosing among peers that still download
     source_monitor  deciding when to leave a peer that still downloads
     hub_switch      deciding when to switch between a peer and the hub
     older_nodes     waiting for a peer that serves no running download

@@ -2,7 +2,7 @@
 
 Cold nodes read in a chain, so a first node with a slow link to the hub would slow all of them. If
 the rest would take minutes, the second node tries the hub once for a few seconds, and stays there
-if that is twice as fast.
+if that is twice as fast. In a chain that starts at ready peers, it tries those instead.
 
 Nodes that saw each other's status too late have all started at the hub. So a node that reads from
 the hub checks at doubling intervals whether a peer is ahead of it.
@@ -63,7 +63,9 @@ class HubSwitch:
         if self._tried or seconds < MEASURED_SECONDS or not worth_it:
             return None
         self._tried, self._to_beat = True, rate
-        return HubTrial(FailureReason.SOURCE_UNAVAILABLE, "it is slow, and the hub may be faster")
+        return HubTrial(
+            FailureReason.SOURCE_UNAVAILABLE, "it is slow, and its source may be faster"
+        )
 
     def hub_check(
         self, held_bytes: Callable[[], int], has_better: Callable[[], bool]

@@ -13,24 +13,18 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
-from functools import partial
 from typing import Final
 
 from gpustack_delivery.decisions.peering import (
-    DownloadState,
     Peer,
     PeerStates,
     awaited,
-    choose_downloading,
     downloading,
     holders,
-    must_ask_all,
-    nearest_before,
-    reads_from,
 )
 from gpustack_delivery.errors import AttemptFault, DiskFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation
+from gpustack_delivery.node.peers.chain import DownloadChain
 from gpustack_delivery.node.peers.discovery import PeerDirectory
 from gpustack_delivery.node.peers.hub_switch import BetterSource, HubSwitch, HubTrial
 from gpustack_delivery.node.peers.older_nodes import await_download
@@ -49,11 +43,8 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.manifest import Manifest
 
 GATHER_SECONDS: Final = 2.0
-ASKED_NODES: Final = 8
-"""How many nodes are asked for their progress at first."""
-PREPARING_PAUSES: Final = (0.25, 0.25, 0.5, 1.0, 2.0)
-"""Seconds between checks whether those nodes have linked their files."""
-_Answers = dict[str, DownloadState | None]
+MIN_CHAINED_BYTES: Final = 256 << 20
+"""Less comes from a shared ready peer sooner than a chain can form."""
 _log = logging.getLogger(__name__)
 
 
@@ -83,10 +74,12 @@ class PeerSearch:
         self._retried: set[str] = set()
         self._hub_switch = HubSwitch(clock)
         self._ready = ReadyPeers(clock)
-        self._left_for_hub = ""
+        self._chain = DownloadChain(directory.own_node, peers, clock, digest, cancellation, own)
+        self._left_for_trial = ""
         self._begun = False
         self._gathered = False
-        self._preparing_pauses = iter(PREPARING_PAUSES)
+        self._reads_ready = False
+        self._missing_bytes = 0
         self._listed: set[str] = set()
         self._failed: set[str] = set()
         self._stuck: set[str] = set()
@@ -98,6 +91,7 @@ class PeerSearch:
             held: how many bytes of each file there are already.
         """
         self._begun = True
+        self._missing_bytes = manifest.size_bytes - sum(held.values())
         self._own.begin(manifest, workspace, held)
 
     def next_peer(self, *, wait: bool) -> Peer | None:
@@ -113,17 +107,18 @@ class PeerSearch:
         own = self._directory.own_node
         while not self._hub_switch.due:
             states = self._directory.states(self._digest)
-            if ready := self._holder(states):
+            ready = self._holder(states)
+            if ready and not self._may_chain(states):
                 return ready
-            if not wait or not states.peers:
+            if not ready and not (wait and states.peers):
                 return None
             if not self._gathered:
                 self._gathered = True
                 self._cancellation.sleep(self._clock, GATHER_SECONDS)
                 continue
-            ahead, unreadable = self._ahead(states, self._left_for_hub)
-            if ahead:
-                return ahead
+            ahead, unreadable = self._ahead(states, self._left_for_trial)
+            if ahead or ready:
+                return ahead or ready
             passed_over = states.entries.keys() - (unreadable - self._stuck)
             node = awaited(self._digest, own, states, begun=self._begun, stuck=passed_over)
             if not node:
@@ -132,7 +127,8 @@ class PeerSearch:
                 node, self._digest, self._directory, self._clock, self._cancellation
             ):
                 self._stuck.add(node)
-        return None
+        # A trial uses the source of the chain's head: ready peers, or else the hub.
+        return self._holder(self._directory.states(self._digest))
 
     @contextmanager
     def monitor_hub(self, held_bytes: Callable[[], int]) -> Iterator[Cancellation]:
@@ -166,42 +162,19 @@ class PeerSearch:
         self._ready.update([peer for peer in ready if peer.url not in self._failed])
         return self._ready.first()
 
-    def _ahead(self, states: PeerStates, before: str = "") -> tuple[Peer | None, set[str]]:
-        """Return a downloading peer to read from, and the nodes that serve no partial trees.
-
-        Args:
-            before: the previous source, preferred even if it is a little behind by now.
-        """
-        own, digest = self._directory.own_node, self._digest
+    def _ahead(self, states: PeerStates, previous: str = "") -> tuple[Peer | None, set[str]]:
+        """Return the result of `DownloadChain.predecessor` for the peers that have not failed."""
         self._others = list(states.peers.values())
         running = {n: p for n, p in downloading(states).items() if p.url not in self._failed}
-        nearest = [running[node] for node in nearest_before(digest, own, running, len(running))]
-        answers = self._prepared_states(nearest[:ASKED_NODES])
-        node, downloads = self._choose(answers)
-        if self._begun and (before or must_ask_all(digest, own, node, downloads)):
-            rest = (peer for peer in nearest[ASKED_NODES:] if not self._cancellation.requested)
-            answers |= self._peers.download_states(rest, digest)
-            node, downloads = self._choose(answers)
-        if before in downloads and not reads_from(before, own, downloads):
-            node = before
-        peer = replace(running[node], partial=True) if node else None
-        return peer, answers.keys() - downloads.keys()
+        return self._chain.predecessor(running, previous)
 
-    def _prepared_states(self, peers: list[Peer]) -> _Answers:
-        """Ask peers for their progress; wait briefly for those that may link the same files."""
-        while True:
-            answers, own = self._peers.download_states(peers, self._digest), self._own.state
-            preparing = any(state and state.preparing for state in answers.values())
-            wait = preparing and own.readable_bytes and not own.at_hub
-            if not (wait and (pause := next(self._preparing_pauses, 0))):
-                return answers
-            self._cancellation.sleep(self._clock, pause)
-
-    def _choose(self, answers: _Answers) -> tuple[str, dict[str, DownloadState]]:
-        downloads = {node: state for node, state in answers.items() if state is not None}
-        held, own = self._own.state.readable_bytes, self._directory.own_node
-        node = choose_downloading(self._digest, own, held, downloads, at_hub=self._own.at_hub)
-        return node, downloads
+    def _may_chain(self, states: PeerStates) -> bool:
+        """Say whether a chain may be better than the ready peers, whose links readers share."""
+        if self._reads_ready or self._missing_bytes < MIN_CHAINED_BYTES:
+            return False
+        ready = len(holders(self._directory.own_node, states))
+        # Until their statuses are in, all other nodes may be downloading.
+        return (len(downloading(states)) if self._gathered else len(states.peers) - ready) >= ready
 
     def listing(self) -> Manifest | None:
         """Return the manifest from the first peer that has a valid one, None if none has.
@@ -264,7 +237,15 @@ class PeerSearch:
             raise ChangePeers(FailureReason.SOURCE_UNAVAILABLE, "a peer has no usable listing")
         servers = self._peers.servers(peers, self._digest)
         self._ready.start_measuring()
-        check = partial(self._ready.check, servers)
+        self._reads_ready = True
+        trial = self._hub_switch.hub_check(lambda: self._own.state.readable_bytes, lambda: False)
+
+        def check() -> ChangePeers | None:
+            if lost := trial():
+                self._reads_ready = False
+                return ChangePeers(lost.reason, str(lost))
+            return self._ready.check(servers)
+
         try:
             with monitored(check, self._clock, self._cancellation) as cancellation:
                 self._peers.fetch(servers, manifest, workspace, cancellation, received)
@@ -308,7 +289,7 @@ class PeerSearch:
             fault.detail,
         )
         if isinstance(fault, HubTrial):
-            self._left_for_hub = peer.node
+            self._left_for_trial = peer.node
             return
         if isinstance(fault, StartedOver | CircularSource) and peer.url not in self._retried:
             self._retried.add(peer.url)

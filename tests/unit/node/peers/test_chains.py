@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from gpustack_delivery.decisions.peering import DownloadState, Peer, PeerStates, _rank
+from gpustack_delivery.errors import AttemptFault
 from gpustack_delivery.node.downloading import Cancellation
+from gpustack_delivery.node.peers import searching
+from gpustack_delivery.node.peers.chain import ASKED_NODES
 from gpustack_delivery.node.peers.partial_trees import PartialTree
-from gpustack_delivery.node.peers.searching import ASKED_NODES, PeerSearch
+from gpustack_delivery.node.peers.searching import PeerSearch
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 from tests.unit.fakes import ManualClock
 
@@ -28,6 +31,8 @@ class Fleet:
         self.trees: dict[str, PartialTree] = {}
         self.searches: dict[str, PeerSearch] = {}
         self.asked = 0
+        self.ready: list[str] = []
+        self.size_bytes = 1 << 30
         self.on_sleep: Callable[[], None] = lambda: None
 
     def start(self, *nodes: str) -> None:
@@ -43,16 +48,17 @@ class Fleet:
 
     def hold(self, size_bytes: int, *nodes: str) -> None:
         """Give nodes their listing and so many bytes."""
-        unused: Any = SimpleNamespace()
+        manifest: Any = SimpleNamespace(size_bytes=self.size_bytes)
+        workspace: Any = SimpleNamespace()
         for node in nodes:
-            self.searches[node].begun(unused, unused, {"file": size_bytes})
+            self.searches[node].begun(manifest, workspace, {"file": size_bytes})
 
     def choose(self, *nodes: str) -> None:
         """Let nodes choose their sources, one after the other."""
         for node in nodes:
             self.trees[node].source = ""
             peer = self.searches[node].next_peer(wait=True)
-            self.trees[node].source = peer.node if peer else ""
+            self.trees[node].source = peer.node if peer and peer.partial else ""
 
     def form_chain(self, nodes: list[str]) -> None:
         """Start nodes together, and stall them at 100 bytes."""
@@ -80,8 +86,9 @@ class Fleet:
         return found
 
     def _seen(self, own: str) -> PeerStates:
-        peers = {node: Peer(node, node) for node in self.trees if node != own}
-        return PeerStates(peers, dict.fromkeys(peers, ModelEntry(DIGEST, ModelState.DOWNLOADING)))
+        entries = {n: ModelEntry(DIGEST, ModelState.DOWNLOADING) for n in self.trees if n != own}
+        entries |= dict.fromkeys(self.ready, ModelEntry(DIGEST, ModelState.READY))
+        return PeerStates({node: Peer(node, node) for node in entries}, entries)
 
 
 @pytest.fixture
@@ -144,3 +151,48 @@ def test_the_first_node_to_link_files_waits_for_the_others(fleet: Fleet) -> None
     fleet.hold(900, *NODES)
     fleet.choose(*NODES[:20], *NODES[21:])
     fleet.assert_one_chain()
+
+
+def test_nodes_that_outnumber_the_ready_peers_form_a_chain(fleet: Fleet) -> None:
+    """Scaling out from one replica does not make its node the bottleneck, nor use the hub."""
+    fleet.ready = ["warm"]
+    fleet.form_chain(NODES)
+    fleet.assert_one_chain()
+    assert fleet.searches[NODES[0]].next_peer(wait=True) == Peer("warm", "warm")
+
+
+@pytest.mark.parametrize(("ready", "size_bytes"), [("abc", 1 << 30), ("a", 1 << 20)])
+def test_enough_ready_peers_or_a_small_tree_need_no_chain(fleet: Fleet, ready, size_bytes) -> None:
+    """Every node reads from a ready peer at once."""
+    fleet.ready, fleet.size_bytes = list(ready), size_bytes
+    fleet.on_sleep = lambda: pytest.fail("it waited for other nodes")
+    fleet.form_chain(NODES[:3])
+    assert not any(tree.source for tree in fleet.trees.values())
+
+
+@pytest.mark.parametrize(("gain", "kept"), [(1, NODES[0]), (1000, "warm")])
+def test_a_slow_head_is_compared_with_its_ready_peer(fleet, monkeypatch, gain, kept):
+    """The second node tries that peer, not the hub, and stays only if it is much faster."""
+    fleet.ready = ["warm"]
+    fleet.form_chain(NODES[:2])
+    search, sources = fleet.searches[NODES[1]], list[str]()
+
+    @contextmanager
+    def half_a_minute(check, clock, cancellation):
+        clock.advance(30)
+        fleet.hold(200, NODES[0])
+        fleet.hold(200 + gain * sources.count("warm"), NODES[1])
+        if fault := check():
+            raise fault
+        yield cancellation
+
+    monkeypatch.setattr(searching, "monitored", half_a_minute)
+    fleet.listing = fleet.servers = fleet.fetch = lambda *_, **__: {}
+    for _ in range(3):
+        peer = search.next_peer(wait=True)
+        sources.append(peer.node)
+        try:
+            search.fetch(peer, SimpleNamespace(size_bytes=fleet.size_bytes), None, None)
+        except AttemptFault as fault:
+            search.failed(peer, fault)
+    assert sources == [NODES[0], "warm", kept]
