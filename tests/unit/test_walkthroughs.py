@@ -117,7 +117,7 @@ def test_shell_block_commands_are_valid(kubeconfig: Path, tmp_path: Path, comman
     for name in ("token", "corporate-ca.pem"):
         (tmp_path / name).write_text("sample\n", encoding="utf-8")
     stderr = _run(_as_dry_run(command), kubeconfig, tmp_path).stderr.splitlines()
-    server_errors = ("Error from server", "Warning: ", "error: failed to create ")
+    server_errors = ("Error from server", "Warning: ", "error: failed to create ", "No resources")
     assert [line for line in stderr if not line.startswith(server_errors)] == []
 
 

@@ -96,7 +96,7 @@ def test_unmounting_stacked_mounts_is_bounded(node: NodeHarness) -> None:
     node.start_with_mount()
     with patch.object(node.mounts, "unmount"):
         code, message = node.unpublish()
-    assert (code, "more mounts" in message) == ("INTERNAL", True)
+    assert (code, "stacked mounts" in message) == ("INTERNAL", True)
     assert node.unpublish() == ("OK", "")
 
 

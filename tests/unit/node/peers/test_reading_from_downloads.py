@@ -229,7 +229,7 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
     monkeypatch.setattr(searching, "GATHER_SECONDS", 0.1)
     monkeypatch.setattr(source_monitor, "CHECK_SECONDS", 0.2)
     monkeypatch.setattr(hub_switch, "FIRST_CHECK_SECONDS", 0.5)
-    small = DownloadOptions(SEGMENT, 4 * SEGMENT, retries=1000)
+    small = DownloadOptions(SEGMENT, 4 * SEGMENT, retries=1000, in_order=True)
     monkeypatch.setattr(pulling, "_PARTIAL", small)
     kube, hub = EmulatedKube(), Hub()
     with ExitStack() as stack:
