@@ -35,7 +35,7 @@ from gpustack_delivery.worker.operator import Worker
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.pod_flags import add_pod_arguments, additions
 
-# A link in a checkout, its files in a package.
+# A symlink in a checkout, a copy in an installed package.
 CHART: Final = Path(str(resources.files("gpustack_delivery"))) / "chart"
 RELEASE: Final = "gpustack-delivery"
 WORKER_ACCOUNT: Final = f"{RELEASE}-worker"
@@ -150,7 +150,7 @@ class Embedded:
         self._cluster.apply([namespace, *self._objects])
 
     def start_worker(self) -> None:
-        """Start the worker and put it behind its Service; its webhooks answer when this returns."""
+        """Start the worker and put it behind its Service; its webhooks are up on return."""
         kubeconfig = self._cluster.kubeconfig(self._account(WORKER_ACCOUNT))
         served = self._served(PUBLIC_API)
         options = WorkerOptions(
@@ -226,7 +226,7 @@ class Embedded:
         return container
 
     def _warm_ups(self) -> PodAdditions:
-        """Return what the rendered arguments ask of warm-up Pods."""
+        """Return the warm-up Pod options from the rendered arguments."""
         parser = Parser()
         add_pod_arguments(parser)
         return additions(parser.parse_known_args(self._worker_container()["args"])[0])
@@ -247,7 +247,7 @@ class Embedded:
         return f"system:serviceaccount:{self.namespace}:{name}"
 
     def _peer_sync(self, node: Node, pod: Json) -> PeerOptions:
-        """Return what the rendered DaemonSet says of peers, with the address of the Pod itself."""
+        """Return the rendered DaemonSet's peer options, with the Pod's address."""
         chosen = self._values["modelManager"]
         if not chosen["port"]:
             return OFF

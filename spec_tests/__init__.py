@@ -1,1 +1,1 @@
-"""The executable specification: every rule a test, every test on the wire."""
+"""The executable specification: black-box tests for every rule."""

@@ -149,7 +149,7 @@ def _show(identifier: str) -> int:
 
 
 def _compare(first: str, second: str) -> int:
-    """Print the rules whose verdicts differ; the status is 1 when one is failed only now."""
+    """Print the rules whose verdicts differ; the status is 1 when a rule newly fails."""
     try:
         before, after = _verdicts(Path(first)), _verdicts(Path(second))
     except (OSError, ValueError, KeyError, TypeError) as error:

@@ -37,7 +37,7 @@ def ready(world: World, artifact: Artifact, node: SpecNode | None = None) -> Jso
 
 
 def invalid_request(world: World, artifact: Artifact) -> bool:
-    """Mount under an invalid spec; return whether the answer or the status says InvalidRequest."""
+    """Mount under an invalid spec; return whether the response or status says InvalidRequest."""
     for _ in range(10):
         answer = world.node.publish(world.node.call(artifact))
         if answer.ok:
@@ -56,7 +56,7 @@ def stalled(world: World) -> None:
 
 
 def served(world: World, path: str) -> World:
-    """Wait until the API server answers a path of an aggregated API; return the world."""
+    """Wait until the API server serves a path of an aggregated API; return the world."""
     admin = world.admin
     world.until(lambda: admin.ask("GET", path)[0] == 200, f"{path} is served", within_seconds=60)
     return world

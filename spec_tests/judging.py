@@ -7,8 +7,8 @@
             assert "503" in entry["message"]
         assert "tenant-x" not in str(entry)
 
-What fails within such a block fails the rules that it names, and the test goes on. What fails
-elsewhere fails the rules that no block of the test names.
+A failure inside such a block fails the rules that it names, and the test continues. A failure
+elsewhere fails the rules that no block names.
 """
 
 from __future__ import annotations

@@ -63,7 +63,7 @@ def _loads(library: str) -> bool:
 
 @functools.cache
 def _direct_writes() -> bool:
-    """Return whether the filesystem of temporary files takes writes past the page cache."""
+    """Return whether the filesystem of temporary files supports O_DIRECT."""
     with tempfile.NamedTemporaryFile() as file, mmap.mmap(-1, mmap.PAGESIZE) as page:
         try:
             descriptor = os.open(file.name, os.O_WRONLY | os.O_DIRECT)

@@ -61,7 +61,7 @@ class SpecNode:
     # the plugin process
 
     def start_plugin(self) -> None:
-        """Start the plugin; the socket may take a moment to answer."""
+        """Start the plugin; the socket may take a moment to respond."""
         assert self._plugin is None, f"{self.name} runs a plugin already"
         self._plugin = self._start(self._emulated)
 

@@ -180,7 +180,7 @@ class UserClient:
         return status, str(answer.get("message", ""))
 
     def create(self, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
-        """Create an object, or ask a review, and return the answer."""
+        """Create an object or a review, and return the response."""
         status, answer = self.ask("POST", path, body)
         assert status == 201, f"POST {path} answered {status}: {answer}"
         return answer

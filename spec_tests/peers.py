@@ -119,7 +119,7 @@ class FakePeer:
     Args:
         listing: changes the listing before it is sent.
         content: changes a file's content before it is cut to the range.
-        dies_after: after so many bytes of content in all it resets, and answers no more.
+        dies_after: the total content bytes after which it resets and stops responding.
     """
 
     def __init__(

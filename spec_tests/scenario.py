@@ -190,7 +190,7 @@ class World(Access):
 
         Args:
             keep: the paths that the patterns in `spec` leave; all of them when empty.
-            spec: laid over the artifact's spec, its source included.
+            spec: merged into the artifact's spec, its source included.
             digest: a wrong digest for the status; only without a worker.
         """
         source = repository or self.default_repository()

@@ -182,7 +182,7 @@ class PrefetchWorld:
         return sorted(owned, key=node_of)
 
     def rendered(self, count: int, prefetch: str = "warm") -> list[Json]:
-        """Wait for so many warm-up Pods, and return them."""
+        """Wait for the expected number of warm-up Pods, and return them."""
 
         def poll() -> list[Json] | None:
             found = self.pods(prefetch)

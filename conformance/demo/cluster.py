@@ -1,7 +1,7 @@
 """The demo's emulated cluster: two nodes, the hubs and this implementation.
 
 As root the nodes mount with the kernel, in a mount namespace of this process's own; otherwise in
-an emulated table that answers the same questions.
+an emulated mount table.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class DemoCluster:
         self.plugins: dict[str, EmbeddedPlugin] = {}
         self._clock = SystemClock()
         self._kubectl = Http(ca_pem=self.cluster.ca_pem, environment={})
-        # The plugin's certificate is its own; a scraper of the chart skips the check likewise.
+        # The plugin's certificate is self-signed; the chart's scraper skips verification too.
         self._scraper = Http(verify=False, environment={})
         self._exits = ExitStack()
 
@@ -78,7 +78,7 @@ class DemoCluster:
     def install(self, settings: Mapping[str, str]) -> None:
         """Install the chart, set the Settings, start the worker and each node's plugin.
 
-        Both hubs are this cluster's own, so that no artifact asks a public one.
+        Both hubs are emulated, so no request goes to a public one.
         """
         hubs = {
             "model-artifact-huggingface-endpoint": self.hub.url,
@@ -100,10 +100,10 @@ class DemoCluster:
         self.until(self._registered, "the driver is registered on every node", DRIVER_SECONDS)
 
     def until(self, ask: Callable[[], T | None], what: str, seconds: float) -> T:
-        """Return the first answer that is not None or False.
+        """Poll until the result is neither None nor False, and return it.
 
         Raises:
-            Fault: it did not come within so many seconds.
+            Fault: the wait timed out.
         """
         deadline = self._clock.monotonic() + seconds
         condition = threading.Condition()
@@ -117,7 +117,7 @@ class DemoCluster:
                 self._clock.wait(condition, _POLL_SECONDS)
 
     def stay(self) -> NoReturn:
-        """Keep everything as it is, until a KeyboardInterrupt."""
+        """Keep the cluster running until a KeyboardInterrupt."""
         condition = threading.Condition()
         with condition:
             while True:  # a signal delivered to another thread would not end the wait
@@ -127,17 +127,17 @@ class DemoCluster:
         """Return the Table that kubectl would get for a path of the API.
 
         Raises:
-            Fault: no table came in time.
+            Fault: the wait timed out.
         """
         return self.read(path, accept=_TABLE)
 
     def read(self, path: str, *, accept: str = "application/json") -> Json:
         """Return what kubectl would get for a path of the API.
 
-        The aggregator answers 503 for the public API until it has found its Service's endpoint.
+        The aggregator returns 503 for the public API until it has found its Service's endpoint.
 
         Raises:
-            Fault: no answer came in time.
+            Fault: the wait timed out.
         """
         config = json.loads(self.cluster.kubeconfig().read_text(encoding="utf-8"))
         server = config["clusters"][0]["cluster"]["server"]

@@ -1,7 +1,7 @@
 """The folder that the demo serves as a repository, and the tensors a Pod finds in it.
 
-A folder is refused before anything is started: not there, unreadable, empty, or holding what no hub
-repository can hold.
+The folder is validated before anything starts: it must be readable, not empty, and contain only
+files that a hub repository can hold.
 """
 
 from __future__ import annotations

@@ -189,7 +189,7 @@ class _Steps:
         prefix = f"/apis/{PUBLIC_API}"
         self._screen.say("$ kubectl get nms")
         self._screen.table(self._demo.table(f"{prefix}/nodemodelstores"))
-        # The artifact's own counts are up to half a minute old; this one is made when it is asked.
+        # The artifact's own counts are up to half a minute old; these are computed per request.
         path = f"{prefix}/namespaces/team-a/modelartifacts/{artifact.name}/progress"
         self._screen.say(f"$ kubectl get --raw {path}")
         self._screen.say(json.dumps(self._demo.read(path)))
@@ -285,7 +285,7 @@ class _Steps:
     def _until_running(
         self, pod: Json, ask: Callable[[], bool], artifact: ResolvedArtifact
     ) -> None:
-        # What the bandwidth alone takes, thrice, and kubelet's retries on top.
+        # Three times the transfer time at the bandwidth limit, plus kubelet's retries.
         seconds = 3 * artifact.size_bytes / BANDWIDTH_BYTES + 180
         self._demo.until(ask, f"Pod {pod['metadata']['name']} runs", seconds)
 
@@ -307,7 +307,7 @@ class _Steps:
         )
 
     def _hub_bytes(self) -> int:
-        """Return the bytes of files that the hub gave, itself or by its content host."""
+        """Return the file bytes sent by the hub and its content host."""
         requests = self._demo.hub.requests
         asked = requests.entries("*/resolve/*", host="hub") + requests.entries(host="cdn")
         return sum(entry.sent_bytes for entry in asked if entry.status in FILE_STATUSES)
@@ -322,7 +322,7 @@ class _Steps:
         return counts
 
     def _count_mount(self, result: str, before: Counter[str]) -> None:
-        """Count one Pod under the answer its mount got; kubelet may have asked more than once."""
+        """Count a Pod once under its mount's result; kubelet may have retried."""
         grown = self._mounts() - before
         if grown[result]:
             self._outcome.mounts[result] = self._outcome.mounts.get(result, 0) + 1

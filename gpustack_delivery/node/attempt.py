@@ -1,8 +1,8 @@
 """One running download: the artifacts that requested it, their credentials, and its progress.
 
-Every artifact that asks brings its own repository, commit, patterns and credential; all of them
-mean the same digest. Credentials are kept in memory until the attempt ends, and each is used only
-for its own artifact. Mount calls join from many threads while the attempt's own thread works.
+Every artifact that joins has its own repository, commit, patterns and credential; all of them
+resolve to the same digest. Credentials are kept in memory until the attempt ends, and each is used
+only for its own artifact. Mount calls join from many threads while the attempt's own thread works.
 
 Rules: NS-DL-03, NS-DL-21, NS-DL-22, NS-RES-09, NS-RES-11.
 """
@@ -89,7 +89,7 @@ class Attempt:
 
     @property
     def requested_at(self) -> float:
-        """Return when a mount last asked, on the monotonic clock."""
+        """Return the monotonic time of the last mount request."""
         return self._requested_at
 
     def sources(self) -> Iterator[MountGrant]:

@@ -141,7 +141,7 @@ class Attempts:
         raise Pending(progress_message(digest, progress.downloaded_bytes, progress.size_bytes))
 
     def wait(self, digest: str, seconds_left: Callable[[float | None], float]) -> None:
-        """Wait until no attempt for a digest runs, or until it is time to answer.
+        """Wait until no attempt for a digest runs, or until the call must return.
 
         Args:
             seconds_left: returns how much longer to wait, given how long the download still needs.

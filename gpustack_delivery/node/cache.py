@@ -190,7 +190,7 @@ class CacheRoot:
             if is_unavailable(error):
                 raise self._unavailable_fault(error) from error
             message = f"the cache cannot be laid out: {error.strerror}"
-            if error.errno == errno.ENOENT:  # a container goes on seeing the removed directory
+            if error.errno == errno.ENOENT:  # a container still sees the removed directory
                 message = "the cache root was removed while this plugin ran: restart the plugin"
             raise HostFault(message, detail=str(error)) from error
         self._sync()
@@ -212,7 +212,7 @@ class CacheRoot:
                     temporary.unlink()
 
     def _acquire_lock(self) -> None:
-        # The root itself carries the lock: it is there before the first start has written anything.
+        # Lock the root directory itself: it exists before the first start has written anything.
         self._lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -235,7 +235,7 @@ def _errno_of(error: OSError | HostFault) -> int:
 
 
 def digest_of(name: str) -> str | None:
-    """Return the digest that a directory or file name stands for, or None for a foreign name."""
+    """Return the digest encoded in a directory or file name, or None for any other name."""
     digest = f"sha256:{name}"
     return digest if is_digest(digest) else None
 

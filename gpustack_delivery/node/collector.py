@@ -171,7 +171,7 @@ class Collector:
         return CollectionResult(nothing_to_remove=full)
 
     def _remove_aged(self) -> None:
-        """Remove partial downloads and failure records by age alone."""
+        """Remove expired partial downloads and failure records, regardless of disk usage."""
         now = self._clock.now()
         cache, records = self._cache, self._cache.digest_records.all()
         partials = [
@@ -204,7 +204,7 @@ class Collector:
                     records.update(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
 
     def _last_requested(self, digest: str, now: float) -> float:
-        """Return when a mount last asked for a digest; one day is counted from there.
+        """Return the time of a digest's last mount request, which starts its one-day expiry.
 
         A future time means that the node booted with its clock behind. It is reset to now, so that
         a partial download that a Pod waits for is not removed as stale.

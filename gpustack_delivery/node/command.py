@@ -81,5 +81,5 @@ def _add_peer_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Run the plugin until a signal stops it, on the machine's clock unless another is given."""
-    # Imported now, so that --help and a mistyped flag are answered at once.
+    # Imported late, so that --help and usage errors are fast.
     return int(importlib.import_module("gpustack_delivery.node.process").run(args, clock))

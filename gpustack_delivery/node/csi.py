@@ -2,7 +2,7 @@
 
 The Identity and Node services on a unix socket. A request is translated once, with its credential
 in a type that does not print, and passed to `mounting`. Requests are never logged: the volume
-context may carry a service account token, besides the secrets. gRPC itself answers UNIMPLEMENTED
+context may carry a service account token, besides the secrets. gRPC itself returns UNIMPLEMENTED
 for other methods.
 
 Rules: NS-AUT-12, NS-DL-01, NS-DL-26, NS-REF-04, NS-FR-08.
@@ -49,7 +49,7 @@ class DriverSocket(SocketServer):
 
     Args:
         path: where kubelet finds it.
-        node_name: what NodeGetInfo answers.
+        node_name: returned by NodeGetInfo.
         mounter: handles mount calls.
     """
 

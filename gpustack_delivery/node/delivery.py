@@ -1,15 +1,15 @@
-"""What an attempt does, from a listing to a published tree.
+"""The steps of an attempt, from listing to publication.
 
 List at the resolved commit and check the listing against the digest; count what an earlier attempt
-left; reserve space; download and verify; publish. Artifacts that asked are tried in order: only a
-refused credential or an invalid configuration lets the next one try. Every way to fail leaves here
-as one `AttemptFault`.
+left; reserve space; download and verify; publish. The requesting artifacts are tried in order: only
+a refused credential or an invalid configuration lets the next one try. Every failure is raised as
+an `AttemptFault`.
 
 With node-to-node sync the files come from peers as long as there is one, even if it still downloads
-them itself, and what is missing then from the hub. Each source resumes at the previous one's
-checkpoints. A peer's listing stands in for the hub's when the hub cannot be reached, and is the
+them itself, and the rest from the hub. Each source resumes at the previous one's
+checkpoints. A peer's listing replaces the hub's when the hub cannot be reached, and is the
 only one for an artifact that resolved to its `expectedDigest`: that one has no commit to list at,
-and the hub is never asked about it.
+and the hub is never contacted for it.
 
 Rules: NS-DL-02..05, NS-DL-10, NS-DL-16, NS-DL-18, NS-FR-02..05, NS-RES-09, NS-RES-14, NS-REQ-05,
 PS-CLI-02, PS-CLI-03.
@@ -119,7 +119,7 @@ class Delivery:
         hub_client = self.configuration.hub_client()
         hub = self._hub(hub_client)
         if search is not None and hub is not None:
-            search.next_peer(wait=True)  # first of all: another node may be about to have it
+            search.next_peer(wait=True)  # before listing: another node may be about to have it
         manifest = self._manifest(hub, search)
         targets = self._targets(hub, manifest)
         self.workspace.keep(manifest.entries)

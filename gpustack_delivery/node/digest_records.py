@@ -1,7 +1,7 @@
 """The node's record of each digest: attempts, failures, last use and last request.
 
 One small file per digest, written before it is acted on, so that backoff and ages survive any kill.
-A file that is damaged counts as missing: the digest starts afresh, which costs a retry and no more.
+A file that is damaged counts as missing: the digest starts over, which costs only a retry.
 
 Rules: NS-DL-25, NS-GC-04, NS-GC-05, NS-RES-08.
 """
@@ -33,10 +33,10 @@ _log = logging.getLogger(__name__)
 class DigestRecord:
     """The record of one digest; times are seconds since the epoch, None for never.
 
-    `failures` counts those in a row that back off. `reason` is None after a success. `failed_at` is
-    the last failure, `retry_at` the earliest next attempt. `pinned` is as the last collection saw
-    it, and `unpinned_at` when one first saw no pin any more. `hub` is the fingerprint of the hub
-    configuration at the last failure, "" if unknown.
+    `failures` counts consecutive failures that cause a backoff. `reason` is None after a success.
+    `failed_at` is the last failure, `retry_at` the earliest next attempt. `pinned` is as the last
+    collection saw it, and `unpinned_at` when one first saw the pin removed. `hub` is the
+    fingerprint of the hub configuration at the last failure, "" if unknown.
     """
 
     last_attempt: int = 0

@@ -1,8 +1,8 @@
 """The plugin's HTTPS port: metrics, health, and the downloads that run right now.
 
 /metrics            Prometheus' text format
-/readyz             200 once mounts are answered, 503 with the reason before
-/livez              200 while the process answers at all
+/readyz             200 once mounts are served, 503 with the reason before
+/livez              200 while the process responds
 /model/downloads    the live progress of each running download
 
 The certificate is self-signed and made at the start: callers read numbers, they send no secret.
@@ -31,7 +31,7 @@ class Endpoints:
 
     Args:
         address: host and port to listen on; port 0 takes a free one.
-        unready: returns why mounts are not answered yet, "" when they are.
+        unready: returns why mounts are not served yet, "" when they are.
         running: returns the progress of each running download, sorted by digest.
     """
 

@@ -23,7 +23,7 @@ def export_tree(cache_root: Path, digest: str, medium: MediumWriter, hashing: Ha
     """Write one published tree; return its listing.
 
     Raises:
-        HostFault: it is damaged; the medium holds a part of it, which no import takes.
+        HostFault: it is damaged; the medium holds a part of it, which `import` rejects.
         OSError: it cannot be read, or the medium cannot be written.
     """
     directory, name = cache_root / "published" / hex_of(digest), hex_of(digest)

@@ -72,7 +72,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermarks, frozenset[str]]:
-    """Return the effective watermarks on the node, or those of the flags, and what is pinned."""
+    """Return the effective watermarks on the node, or those of the flags, and the pins."""
     if args.high and args.low and not args.node_name:
         return _checked(args.high, args.low), frozenset()
     if not args.node_name:

@@ -42,7 +42,7 @@ class MediumReader(Protocol):
     """Reads a medium's members in order."""
 
     def members(self) -> Iterator[tuple[str, int, IO[bytes]]]:
-        """Yield each member's name, size and content, to be read before the next is asked for."""
+        """Yield each member's name, size and content; read the content before advancing."""
 
 
 class _FolderWriter:

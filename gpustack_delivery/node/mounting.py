@@ -129,7 +129,7 @@ class Mounter:
 
         Raises:
             Malformed, Refused: this request can never succeed.
-            Pending, NotReady: not yet; ask again.
+            Pending, NotReady: not yet; retry later.
             HostFault: the kernel or the filesystem failed; nothing is mounted.
         """
         check_required_fields(request)

@@ -46,7 +46,7 @@ class Registrar:
         """Ask the driver for its name and register it.
 
         Raises:
-            ConfigurationFault: there is no registry, the driver does not answer, or the
+            ConfigurationFault: there is no registry, the driver does not respond, or the
             registration socket cannot be made.
         """
         if not os.path.isdir(self._registry_dir):  # noqa: PTH112 - never raises
@@ -65,8 +65,8 @@ class Registrar:
     def run(self, stopping: threading.Event) -> None:
         """Serve until `stopping` is set, and register again whenever kubelet rejects the driver.
 
-        Kubelet may start before the driver answers, and before Kubernetes 1.36 it never asks again
-        at a socket where a registration failed. A new socket waits until the driver answers.
+        Kubelet may start before the driver responds, and before Kubernetes 1.36 it never retries a
+        socket whose registration failed. The new socket is created once the driver responds.
         """
         self.start()
         while not stopping.wait(_POLL_SECONDS):
@@ -82,7 +82,7 @@ class Registrar:
 
     @property
     def refused(self) -> str:
-        """Return kubelet's last refusal, "" after an acceptance or before any answer."""
+        """Return kubelet's last refusal, "" after an acceptance or before any notification."""
         return self._service.refusal if self._service else ""
 
 

@@ -1,12 +1,11 @@
 """The plugin's side of its NodeModelStore: it applies the spec and writes the status.
 
 One thread does both, whenever something has changed, every ten seconds while a download runs, and
-every five minutes. A reconcile reads the watched object, applies its spec, collects, gathers what
-is on the disk and what is mounted, and writes the status if that is due. The status is never made
-from an earlier one.
+every five minutes. A reconcile reads the watched object, applies its spec, collects, reads the disk
+and the mounts, and writes the status if that is due. The status is never made from an earlier one.
 
 The plugin's own writes trigger no reconcile: only a new generation, a new object or a changed
-ConfigMap does. A write that fails is retried with backoff; mounts go on without it.
+ConfigMap does. A write that fails is retried with backoff; mounts continue without it.
 
 Rules: NS-RES-04..10, NS-RES-15..25, NS-OWN-11, NS-GC-01, NS-GC-08.
 """

@@ -3,7 +3,7 @@
 The request uses a download's URL, credential, redirects, concurrency limit and response checks. A
 redirect is no proof: the host that serves the content must send the bytes.
 
-`linking` asks before it links a local copy. Rules: NS-DL-12, NS-DL-22, NS-DL-23.
+`linking` calls it before it links a local copy. Rules: NS-DL-12, NS-DL-22, NS-DL-23.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A verified download or import becomes a tree that only needs a rename to be published.
 
 Every file is write-protected and durable, then every directory from the deepest up, then the
-listing, and at last the marker, which says that all the rest is there.
+listing, and finally the marker, which shows that the tree is complete.
 
 Used by `trees` and `importing`. Rules: NS-DL-19, NS-MNT-05.
 """

@@ -95,7 +95,7 @@ def driver_name(path: Path, *, timeout_seconds: float) -> str:
     """Ask a driver behind a socket for its name.
 
     Raises:
-        ConfigurationFault: it did not answer in time.
+        ConfigurationFault: it did not respond in time.
     """
     with grpc.insecure_channel(f"unix:{path}") as channel:
         get_plugin_info = channel.unary_unary(
@@ -113,10 +113,10 @@ def driver_name(path: Path, *, timeout_seconds: float) -> str:
 
 
 def _start_threads(name: str) -> CallThreads:
-    """Return the threads that answer on a socket.
+    """Start the server's thread pool.
 
     Raises:
-        ConfigurationFault: there are not enough.
+        ConfigurationFault: the threads cannot be started.
     """
     try:
         return CallThreads(WORKERS, name)

@@ -4,7 +4,7 @@ A tree is published when its directory is under `published/` with a marker that 
 gets there in one rename, after every file, every directory and the marker are durable. A kill
 before the rename leaves a partial download, a kill after it a complete tree.
 
-A mount holds the digest from its lookup until its bind is done, and removal refuses what is held.
+A mount holds the digest from its lookup until its bind is done, and removal skips held trees.
 Removal, too, is one rename, out into the trash; deleting comes after. Before a tree is mounted its
 files are compared with its own listing by size, kind and permission, so that a damaged one is
 delivered again instead.

@@ -1,7 +1,7 @@
 """`gpustack-delivery verify`: hashes published trees again and names every file that is wrong.
 
 One line per defect on standard output and a summary at the end; nothing is changed. Exit status 0
-means that every tree is intact, 1 that one is not, 2 that there was nothing to look at.
+means that every tree is intact, 1 that one is not, 2 that there was nothing to verify.
 """
 
 from __future__ import annotations

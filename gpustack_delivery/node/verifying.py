@@ -4,7 +4,7 @@ A mount compares only names, types, sizes and modes, and so misses silent corrup
 keep the size. This module only reads and takes no lock, so a plugin may serve the same cache
 meanwhile. A tree that is collected while it is read is not reported.
 
-`verify_command` prints what is found. Rules: NS-DL-16, NS-DL-19, NS-RES-11.
+`verify_command` prints the results. Rules: NS-DL-16, NS-DL-19, NS-RES-11.
 """
 
 from __future__ import annotations

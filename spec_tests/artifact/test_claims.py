@@ -1,4 +1,4 @@
-"""artifact#resolution-and-revalidation: sources that no hub is asked about."""
+"""artifact#resolution-and-revalidation: sources that need no hub."""
 
 from __future__ import annotations
 

@@ -198,12 +198,12 @@ def test_the_digest_is_of_sha256_alone(scope: ModelScopeWorld) -> None:
 
 
 def envelope(code: int) -> Rewrite:
-    """Return a fault: an answer with HTTP 200 whose envelope says no."""
+    """Return a fault: an HTTP 200 response whose envelope reports an error."""
     return Rewrite(lambda _: {"Code": code, "Message": "no", "Data": None, "Success": False})
 
 
 def coded(status: int, code: int) -> Status:
-    """Return a fault: an answer with a status and an envelope."""
+    """Return a fault: a response with a status and an envelope."""
     return Status(status, f'{{"Code": {code}, "Message": "no", "Data": null}}')
 
 

@@ -62,7 +62,7 @@ class PrivateArtifact:
         return self.world.until(lambda: self.state() == (resolved, degraded), expected)
 
     def revoke_access(self) -> None:
-        """Take the right to read from the token."""
+        """Revoke the token's read access."""
         self.repository.hub.readers.clear()
 
     def restore_access(self) -> None:
@@ -249,7 +249,7 @@ def test_a_hub_that_is_not_there_never_revokes(world: World) -> None:
 
 @contextmanager
 def secrets_unreadable(world: World) -> Iterator[None]:
-    """Take the right to read other namespaces' Secrets from the worker, and give it back."""
+    """Temporarily revoke the worker's permission to read other namespaces' Secrets."""
     version, kind = "rbac.authorization.k8s.io/v1", "ClusterRole"
     name = world.backend.worker_user.rpartition(":")[2]
     bindings = world.api.list(version, "ClusterRoleBinding")

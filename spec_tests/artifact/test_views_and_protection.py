@@ -21,7 +21,7 @@ def warming(worlds: Worlds) -> PrefetchWorld:
 
 
 def wait_for_counts(warming: PrefetchWorld, artifact: Artifact, **counts: int) -> None:
-    """Wait until an artifact's status counts so many nodes."""
+    """Wait until an artifact's status has these node counts."""
 
     def matches() -> bool:
         found: dict[str, Any] = warming.world.stored(artifact)["status"].get("nodes", {})
@@ -31,7 +31,7 @@ def wait_for_counts(warming: PrefetchWorld, artifact: Artifact, **counts: int) -
 
 
 def downloading(warming: PrefetchWorld, artifact: Artifact, percent: int) -> dict[str, Any]:
-    """Return the entry of a download that is so far."""
+    """Return a Downloading entry with the given progress."""
     return warming.entry(artifact, "Downloading", sizeBytes=1000, downloadedBytes=percent * 10)
 
 

@@ -49,7 +49,7 @@ def use_once(world: World, artifact: Artifact) -> None:
 
 
 def failure(world: World, artifact: Artifact) -> str:
-    """Ask for an artifact and return the reason that its attempt failed for."""
+    """Request a mount and return the attempt's failure reason."""
     world.node.publish(world.node.call(artifact))
     return str(failed(world, artifact)["reason"])
 
@@ -103,7 +103,7 @@ def test_a_reservation_ends_with_its_attempt(small: World) -> None:
 
 
 def limit(world: World, *, concurrency: int, bytes_per_second: int) -> None:
-    """Set the node's limits, and wait until they must hold."""
+    """Set the node's limits, and wait until they apply."""
     download = {"concurrency": concurrency, "bytesPerSecond": bytes_per_second}
     world.reconfigure(lambda spec: spec.update(download=download))
 
@@ -253,7 +253,7 @@ def refuse(world: World, artifact: Artifact, bundle: str) -> None:
     call = world.node.call(artifact)
     if not invalid_request(world, artifact):
         raise Unsupported("a missing CA bundle leaves no failure record")
-    world.node.unpublish(call)  # a plugin may go on by itself for a Pod that waits
+    world.node.unpublish(call)  # a plugin may retry by itself for a waiting Pod
     world.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
     wait_for_ready("True")
 

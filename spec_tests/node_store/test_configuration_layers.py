@@ -15,7 +15,7 @@ HALF_AN_HOUR: Final = 1800
 
 @pytest.fixture
 def world(worlds: Worlds) -> World:
-    """Give a worker and one registered node; what its kubelet says is the test's to set."""
+    """Give a worker and one registered node; the test sets its kubelet's configuration."""
     world = worlds(worker=True, plugins=False)
     PrefetchWorld(world).register("node-a")
     return world
@@ -28,7 +28,7 @@ def spec(world: World) -> dict[str, Any]:
 
 
 def emulated_node(world: World) -> Any:
-    """Return the emulated node, whose kubelet can be told what to answer."""
+    """Return the emulated node, whose kubelet responses the test controls."""
     (found,) = world.backend.cluster.nodes
     return found
 

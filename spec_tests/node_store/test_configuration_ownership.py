@@ -61,7 +61,7 @@ def plugin_pod(world: World, node: str, name: str = "plugin") -> dict[str, str]:
 def write_status(
     world: World, store: Mapping[str, Any], user: str, extra: Mapping[str, str]
 ) -> tuple[int, str]:
-    """Write a node's status as somebody, and return the answer."""
+    """Write a node's status as a given user, and return the response."""
     now = world.api.get(contract.API, "NodeModelStore", store["metadata"]["name"])
     now["status"] = {
         "observedGeneration": 1,

@@ -162,7 +162,7 @@ def test_no_kind_of_redirect_carries_it(world: World, status: int) -> None:
 def redirected(
     world: World, artifact: Artifact, content: HuggingFaceHub, *, status: int = 302
 ) -> list[Any]:
-    """Mount an artifact one file of which comes from another hub; return what that was asked."""
+    """Mount an artifact with one file redirected to another hub; return that hub's requests."""
     content.add_repository("acme/copy", TINY.contents())
     target = f"{content.url}/acme/copy/resolve/main/config.json"
     world.hub.faults.add(Redirect(target, status=status), path="config.json")

@@ -1,4 +1,4 @@
-"""node-store#download-and-verification: what one attempt asks for, and answers meanwhile."""
+"""node-store#download-and-verification: an attempt's hub requests and CSI responses."""
 
 from __future__ import annotations
 
@@ -166,14 +166,14 @@ def test_a_large_file_comes_as_parallel_ranges(world: World) -> None:
 
 
 def _ranges(world: World, size: int) -> list[tuple[int, int]]:
-    """Return first and last byte of what was asked for; without a range that is the whole file."""
+    """Return the first and last byte of each request; no range means the whole file."""
     asked = (entry.range.removeprefix("bytes=") for entry in world.hub_requests(host="cdn"))
     spans = (span.partition("-") for span in asked)
     return [(int(first or 0), int(last or size - 1)) for first, _, last in spans]
 
 
 def assert_sent_once(world: World) -> None:
-    """Check that the hub gave every byte of the files once; it may have been asked about them."""
+    """Check that the hub sent every byte once; metadata requests do not count."""
     assert world.hub.requests.sent_bytes(f"*{MODEL}*", host="cdn") == 300_000
     for file in TINY.files:
         if not file.lfs:

@@ -1,4 +1,4 @@
-"""node-store#metrics: what the plugin's HTTPS port answers."""
+"""node-store#metrics: what the plugin's HTTPS port serves."""
 
 from __future__ import annotations
 

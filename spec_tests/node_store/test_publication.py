@@ -200,7 +200,7 @@ def test_a_tree_without_its_marker_is_not_mounted(world: World) -> None:
     remove_files(found)
     world.hub.faults.add(Status(503), at="any", path="*")  # so that nothing is delivered again
     world.node.start_plugin()
-    for _ in range(5):  # the first answers of a plugin that has just started may be to wait
+    for _ in range(5):  # a plugin that has just started may return retryable errors first
         assert not world.node.publish(call).ok
         world.advance(1)
     assert world.node.mounted(call) == []

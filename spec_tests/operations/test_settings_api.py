@@ -1,4 +1,4 @@
-"""operations#where-the-configuration-comes-from: Settings as objects, judged when edited."""
+"""operations#where-the-configuration-comes-from: Settings as objects, validated when edited."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def patch(world: World, name: str, value: str | None) -> tuple[int, dict[str, An
 
 
 def value_of(world: World, name: str) -> str:
-    """Return a Setting's value in force."""
+    """Return a Setting's effective value."""
     return str(world.admin.read(f"{SETTINGS}/{name}")["status"]["value"])
 
 

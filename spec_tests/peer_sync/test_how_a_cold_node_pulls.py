@@ -25,7 +25,7 @@ FIVE: Final = tuple(f"node-{letter}" for letter in "abcde")
 
 
 def mounted_everywhere(world: World, artifact: Artifact, nodes: Iterable[SpecNode]) -> None:
-    """Have every node asked for an artifact at the same moment, and wait until each has it."""
+    """Request an artifact on all nodes at once, and wait until each has it."""
     left = {node.name: node.call(artifact) for node in nodes}
     for _ in range(120):
         left = {name: call for name, call in left.items() if not world.nodes[name].publish(call).ok}

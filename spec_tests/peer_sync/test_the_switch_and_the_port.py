@@ -1,4 +1,4 @@
-"""peer-sync#the-switch-and-the-port: off by port, or by Setting for pulling alone."""
+"""peer-sync#the-switch-and-the-port: off by port, or only pulling off by Setting."""
 
 from __future__ import annotations
 

@@ -171,7 +171,7 @@ def test_file_answers_beyond_the_limit_wait_for_their_turn(worlds: Worlds) -> No
         answer = first.getresponse()
         begun = answer.read(1 << 16)
         second.request("GET", path, headers={**client.headers(), "Range": "bytes=0-9"})
-        for _ in range(5):  # five whole round trips later the second has still heard nothing
+        for _ in range(5):  # after five round trips the second request still has no response
             assert client.status(tree_path(tree.digest)) == 200
         second.sock.settimeout(0)
         with pytest.raises(ssl.SSLWantReadError):

@@ -19,7 +19,7 @@ GPU: Final = {"pool": "gpu"}
 def warming(worlds: Worlds) -> PrefetchWorld:
     """Give a worker and three nodes, two of them labelled as a pool, whose plugins only register.
 
-    What a pool is configured with, the worker writes; nothing is delivered in most of these tests.
+    The worker writes a pool's configuration; most of these tests deliver nothing.
     """
     warming = registered(worlds, NODES)
     for node in NODES[:2]:
@@ -36,7 +36,7 @@ def spec(warming: PrefetchWorld, node: str) -> dict[str, Any]:
 def wait_for_spec(
     warming: PrefetchWorld, node: str, ask: Callable[[dict[str, Any]], object]
 ) -> None:
-    """Wait until a node's configuration is as asked."""
+    """Wait until a node's configuration matches."""
     warming.world.until(
         lambda: ask(spec(warming, node)) or None, f"{node}'s configuration", within_seconds=60
     )

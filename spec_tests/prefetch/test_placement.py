@@ -39,7 +39,7 @@ def artifact(warming: PrefetchWorld) -> Artifact:
 
 
 def targets(warming: PrefetchWorld, count: int, name: str = "warm") -> list[str]:
-    """Return the nodes that are delivered to, once there are so many."""
+    """Wait for the expected number of target nodes, and return them."""
     found = [node_of(pod) for pod in warming.rendered(count, name)]
     status = warming.world.until(
         lambda: warming.status(name) if "desiredNodes" in warming.status(name) else None,

@@ -32,7 +32,7 @@ def artifact(warming: PrefetchWorld) -> Artifact:
 
 
 def wait_for_counts(warming: PrefetchWorld, desired: int, ready: int, downloading: int) -> None:
-    """Wait until the status counts so many nodes."""
+    """Wait until the status has these node counts."""
     wanted = {"desiredNodes": desired, "readyNodes": ready, "downloadingNodes": downloading}
 
     def matches() -> bool:

@@ -65,7 +65,7 @@ class Results:
                 raise pytest.UsageError(f"{file}: no test can begin: {message}")
 
     def pytest_unconfigure(self) -> None:
-        """Leave SIGTERM as it was."""
+        """Restore the SIGTERM handler."""
         signal.signal(signal.SIGTERM, self._on_sigterm)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:

@@ -1,4 +1,4 @@
-"""A run in a few lines: how many rules of each level are kept, and why others were not tried."""
+"""A run in a few lines: how many rules of each level passed, and why others were not tried."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NOT_TRIED: Final = {"unsupported", "untested"}
 
 
 def by_level(verdicts: Mapping[str, str]) -> Mapping[str, str]:
-    """Return for each level of which a rule was tried how many are kept, as `38 of 40`."""
+    """Return the passed rules of each tested level, as `38 of 40`."""
     shares = {}
     for name in LEVELS:
         found = [verdict for rule, verdict in verdicts.items() if level_of(rule) == name]

@@ -117,7 +117,7 @@ def judge(
 
     Args:
         registry: the catalogue, with the pending list.
-        tests: what became of every test of the run.
+        tests: the result of every test of the run.
         expected_failures: rule identifiers and the reason each is known to fail; strict.
     """
     by_rule: dict[str, list[TestResult]] = {identifier: [] for identifier in registry.rules}

@@ -65,7 +65,7 @@ def lose_driver(world: World, node: str, _artifact: Artifact) -> None:
 
 
 def report_not_ready(world: World, node: str, artifact: Artifact) -> None:
-    """Have a node report that its configuration cannot be executed."""
+    """Have a node report that its configuration is invalid."""
     report_model(world, node, artifact, ready=False)
 
 

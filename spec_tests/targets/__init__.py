@@ -42,7 +42,7 @@ class Installation(Protocol):
         """Apply its objects: CRDs, CSIDriver, accounts, rights and, with a worker, webhooks."""
 
     def start_worker(self) -> None:
-        """Start the worker and return when its webhooks answer."""
+        """Start the worker and return when its webhooks respond."""
 
     def start_plugin(self, node: Any) -> RunningPlugin:
         """Start the plugin of an emulated node and its registration with kubelet."""

@@ -120,7 +120,7 @@ class ClusterNode(SpecNode):
         return url
 
     def publish(self, call: PublishCall) -> CsiAnswer:
-        """Have kubelet make this call for a Pod, and return the plugin's answer.
+        """Have kubelet make this call for a Pod, and return the plugin's response.
 
         A pending Pod is replaced, because kubelet backs off for it but calls at once for a new one.
         """
@@ -192,7 +192,7 @@ class ClusterNode(SpecNode):
         return name
 
     def _answer(self, pod: Pod) -> CsiAnswer | None:
-        """Return the plugin's latest new answer, or OK once the Pod runs."""
+        """Return the plugin's latest new response, or OK once the Pod runs."""
         if answer := self._new_event_answer(pod):
             return answer
         if pod.phase() == "Running":

@@ -168,7 +168,7 @@ class ClusterWorld(World):
             raise Unsupported("only a stand-in for the worker gives an artifact this digest")
         artifact = super().artifact(name, **how)
         if self._hide_worker_requests and not self._pod_started:
-            self.hub.requests.clear()  # so far the worker has asked, and no node
+            self.hub.requests.clear()  # only the worker has sent requests so far
         return artifact
 
     def run(self, manifest: Json, node: SpecNode) -> Pod:

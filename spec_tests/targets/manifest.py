@@ -98,7 +98,7 @@ class ProgramManifest:
         levels: the claimed levels; all by default.
         objects: patterns of YAML files, or folders that hold a Helm chart.
         preload: modules that Python programs find imported when they start.
-        chart_values: laid over a chart's values; the text `{peer_port}` becomes the number.
+        chart_values: merged into a chart's values; the text `{peer_port}` becomes the number.
         environment: added to the environment of every program.
         expected_failures: the strict list, if there is one.
     """

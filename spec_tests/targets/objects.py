@@ -37,8 +37,8 @@ def read(
     """Return every object, in the order of the manifest.
 
     Args:
-        values: what stands for `{ca_bundle}` and the like in the text of the files.
-        peer_port: what stands for `{peer_port}` in the values of charts.
+        values: substituted for `{ca_bundle}` and the like in the text of the files.
+        peer_port: substituted for `{peer_port}` in the values of charts.
 
     Raises:
         ManifestError: a pattern matches nothing.

@@ -40,7 +40,7 @@ class ForkServer:
         return Forked(self, int(pid))
 
     def request(self, value: Any) -> Any:
-        """Send a value and return the answer."""
+        """Send a value and return the response."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(json.dumps(value) + "\n")

@@ -146,7 +146,7 @@ class ProcessBackend:
         return node
 
     def start_plugin(self, node: Any) -> RunningProgram:
-        """Start a node's plugin, wait until it answers, and register it with kubelet."""
+        """Start a node's plugin, wait until it responds, and register it with kubelet."""
         account = self._manifest.accounts.get(MODEL_MANAGER, "default")
         port = free_port()
         ports = {"https": port, "peer-sync": self._shape.peer_port}

@@ -14,7 +14,7 @@ from spec_tests.targets.programs import Program
 
 
 def driver_name(socket: Path) -> str:
-    """Return the name from GetPluginInfo, or "" while the socket does not answer."""
+    """Return the name from GetPluginInfo, or "" while the socket does not respond."""
     with grpc.insecure_channel(f"unix:{socket}") as channel:
         try:
             answer = method(channel, f"{CSI_IDENTITY}GetPluginInfo")(plugins_pb2.Empty(), timeout=2)
@@ -49,7 +49,7 @@ class PluginRegistration:
 
 
 def _constant_handler(answer: Any) -> Any:
-    """Return the handler of a method that always answers the same."""
+    """Return a handler with a constant response."""
     return grpc.unary_unary_rpc_method_handler(lambda _request, _: answer.SerializeToString())
 
 

@@ -34,12 +34,12 @@ def path_of(artifact: Artifact) -> str:
 
 
 def progress(world: World, artifact: Artifact) -> dict[str, Any]:
-    """Ask for an artifact's progress."""
+    """Request an artifact's progress."""
     return world.admin.read(path_of(artifact))
 
 
 def counts(answer: dict[str, Any]) -> tuple[Any, ...]:
-    """Return the counts of an answer."""
+    """Return the counts of a response."""
     return tuple(answer[key] for key in ("ready", "downloading", "failed", "live"))
 
 
@@ -168,7 +168,7 @@ def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds) -> None:
         within_seconds=10,
     )
     assert progress(world, artifact)["live"] == 0
-    with socket.create_server((port.hostname, port.port)):  # takes connections, and says nothing
+    with socket.create_server((port.hostname, port.port)):  # accepts connections and never responds
         try:
             silent = progress(world, artifact)
         except OSError:

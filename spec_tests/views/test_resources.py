@@ -1,4 +1,4 @@
-"""views#resources, views#table-columns: the public API, asked through the cluster's API server."""
+"""views#resources, views#table-columns: the public API, called through the cluster's API server."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ class PublicObject:
         assert (found["apiVersion"], found["metadata"]["labels"]) == (PUBLIC, {"team": "b"})
 
     def _replaced(self) -> bool:
-        # The worker writes the status meanwhile: a conflict is answered by reading again.
+        # The worker writes the status meanwhile: on a conflict, read again and retry.
         current = self.admin.read(self.path)
         current["metadata"]["labels"]["team"] = "b"
         return bool(self.admin.ask("PUT", self.path, current)[0] == 200)

@@ -1,7 +1,7 @@
 """Mutation tests of the suite: broken versions of the product, and the rules that catch them.
 
 A mutant patches one seam of the implementation before the in-process target starts it. Its rules
-pass for us as we are, and each must be `failed` for the mutant: a mutant that survives means that
+pass without the patch, and each must be `failed` for the mutant: a mutant that survives means that
 the tests of that rule cannot fail. `make mutants` runs them all.
 
 Every function under `@breaks` in a module of this package is a mutant; there is no other list.

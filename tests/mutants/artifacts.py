@@ -20,7 +20,7 @@ from tests.mutants.seams import Patch, breaks, wrapping
 def ignores_new_secrets(
     original: Any, status: Any, credential: Any, pace: Any, interval: float
 ) -> Any:
-    """Wait for the interval, whatever becomes of the Secret."""
+    """Wait for the interval even if the Secret changes."""
     version = pace.credential_version if pace else ""
     return original(status, SecretLookup(version), pace, interval)
 
@@ -73,7 +73,7 @@ def counts_outages_across_a_refusal(patch: Patch) -> None:
 def anchors_around_refusals(
     original: Any, spec: Any, status: Any, refusal: Any, *times: float
 ) -> Any:
-    """Take a refusal that lasts for a hub that cannot be reached."""
+    """Treat a persistent refusal as an outage."""
     if status.resolved is None and refusal.reason is ResolutionReason.ACCESS_DENIED:
         return resolution._unavailable(spec, status, refusal, *times)
     return original(spec, status, refusal, *times)

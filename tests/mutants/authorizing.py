@@ -1,4 +1,4 @@
-"""Mutants of authorizations of mounts."""
+"""Mutants of mount authorization."""
 
 from __future__ import annotations
 
@@ -154,7 +154,7 @@ def serves_every_source(patch: Patch) -> None:
 
 @breaks("NS-AUT-08")
 def ignores_the_volumes_digest(patch: Patch) -> None:
-    """Mount what the artifact is resolved to, whatever the volume asks for."""
+    """Mount what the artifact is resolved to, regardless of the volume's digest."""
 
     def corrected(request: Any, _: Any, artifact: Any) -> Any:
         resolved = artifact and artifact.status.resolved
@@ -208,7 +208,7 @@ def serves_before_informer_sync(patch: Patch) -> None:
 
 
 def _authorize_changed(patch: Patch, change: Callable[[Any, Any, Any], Any]) -> None:
-    """Let another request be judged, made of the request, kubelet's directory and the artifact."""
+    """Authorize a modified request, built from the original, kubelet's directory and artifact."""
     original = authorization.authorize
 
     def patched(request: Any, kubelet: Any, artifact: Any) -> Any:

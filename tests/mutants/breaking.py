@@ -20,7 +20,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Break what the mutant breaks, before anything runs."""
+    """Apply the mutant before anything runs."""
     patch = config.stash[_PATCH] = pytest.MonkeyPatch()
     if name := config.getoption("--mutant"):
         MUTANTS[name].apply(patch)

@@ -1,4 +1,4 @@
-"""Mutants of collections and capacities."""
+"""Mutants of collection and capacity."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def keeps_kubelets_first_thresholds(patch: Patch) -> None:
 
 @breaks("NS-REQ-03")
 def hides_assumed_thresholds(patch: Patch) -> None:
-    """Assume kubelet's defaults and say nothing of it."""
+    """Assume kubelet's defaults without reporting it."""
     cap = capacity._cap
     patch.setattr(
         capacity,
@@ -152,7 +152,7 @@ def hides_assumed_thresholds(patch: Patch) -> None:
 @breaks("NS-RES-24")
 @wrapping(Collector, "_collect")
 def hides_a_full_disk(original: Any, self: Any, need_bytes: int) -> Any:
-    """Say nothing of a full disk as long as the cache holds a tree."""
+    """Do not report a full disk as long as the cache holds a tree."""
     found = original(self, need_bytes)
     full = found.nothing_to_remove and not self._cache.trees.markers()
     return replace(found, nothing_to_remove=full)

@@ -53,7 +53,7 @@ def ignores_setting_changes(patch: Patch) -> None:
 
 @breaks("NS-OWN-05")
 def falls_back_to_the_default(patch: Patch) -> None:
-    """Put the built-in value in the place of a bad one."""
+    """Replace an invalid value with the default."""
     original = Settings._secret_changed
 
     def patched(self: Any, key: Any, old: Any, stored: Any) -> None:
@@ -83,7 +83,7 @@ def skips_the_kubelet_read_before_a_write(original: Any, self: Any, node: str) -
 def drops_thresholds_on_failure(
     original: Any, self: Any, node: str, _last: Any
 ) -> tuple[ThresholdReading, float]:
-    """Believe that a kubelet which does not answer is set to nothing."""
+    """Clear the thresholds when kubelet does not respond."""
     reading, again = original(self, node, None)
     return ThresholdReading(reading.thresholds or KubeletThresholds()), again
 
@@ -113,7 +113,7 @@ def omits_the_variable_from_seed_errors(environment: Any) -> None:
 
 
 def _limit(patch: Patch, change: Any) -> None:
-    """Let downloads be limited by something else than the store says."""
+    """Override the store's download limit."""
     limits = configuration._limits
 
     def limited(parts: Any, store: Any, last: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Mutants of renderings of consumers' Pods."""
+"""Mutants of consumer Pod rendering."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def prefers_unlimited_nodes(patch: Patch) -> None:
 
 @breaks("SC-PRF-02")
 def prefers_unready_nodes(patch: Patch) -> None:
-    """Count nodes whose configuration cannot be executed."""
+    """Count nodes whose configuration is invalid."""
     patch.setattr(preference, "holds", lambda *_: True)
 
 

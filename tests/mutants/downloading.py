@@ -97,7 +97,7 @@ def counts_in_thousands(size_bytes: int) -> str:
 
 @breaks("NS-DL-02")
 def needs_one_call_more(patch: Patch) -> None:
-    """Answer the first call after a publication as the one before."""
+    """Report the first call after a publication as still pending."""
     authorize_and_mount = Mounter._authorize_and_mount
     seen: set[str] = set()
 

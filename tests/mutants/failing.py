@@ -75,7 +75,7 @@ def backs_off_after_an_invalid_spec(patch: Patch) -> None:
 
 @breaks("NS-DL-29")
 def cancels_by_age(patch: Patch) -> None:
-    """Count five minutes from the first mount that asked."""
+    """Count five minutes from the first mount request."""
     patch.setattr(Attempt, "requested_at", property(lambda attempt: attempt.started))
 
 

@@ -143,7 +143,7 @@ def skips_the_budget_if_any_artifact_is_unresolved(mine: Any, others: Any, *gran
 
 
 def _allow_on_update(patch: Patch, field: str) -> None:
-    """Let a prefetch be changed whatever a field of it then says."""
+    """Skip the validation of one prefetch field on update."""
     original = PrefetchAdmission.validate_prefetch
 
     def patched(self: Any, review: Review, lookups: Any) -> Any:

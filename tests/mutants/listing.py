@@ -56,7 +56,7 @@ def stops_at_the_first_page(patch: Patch) -> None:
 def follows_the_branch(
     original: Any, hub: Any, artifact: Any, source: Any, _action: Any, token: Any
 ) -> Any:
-    """Resolve the revision anew whenever the hub is asked."""
+    """Resolve the revision again at every revalidation."""
     return original(
         hub, replace(artifact, status=ArtifactStatus()), source, ResolutionAction.RESOLVE, token
     )

@@ -79,7 +79,7 @@ def prints_the_crds_columns(patch: Patch) -> None:
 
 @breaks("NS-MET-09")
 def ignores_live_progress(patch: Patch) -> None:
-    """Count stored bytes alone."""
+    """Count only stored bytes."""
     patch.setattr(ProgressApi, "_live", lambda *_: {})
 
 

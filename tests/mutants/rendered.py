@@ -51,7 +51,7 @@ def prints_what_is_desired_for_ready(patch: Patch) -> None:
 
 
 def _change_guard(patch: Patch, **fields: Any) -> None:
-    """Configure the guard of nodes' statuses otherwise."""
+    """Change the configuration of the node status webhook."""
 
     def changed(body: Any) -> None:
         for webhook in body.get("webhooks", ()):
@@ -62,7 +62,7 @@ def _change_guard(patch: Patch, **fields: Any) -> None:
 
 
 def _change_kind(patch: Patch, plural: str, change: Any) -> None:
-    """Define a kind otherwise."""
+    """Change a CRD."""
 
     def changed(body: Any) -> None:
         if body["kind"] == "CustomResourceDefinition" and body["spec"]["names"]["plural"] == plural:

@@ -1,4 +1,4 @@
-"""Mutants of statuses of nodes."""
+"""Mutants of node status reporting."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def delays_usage_changes(original: Any, status: Any) -> Any:
 
 @breaks("NS-RES-18")
 def writes_stale_progress(patch: Patch) -> None:
-    """Write a changed entry at once, and every other download as it stood at the last write."""
+    """Write a changed entry at once, and every other download as of the last write."""
     report, content = reporter.Reporter._report, reporting.content
     last: dict[str, int] = {}
 
@@ -151,7 +151,7 @@ def resets_transition_times(patch: Patch) -> None:
 
 @breaks("NS-RES-20")
 def lists_the_recent_before_the_mounted(patch: Patch) -> None:
-    """Cut the list by last use alone."""
+    """Truncate the list only by last use."""
     rank = reporting._rank
     patch.setattr(reporting, "_rank", lambda entry: rank(replace(entry, referenced=False)))
 
@@ -171,7 +171,7 @@ def ignores_a_missing_ca_bundle(patch: Patch) -> None:
 @breaks("NS-RES-23")
 @wrapping(Mounter, "_authorize_and_mount")
 def mounts_nothing_while_invalid(original: Any, self: Any, request: Any, token: Any) -> None:
-    """Let every mount wait for a configuration that can be executed."""
+    """Block every mount until the configuration is valid."""
     if fault := self.attempts._configuration.fault:
         raise NotReady(fault)
     original(self, request, token)

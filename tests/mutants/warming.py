@@ -106,7 +106,7 @@ def pins_only_the_first_target(original: Any, *args: Any) -> Any:
 
 @breaks("MP-PIN-02")
 def shares_a_field_manager(patch: Patch) -> None:
-    """Write pins under the name that the configuration is written under."""
+    """Apply pins with the configuration's field manager."""
     patch.setattr(pins, "FIELD_MANAGER", node_stores.FIELD_MANAGER)
 
 
@@ -135,7 +135,7 @@ def reports_lapsed_for_any_shortfall(original: Any, *given: Any) -> Condition:
 def counts_failures_as_downloading(
     original: Any, self: TargetSummary, standing: TargetState
 ) -> Any:
-    """Take a node whose download failed for one that still tries."""
+    """Count a failed node as downloading."""
     failed = original(self, TargetState.FAILED) if standing is TargetState.WAITING else 0
     return original(self, standing) + failed
 

@@ -38,7 +38,7 @@ class Cancellation:
 
     @contextmanager
     def attached(self, stop: Callable[[], None]) -> Iterator[None]:
-        """Have `stop` called when the attempt is cancelled, at once when it is already."""
+        """Call `stop` on cancellation, or immediately if the attempt is already cancelled."""
         with self._lock:
             self._attached.append(stop)
             requested = self._requested

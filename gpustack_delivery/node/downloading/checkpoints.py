@@ -69,7 +69,7 @@ class Checkpoints:
         """Replace a file's checkpoint. The caller has synced the content up to its offset.
 
         Raises:
-            OSError, HostFault: the disk refused; the earlier checkpoint stands.
+            OSError, HostFault: a filesystem call failed; the earlier checkpoint stays valid.
         """
         record = {
             "path": entry.path,
@@ -95,7 +95,7 @@ class Checkpoints:
         """Durably remove every record of these files; `resumed` ones keep only their checkpoint.
 
         Raises:
-            OSError, HostFault: the disk refused; none of the files may be begun.
+            OSError, HostFault: a filesystem call failed; none of the files may be started.
         """
         gone = {tuple(_identity(entry)) for entry in (*entries, *resumed)}
         lines = [line for line in _read(self._finished()).splitlines() if line]
@@ -117,18 +117,18 @@ class Checkpoints:
         """Record files as complete and verified. The caller has synced their content.
 
         Raises:
-            OSError, HostFault: the disk refused; unrecorded files are downloaded again.
+            OSError, HostFault: a filesystem call failed; unrecorded files are downloaded again.
         """
         lines = "".join(json.dumps(_identity(entry)) + "\n" for entry in entries)
         self._directory.mkdir(parents=True, exist_ok=True)
-        # It begins with a line end: a line torn by a crash must not swallow the next one.
+        # Start with a newline, so that a line torn by a crash does not corrupt the next one.
         _append(self._finished(), "\n" + lines)
         disk.sync_file(self._finished())
 
     def finished(self, targets: Sequence[TargetFile]) -> set[str]:
         """Return the paths that need no request: recorded as finished, and of the right size.
 
-        So do files that are linked to those of another tree.
+        Files that are hard-linked from another tree are included.
         """
         recorded = {_parse_line(line) for line in _read(self._finished()).splitlines()}
         return linked(self._directory, (target.entry for target in targets)) | {
@@ -186,7 +186,7 @@ def start_over(targets: Sequence[TargetFile], state: Path, disk: Disk) -> list[M
     """Drop the checkpoints of all incomplete files, and return those files.
 
     Raises:
-        OSError, HostFault: the disk refused.
+        OSError, HostFault: a filesystem call failed.
     """
     checkpoints = Checkpoints(state)
     finished = checkpoints.finished(targets)

@@ -64,7 +64,7 @@ class DurableFiles:
 
         Preallocated space is freed first: on a full disk the checkpoint needs it.
 
-        Failures are only logged: the attempt has failed already, and an earlier checkpoint stands.
+        Failures are only logged: the attempt has already failed, and older checkpoints stay valid.
         """
         try:
             if file.corrupt:

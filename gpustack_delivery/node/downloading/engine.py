@@ -1,15 +1,15 @@
 """The download engine: all files of one attempt, in parallel, verified while they arrive.
 
-    fetchers   up to `download.concurrency` threads; each takes the next segment, asks a source for
-               it, writes it to its place and hands the buffer on
+    fetchers   up to `download.concurrency` threads; each takes the next segment, requests it
+           from a source, writes it at its offset and passes the buffer to a hasher
     hashers    hash each file's segments in byte order from memory, never from disk; one is enough
                for one file, so there are as many as files, up to a few
     main       the attempt's own thread; ends requests that stall, syncs and writes checkpoints,
                finishes files, and adds fetchers when the node's limits grow
 
-A file that fits one segment is hashed by the fetcher that received it and written when it is
-right. The first fault ends the attempt: requests are aborted, what has arrived in order is
-hashed, and every begun file gets a last checkpoint.
+A file that fits one segment is hashed by the fetcher that received it and written once it is
+verified. The first fault ends the attempt: requests are aborted, the contiguous received bytes are
+hashed, and every started file gets a last checkpoint.
 
 Rules: NS-DL-12..18, NS-DL-29, NS-FR-02..04.
 """
@@ -183,7 +183,7 @@ class _AttemptThreads:
     def run(self, files: Sequence[IncomingFile]) -> None:
         """Start the threads, run the disk tasks on this one, and close every file at the end."""
         for file in files:
-            if file.offset == file.size:  # an empty one, or whole at its last checkpoint
+            if file.offset == file.size:  # empty, or complete at its last checkpoint
                 self._work.submit(partial(self._verify, file))
         for number in range(min(HASHERS, sum(not file.single_segment for file in files))):
             self._work.register_hasher()
@@ -222,7 +222,7 @@ class _AttemptThreads:
                 try:
                     fetcher.fetch(segment, partial(self._work.accepted, file))
                 finally:
-                    if segment.received:  # all of it, or what came before the attempt ended
+                    if segment.received:  # complete, or cut short by an abort
                         file.write(segment)
                         self._work.arrived(job)
                         queued = True
@@ -232,7 +232,7 @@ class _AttemptThreads:
             # A peer's wrong size says nothing about the bytes that other sources have sent.
             if fault.reason is FailureReason.INTEGRITY_MISMATCH and not fetcher.server:
                 file.corrupt = True
-            self._fail(fault)  # before the segment is given back: no other fetcher goes on
+            self._fail(fault)  # before releasing the segment, so that no fetcher continues
         finally:
             if not queued:
                 self._work.dropped(job)
@@ -248,7 +248,7 @@ class _AttemptThreads:
                     file.queued_offset = offset
                     checkpoint = Checkpoint(offset, state)
                     self._work.submit(partial(self._durable_files.save, file, checkpoint))
-            self._work.hashed(job)  # from here on another thread may go on with the file
+            self._work.hashed(job)  # from here on another thread may use the file
             if offset == file.size:
                 self._verify(file)
 
@@ -292,7 +292,7 @@ class _AttemptThreads:
         while self._growing and len(self._fetchers) < wanted and self._work.register_fetcher():
             fetcher = Fetcher(self._context, next(self._servers, None))
             first = not self._fetchers
-            self._fetchers.append(fetcher)  # at once: an attempt that ends looks for its requests
+            self._fetchers.append(fetcher)  # immediately, so that an abort finds its request
             name, fetch = f"fetch-{len(self._fetchers)}", partial(self._fetch, fetcher)
             self._growing = self._start(name, fetch, self._work.unregister_fetcher, first=first)
 

@@ -5,7 +5,7 @@ progress end the attempt. If a server ignores `Range` and sends the whole file, 
 segment are skipped, and the same response serves the following segments.
 
 A hub redirects to signed URLs on other hosts. One that worked is reused for the file's next
-segments; the hub is asked again when it is rejected or has failed twice.
+segments; a new one is requested from the hub when it is rejected or has failed twice.
 
 Rules: NS-DL-10, NS-DL-12, NS-DL-13, NS-DL-15, NS-DL-22, NS-FR-03.
 """
@@ -64,7 +64,7 @@ class FileSource:
 
 @dataclass(slots=True)
 class Segment:
-    """A range of a file and the buffer it goes to; `received` bytes of it have come."""
+    """A range of a file and its buffer, of which `received` bytes are filled."""
 
     source: FileSource
     start: int
@@ -79,14 +79,14 @@ class Segment:
 
 @dataclass(slots=True)
 class FetchContext:
-    """What the fetchers of an attempt share.
+    """The dependencies that an attempt's fetchers share.
 
     Args:
         aborted: says whether a fault has ended the download.
         pause: waits some seconds, or until the download is aborted.
         credential: returns the current token.
         received: is called with the number of bytes received and kept.
-        retries: requests in a row that may bring nothing before a source is given up.
+        retries: the limit of consecutive retries without progress.
     """
 
     http: Http
@@ -139,10 +139,10 @@ class Fetcher:
         return response.source if response else None
 
     def segment_bytes(self, most: int) -> int:
-        """Return how much to ask for next, as the last segment's speed suggests.
+        """Return the size of the next range request, based on the last segment's speed.
 
-        The hash takes a file in order, and other nodes read what it has passed. Over a slow link
-        many large segments would all end late.
+        A file is hashed in order, and peers read only the hashed part. Over a slow link, large
+        parallel segments would all finish late.
         """
         size_bytes = most
         seconds = max(_SEGMENT_SECONDS, self._latency_seconds * _SEGMENT_LATENCIES)
@@ -154,11 +154,11 @@ class Fetcher:
         """Fill a segment's buffer.
 
         Args:
-            accepted: is called when a source answers with content.
+            accepted: is called when a source responds with content.
 
         Raises:
-            AttemptFault: the source refuses, fails for good, or has another file.
-            TransferAborted: the download is aborted; what came until then is in the segment.
+            AttemptFault: the source refuses, fails permanently, or has another file.
+            TransferAborted: the download is aborted; the segment keeps the bytes received.
         """
         with self.server.fetching() if self.server else nullcontext():
             self._retry(segment, accepted)

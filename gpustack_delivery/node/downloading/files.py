@@ -1,9 +1,9 @@
 """The state of an incoming file: which bytes are requested, written and hashed.
 
-A file is cut into segments that are taken in order. The first one is alone until a source has
-answered with content, so that a source that refuses or ignores ranges is noticed by one request.
-What arrives is written at once and hashed in byte order; `offset` is how far the hash has come, and
-the only progress that counts for a resume.
+A file is cut into segments that are taken in order. Only the first is requested until the source
+has responded with content, so that a source that refuses or ignores ranges is noticed by one
+request. Received bytes are written at once and hashed in byte order; `offset` is the hashed length,
+and the only progress that counts for a resume.
 
 Every method but `open`, `preallocate`, `write` and `close` is called under the lock of `work`.
 Rules: NS-DL-14, NS-DL-17, NS-DL-18.
@@ -34,11 +34,11 @@ class DownloadOptions:
     """Segment size, checkpoint interval and retries of a download.
 
     Args:
-        segment_bytes: bytes that are asked for and hashed at once, at most.
+        segment_bytes: the most bytes that are requested and hashed at once.
         checkpoint_bytes: bytes of hashed content between two checkpoints.
-        retries: requests in a row that may bring nothing before the source is given up.
+        retries: the limit of consecutive retries without progress.
         direct: whether files of several segments are written past the page cache.
-        in_order: whether a file is begun only when all of the one before has been asked for.
+        in_order: whether a file is started only after all of the previous one was requested.
     """
 
     segment_bytes: int = 4 << 20
@@ -146,7 +146,7 @@ class IncomingFile:
 
     @property
     def all_taken(self) -> bool:
-        """Say whether no byte is left to ask for."""
+        """Say whether every segment has been assigned to a fetcher."""
         return self._taken >= self.size
 
     @property
@@ -180,7 +180,7 @@ class IncomingFile:
         start, length = self._taken, self._options.segment_bytes
         if not self.single_segment:
             length = fetcher.segment_bytes(length)
-        if self._options.direct:  # after an interruption: up to a page's beginning first
+        if self._options.direct:  # after an interruption, realign to a page boundary
             length -= start % mmap.PAGESIZE
         self._taken = min(start + length, self.size)
         self._in_flight += 1
@@ -201,7 +201,7 @@ class IncomingFile:
         return job.segment.start == self.offset
 
     def hashed(self, job: SegmentJob) -> None:
-        """Note that the hash has passed a segment."""
+        """Record that a segment is hashed."""
         self.offset += job.segment.received
         self.report_readable()
 
@@ -211,18 +211,18 @@ class IncomingFile:
 
     @property
     def has_next_to_hash(self) -> bool:
-        """Say whether the segment that follows what is hashed has come."""
+        """Say whether the next segment to hash has arrived."""
         return self.offset in self._ready
 
     def next_to_hash(self) -> SegmentJob | None:
-        """Hand out the segment that follows what is hashed, if it has come."""
+        """Take the next segment to hash, if it has arrived."""
         return self._ready.pop(self.offset, None)
 
     def open(self) -> None:
-        """Open or make the file, and cut it to what is hashed.
+        """Open or create the file, and truncate it to its hashed length.
 
         Raises:
-            OSError: the filesystem refused.
+            OSError: a filesystem call failed.
         """
         direct = self._options.direct and not self.single_segment
         self._writer = FileWriter(
@@ -234,10 +234,10 @@ class IncomingFile:
         )
 
     def preallocate(self, segment: Segment) -> None:
-        """Reserve the blocks of a segment of the open file that is about to be asked for.
+        """Preallocate a segment's blocks in the open file before it is requested.
 
         Raises:
-            OSError: the filesystem refused.
+            OSError: a filesystem call failed.
         """
         assert self._writer is not None  # noqa: S101 - `open` comes first
         self._writer.preallocate(segment.start + segment.length, self.size)
@@ -266,7 +266,7 @@ class IncomingFile:
         """Truncate an open file to its hashed length, and close it.
 
         Raises:
-            OSError: the filesystem refused; the file is closed.
+            OSError: a filesystem call failed; the file is closed.
         """
         try:
             if self._writer is not None:
@@ -278,7 +278,7 @@ class IncomingFile:
         """Close and delete the file.
 
         Raises:
-            OSError: the filesystem refused.
+            OSError: a filesystem call failed.
         """
         self.close()
         self._workspace.hashed(self.target.entry.path, 0)

@@ -1,8 +1,8 @@
 """Request slots, bandwidth and memory, shared by all downloads of a node.
 
 One `NodeDownloadLimits` lives as long as the plugin. Its numbers follow the node's spec while
-downloads run: a lower concurrency lets running requests end and starts fewer, a new bandwidth holds
-from the next read on.
+downloads run: a lower concurrency lets running requests end and starts fewer, a new bandwidth
+applies from the next read on.
 
 Rules: NS-DL-12, NS-DL-13.
 """
@@ -150,7 +150,7 @@ class NodeDownloadLimits:
                 self._fill()
                 least = min(wanted, max(UNIT_BYTES, self._rate // _UNITS_PER_SECOND))
                 missing = least - self._tokens
-                if missing < 1:  # a part of a byte: waiting for it may be too short for any clock
+                if missing < 1:  # under one byte: the wait may be below the clock's resolution
                     self._tokens -= least
                     return least
                 if aborted():

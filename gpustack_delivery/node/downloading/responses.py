@@ -1,15 +1,15 @@
 """Classifies the response to a range request.
 
 Every request names its range, small files' too: large files are not served whole everywhere, and
-the total in the answer exposes a wrong file before its bytes come. ETag and Last-Modified are not
-looked at: only size and hash prove content.
+the total in the response exposes a wrong file before its body arrives. ETag and Last-Modified are
+ignored: only size and hash prove content.
 
-    206 of the range asked for               content from its first byte
+    206 of the requested range               content from its first byte
     206 of another range, or unreadable      try again
     206 with another total                   IntegrityMismatch
     200                                      the whole file: content after skipping to the range
     200 declaring another size               IntegrityMismatch
-    a compressed body, asked for or not      try again
+    a compressed body, requested or not      try again
     401, 403, 404 of the hub                 AccessDenied
     the same of a host it redirected to      a signed URL that does not work: try again by the hub
     everything else                          try again, honouring Retry-After
@@ -81,7 +81,7 @@ class RangeRequest:
     Args:
         start: the file's first byte that is wanted.
         size: the file's whole size.
-        redirected: whether another host answers than the one that was asked first.
+        redirected: whether the response comes from another host, after a redirect.
         now: seconds since the epoch, for a Retry-After that is a date.
     """
 
@@ -96,7 +96,7 @@ def check_response(status: int, headers: Mapping[str, str], request: RangeReques
 
     Raises:
         RetryableFailure: nothing usable, for now.
-        AttemptFault: `AccessDenied` or `IntegrityMismatch`; asking again would not help.
+        AttemptFault: `AccessDenied` or `IntegrityMismatch`; a retry would not help.
     """
     start, size = request.start, request.size
     if status in _DENIED and request.redirected:
@@ -120,13 +120,13 @@ def check_response(status: int, headers: Mapping[str, str], request: RangeReques
 
 
 def mismatch(message: str) -> AttemptFault:
-    """Return the fault of content that is not what the manifest says."""
+    """Return the fault for content that does not match the manifest."""
     return AttemptFault(FailureReason.INTEGRITY_MISMATCH, message)
 
 
 def _check_whole(headers: Mapping[str, str], size: int) -> ContentRange:
     declared = headers.get("Content-Length", "")
-    # Compared as text: it may have more digits than Python makes a number of.
+    # Compared as text: it may exceed the digit limit of int().
     other = declared.isdecimal() and declared.lstrip("0") != str(size)
     if other and "Transfer-Encoding" not in headers:
         kind = headers.get("Content-Type", "").partition(";")[0].strip().lower()

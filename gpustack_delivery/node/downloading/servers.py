@@ -1,4 +1,4 @@
-"""One of several servers that have the same files, and how well it delivers.
+"""One of several servers that have the same files, and its throughput.
 
 A download from several gives each its own fetchers. All of them take segments from one queue, so a
 faster server sends more of a file.
@@ -52,7 +52,7 @@ class FileServer:
             self._received += size_bytes
 
     def measure(self) -> float | None:
-        """Return its bytes per second since the last call, None if it was asked for nothing.
+        """Return its bytes per second since the last call, None if it had no requests.
 
         Idle time is left out: a fast server idles while the hash waits for a slow one's segment.
         """

@@ -1,9 +1,9 @@
 """The work queue that an attempt's threads share under one lock.
 
-Files are worked on in the order of the attempt; a later file is begun only while an earlier one has
-no segment to give. Three kinds of threads wait here, each on its condition: fetchers for a segment
-or a buffer, hashers for the segment that comes next in some file, the main thread for work on disk.
-Nothing here touches disk or network.
+Files are worked on in the order of the attempt; a later file is started only while an earlier one
+has no segment available. Three kinds of threads wait here, each on its condition: fetchers for a
+segment or a buffer, hashers for the segment that comes next in some file, the main thread for work
+on disk. Nothing here touches disk or network.
 
 `engine` owns one per attempt. Rules: NS-DL-14, NS-DL-17.
 """
@@ -67,7 +67,7 @@ class DownloadQueue:
 
     @property
     def fault(self) -> Exception | None:
-        """Return what ended the attempt, None while nothing has."""
+        """Return the fault that aborted the attempt, or None."""
         return self._fault
 
     def aborted(self) -> bool:
@@ -102,7 +102,7 @@ class DownloadQueue:
             self._wake_all()
 
     def take(self, fetcher: Fetcher) -> SegmentJob | None:
-        """Return the next segment with a buffer under it; None when there is no more to fetch.
+        """Return the next segment with its buffer; None when there is no more to fetch.
 
         An open response is closed rather than kept waiting for another request.
         """
@@ -142,7 +142,7 @@ class DownloadQueue:
                 raise TransferAborted
 
     def accepted(self, file: IncomingFile, body: ContentRange) -> None:
-        """Note that a source answers with a file's content: more of it may be asked for."""
+        """Record that a source responded with content, so more segments may be requested."""
         with self._for_fetchers:
             if file.accepted(body):
                 self._for_fetchers.notify_all()
@@ -156,7 +156,7 @@ class DownloadQueue:
             self._wake_fetcher()
 
     def dropped(self, job: SegmentJob) -> None:
-        """Take back a segment that needs no hashing: it brought nothing, or a whole small file."""
+        """Release a segment that needs no hashing: it is empty, or a whole small file."""
         with self._for_fetchers:
             job.file.dropped()
             self._release_buffer(job)
@@ -190,7 +190,7 @@ class DownloadQueue:
             self._wake_all()
 
     def hashed(self, job: SegmentJob) -> None:
-        """Note that the hash has passed a segment; its buffer is free again."""
+        """Record that a segment is hashed, and release its buffer."""
         with self._for_hasher:
             file = job.file
             file.hashed(job)

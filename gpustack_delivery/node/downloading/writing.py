@@ -40,7 +40,7 @@ class FileWriter:
         grew: is called with every change of its disk usage.
 
     Raises:
-        OSError: the filesystem refused.
+        OSError: a filesystem call failed.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class FileWriter:
             size_bytes: the file's size in the end.
 
         Raises:
-            OSError: there are not enough; what was reserved of the extent is given back.
+            OSError: the disk is full; the partly allocated extent is freed.
         """
         with self._lock:
             while self._reserved < end:
@@ -86,7 +86,7 @@ class FileWriter:
                 try:
                     kernel.allocate(self._descriptor, self._reserved, extent)
                 except OSError as error:
-                    # What other threads write lies before the extent.
+                    # Other threads write only below the extent.
                     os.ftruncate(self._descriptor, self._reserved)
                     if error.errno not in _NO_PREALLOCATION:
                         raise
@@ -100,7 +100,7 @@ class FileWriter:
         """Write bytes at an offset.
 
         Args:
-            view: begins on a page of memory.
+            view: must be page-aligned.
 
         Raises:
             OSError: the disk is full or broken.
@@ -122,7 +122,7 @@ class FileWriter:
         """Truncate the file, which also frees preallocated blocks.
 
         Raises:
-            OSError: the filesystem refused.
+            OSError: a filesystem call failed.
         """
         os.ftruncate(self._descriptor, size_bytes)
         self._account(size_bytes - self._occupied)
@@ -131,8 +131,8 @@ class FileWriter:
         """Close the file."""
         for descriptor in (self._direct, self._descriptor):
             if descriptor >= 0:
-                # Whatever close could report was reported by the sync before it, or is lost with a
-                # file that is not finished.
+                # Errors of close() do not matter: the preceding fsync reported them, or the file is
+                # unfinished.
                 with suppress(OSError):
                     os.close(descriptor)
 
@@ -141,7 +141,7 @@ class FileWriter:
         self._grew(size_bytes)
 
     def _write_direct(self, pages: memoryview, start: int) -> int:
-        """Write whole pages; return how many bytes of them were taken."""
+        """Write whole pages; return the number of bytes written."""
         written = 0
         try:
             while written < len(pages) and not written % PAGESIZE:
@@ -155,10 +155,10 @@ class FileWriter:
 
 @contextmanager
 def _folder(tree: Path, path: str) -> Iterator[tuple[int, str]]:
-    """Yield the folder of a file below a tree, made where it is missing, and the file's own name.
+    """Yield a file's parent directory, created if missing, and the file's base name.
 
     Raises:
-        OSError: something else stands on the way, or the filesystem refused.
+        OSError: a parent is not a directory, or a filesystem call failed.
     """
     *above, name = path.split("/")
     folder = os.open(tree, _FOLDER)
@@ -167,7 +167,7 @@ def _folder(tree: Path, path: str) -> Iterator[tuple[int, str]]:
             try:
                 below = os.open(step, _FOLDER, dir_fd=folder)
             except FileNotFoundError:
-                with suppress(FileExistsError):  # by another file of it
+                with suppress(FileExistsError):  # created for a sibling file
                     os.mkdir(step, 0o755, dir_fd=folder)
                 below = os.open(step, _FOLDER, dir_fd=folder)
             os.close(folder)
@@ -178,7 +178,7 @@ def _folder(tree: Path, path: str) -> Iterator[tuple[int, str]]:
 
 
 def _open_direct(name: str, folder: int) -> int:
-    """Return a second descriptor of a file, past the page cache; -1 where there is none."""
+    """Reopen a file with O_DIRECT; return the descriptor, or -1 if that is unsupported."""
     try:
         return os.open(name, _FLAGS | os.O_DIRECT, dir_fd=folder)
     except OSError as error:

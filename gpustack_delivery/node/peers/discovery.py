@@ -44,9 +44,9 @@ class PeerDirectory:
         self._aside: dict[str, float] = {}
 
     def states(self, digest: str) -> PeerStates:
-        """Return the peers that may be asked now, and what every other node has of a digest.
+        """Return the usable peers, and every other node's status entry for a digest.
 
-        Without an answer from the API server there are no peers.
+        If the API request fails, there are no peers.
         """
         try:
             found = self._peers()
@@ -61,7 +61,7 @@ class PeerDirectory:
         return PeerStates(usable, {node: entry for node, entry in entries.items() if entry})
 
     def serves(self, node: str) -> bool:
-        """Say whether a node's plugin is ready; True if the API server cannot be asked."""
+        """Say whether a node's plugin is ready; True if the API server request fails."""
         try:
             return node in self._peers()
         except ApiFault as fault:
@@ -69,7 +69,7 @@ class PeerDirectory:
             return True
 
     def entry(self, node: str, digest: str) -> ModelEntry | None:
-        """Return what one node has of a digest; None for nothing, or an unreadable answer."""
+        """Return a node's status entry for a digest; None if it is missing or unreadable."""
         try:
             return _entry(self._kube.get(NODE_MODEL_STORES, node), digest)[1]
         except (NotFound, *_UNREADABLE):

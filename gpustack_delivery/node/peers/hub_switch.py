@@ -55,8 +55,8 @@ class HubSwitch:
         """Return a fault if the hub is to be tried instead of the peer that reads from it.
 
         Args:
-            held_bytes: what that node has.
-            size_bytes: what it will have.
+            held_bytes: the peer's downloaded bytes.
+            size_bytes: the tree's size.
         """
         seconds, rate = self._measured(held_bytes)
         worth_it = size_bytes - held_bytes > rate * TRIAL_SECONDS * MIN_REMAINING_TRIALS
@@ -73,7 +73,7 @@ class HubSwitch:
         """Return the periodic check of a download from the hub.
 
         Args:
-            held_bytes: returns what this node has received.
+            held_bytes: returns this node's downloaded bytes.
             has_better: says whether there is another source.
         """
         self.start_measuring(held_bytes())
@@ -100,7 +100,7 @@ class HubSwitch:
         return check
 
     def _measured(self, held_bytes: int) -> tuple[float, float]:
-        """Return how long the source has been read, and the bytes a second that it brought."""
+        """Return how long the source has been read, and its bytes per second."""
         began, before = self._since
         seconds = self._clock.monotonic() - began
         return seconds, (held_bytes - before) / max(seconds, 1e-9)

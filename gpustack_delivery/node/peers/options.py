@@ -19,15 +19,15 @@ TOKEN_FILE: Final = Path("/var/run/secrets/gpustack-model-peer/token")
 
 @dataclass(frozen=True, slots=True)
 class PeerOptions:
-    """The `--peer-sync-*` flags; checks itself.
+    """The `--peer-sync-*` flags; validated on construction.
 
     Args:
         port: where trees are served; 0 switches serving and pulling off.
         authentication: `token`, or `none` for a network that only plugins can reach.
         service_account: the plugins' account in the operator namespace, whose tokens count.
-        max_serving_streams: file answers that run at once; the others wait their turn.
+        max_serving_streams: the limit of concurrent file responses; further ones wait.
         streams_per_source: requests that run at once against one peer.
-        token_file: the projected token that this plugin shows to others, read for every request.
+        token_file: the projected token that this plugin sends to peers, read for every request.
         host: the address that trees are served on.
 
     Raises:

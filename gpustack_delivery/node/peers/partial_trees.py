@@ -27,7 +27,7 @@ HELD_SECONDS: Final = 20.0
 
 
 class PartialTree:
-    """One tree while it arrives. Thread-safe."""
+    """A tree that is being downloaded. Thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -43,7 +43,7 @@ class PartialTree:
         self._manifest: Manifest | None = None
 
     def begin(self, manifest: Manifest, workspace: Workspace, held: Mapping[str, int]) -> None:
-        """Let others read what a workspace has of a listing's files from now on.
+        """Start serving a workspace's listed files to peers.
 
         Args:
             held: how many bytes of each file there are already.
@@ -55,7 +55,7 @@ class PartialTree:
             self._moved.notify_all()
 
     def end(self) -> None:
-        """End every wait: no more bytes will come."""
+        """Wake all waiting readers: the download has ended."""
         with self._moved:
             self._over = True
             self._moved.notify_all()
@@ -140,7 +140,7 @@ class PartialTrees:
             return self._of.get(digest)
 
     def end(self) -> None:
-        """End every wait for bytes."""
+        """Wake the waiting readers of every tree."""
         with self._lock:
             trees = tuple(self._of.values())
         for tree in trees:
@@ -148,7 +148,7 @@ class PartialTrees:
 
     @contextmanager
     def open(self, digest: str) -> Iterator[PartialTree]:
-        """Give an attempt its tree, which others see until the attempt ends."""
+        """Yield an attempt's partial tree, which is served until the attempt ends."""
         tree = PartialTree(self._clock)
         with self._lock:
             self._of[digest] = tree

@@ -150,9 +150,9 @@ class PeerClients:
     def download_states(
         self, peers: Iterable[Peer], digest: str
     ) -> dict[str, DownloadState | None]:
-        """Return how far each peer's download is, by node.
+        """Return each peer's download progress, by node.
 
-        A peer that does not answer is omitted. None means that it serves no partial tree of this
+        A peer that does not respond is omitted. None means that it serves no partial tree of this
         digest, as is always the case for older plugins.
         """
         found: dict[str, DownloadState | None] = {}
@@ -189,7 +189,7 @@ class PeerClients:
         cancellation: Cancellation,
         received: Callable[[int], None],
     ) -> None:
-        """Download what is missing of a tree from all these peers at once.
+        """Download the rest of a tree from all these peers at once.
 
         Args:
             received: see `Downloader.fetch`.
@@ -218,7 +218,7 @@ class PeerClients:
         """Drop the checkpoints of all incomplete files.
 
         Raises:
-            AttemptFault: the disk refused.
+            AttemptFault: a filesystem call failed.
         """
         try:
             for entry in start_over(_targets(manifest, workspace), workspace.state, self._disk):

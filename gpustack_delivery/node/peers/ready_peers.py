@@ -27,7 +27,7 @@ RETRY_SECONDS: Final = 60.0
 
 
 class ChangePeers(AttemptFault):
-    """The download goes on with another choice of peers; this fault blames none of them."""
+    """Continue the download with a new set of peers; none of them has failed."""
 
 
 class ReadyPeers:

@@ -52,7 +52,7 @@ class PeerSearch:
     """Used by one attempt, on its own thread.
 
     Args:
-        own: what this node has of the tree, for others to read.
+        own: this node's partial tree, which peers read.
     """
 
     def __init__(
@@ -135,10 +135,10 @@ class PeerSearch:
         """Monitor a download from the hub, and cancel it when a peer is the better source.
 
         Args:
-            held_bytes: returns what this node has received.
+            held_bytes: returns this node's downloaded bytes.
 
         Raises:
-            BetterSource: there is a peer to go on with.
+            BetterSource: there is a peer to continue from.
         """
 
         def has_better() -> bool:
@@ -270,7 +270,7 @@ class PeerSearch:
             self.failed(peer, fault)
 
     def failed(self, peer: Peer, fault: AttemptFault) -> None:
-        """Record why a peer was left, which decides whether it is asked again.
+        """Record why a peer was left, which decides whether it is retried.
 
         Raises:
             AttemptFault: the fault itself, if it is not the peer's.

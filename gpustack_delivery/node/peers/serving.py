@@ -5,9 +5,8 @@
     GET /peer/v1/partial/{hex}                how much there is of a tree that is still downloaded
     GET /peer/v1/partial/{hex}/files/{path}   one file of it, or one range, as soon as it is there
 
-A path is looked up in the listing, letter by letter after one decoding: what is not listed does not
-exist, and so no spelling of `..` leads anywhere. The file is then opened one directory after the
-other without following a symlink, should somebody have put one into the tree.
+A path is decoded once and must match a listing entry exactly, which rules out path traversal. The
+file is then opened one component at a time, without following symlinks.
 
 File responses over the concurrency limit wait for a free slot. A tree that is collected while it is
 being read stays readable to its end. Several ranges in one request are answered with the whole
@@ -47,7 +46,7 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 _TARGET: Final = re.compile(r"/peer/v1/(trees|partial)/([^/]*)(?:/files/(.*))?", re.DOTALL)
 HEADER_SECONDS: Final = 30.0
 DRAIN_SECONDS: Final = 10.0
-_EXTRA_CONNECTIONS: Final = 256  # for those who ask for a listing, wait for a slot, or keep alive
+_EXTRA_CONNECTIONS: Final = 256  # for listing requests, queued requests and keep-alive connections
 _BEARER: Final = re.compile(r"Bearer +([!-~]+) *", re.IGNORECASE)
 _RANGE: Final = re.compile(r"bytes=(\d{0,19})-(\d{0,19})")
 _log = logging.getLogger(__name__)
@@ -91,7 +90,7 @@ class PeerServer:
         self._slots = slots
         self._stopping = threading.Event()
         self._authenticate = authenticate
-        # Peers do not verify it: what they receive is proven by its digest.
+        # Peers do not verify the certificate; they verify the content by its digest.
         context = server_context(self_signed(["localhost", "127.0.0.1"]))
         limits = ServerLimits(
             header_seconds=HEADER_SECONDS,
@@ -172,7 +171,7 @@ class PeerServer:
         return Response(200, [("Content-Type", "application/json")], encode_listing(manifest))
 
     def _state(self, digest: str, download: PartialTree | None) -> Response:
-        """Say how much others can read of a tree; of a published one, everything."""
+        """Respond with a tree's download progress; a published tree is complete."""
         manifest = self._trees.manifest(digest)
         if manifest is not None:
             state = DownloadState(manifest.size_bytes)
@@ -197,7 +196,7 @@ class PeerServer:
             return self._send(part, open_descriptor, held)
 
     def _partial_file(self, request: Request, download: PartialTree, encoded: str) -> Response:
-        """Answer with a part of a file as soon as it is there, or with as much as came in time."""
+        """Respond with a range once it is downloaded, or with the available part at the timeout."""
         manifest = download.manifest()
         if manifest is None:
             raise _ErrorResponse(503, "the tree is not listed yet")

@@ -1,6 +1,6 @@
 """Decides when to leave a peer that is still downloading.
 
-A thread checks the source every few seconds. It is left, even in mid-file, if it stops answering,
+A thread checks the source every few seconds. It is left, even in mid-file, if it stops responding,
 sends nothing for minutes, reads from this node, or its own source received twice as much as this
 node. It is also left, without blame, when it restarts a corrupt file.
 
@@ -36,12 +36,12 @@ _OTHERS_EVERY: Final = 5
 
 
 class StateReader(Protocol):
-    """Asks other nodes how far they are."""
+    """Requests the download progress of peers."""
 
     def download_states(
         self, peers: Sequence[Peer], digest: str
     ) -> Mapping[str, DownloadState | None]:
-        """Return how far each of them is that answers, None for one that has no download."""
+        """Return the progress of each peer that responds, None for one without a download."""
 
 
 class SlowSource(AttemptFault):
@@ -65,7 +65,7 @@ def monitored(
     Yields the download's cancellation, which also follows the attempt's.
 
     Raises:
-        AttemptFault: the reason that was found.
+        AttemptFault: the fault that the check returned.
         HostFault: there is no thread left.
     """
     download, found = Cancellation(), list[AttemptFault]()
@@ -74,7 +74,7 @@ def monitored(
         with download.aborts_requests():
             while not found:
                 download.pause(clock, CHECK_SECONDS)
-                if download.requested:  # it is over
+                if download.requested:  # finished or aborted
                     return
                 if (fault := check()) is not None:
                     found.append(fault)
@@ -100,8 +100,8 @@ class SourceMonitor:
 
     Args:
         own_node: this node's name.
-        own: what it has.
-        source: where it reads.
+        own: its partial tree.
+        source: the peer that it reads from.
         others: the nodes that may be upstream of it.
     """
 
@@ -127,7 +127,7 @@ class SourceMonitor:
         self._checks = 0
         self._own_bytes = 0
         self._progress_at = clock.monotonic()
-        self._compared = ("", 0, 0)  # with which node, and what this one and that one had
+        self._compared = ("", 0, 0)  # (other node, own bytes, its bytes) at the last comparison
 
     def started(self, digest: str) -> None:
         """Note the source's state before anything is read from it."""

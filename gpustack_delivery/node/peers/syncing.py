@@ -1,7 +1,7 @@
 """Node-to-node sync of one node: the listener for others, and the searches of its own attempts.
 
-The listener runs as long as the plugin, whatever the Setting says: the Setting decides where this
-node's own bytes come from. Port 0 means that none of this exists.
+The listener runs as long as the plugin, regardless of the Setting, which controls only this node's
+own downloads. Port 0 disables both.
 
 Rules: PS-OFF-01.
 """
@@ -31,7 +31,7 @@ class PeerSync:
         options: the flags, with a port.
         node_name: this node's.
         namespace: the operator's.
-        trees: what is served.
+        trees: the trees to serve.
         limits: the node's download limits, which also apply to peers.
     """
 
@@ -81,6 +81,6 @@ class PeerSync:
 
     @contextmanager
     def search(self, digest: str, cancellation: Cancellation) -> Iterator[PeerSearch]:
-        """Give an attempt's search for sources of a digest; meanwhile others may read its files."""
+        """Yield an attempt's peer search; peers may read the attempt's files meanwhile."""
         with self._partial_trees.open(digest) as own:
             yield PeerSearch(self._directory, self._peers, self._clock, digest, cancellation, own)

@@ -29,7 +29,7 @@ class TokenAuthenticator:
     """Authenticates bearer tokens. Thread-safe.
 
     Args:
-        username: the only one whose tokens count, `system:serviceaccount:NAMESPACE:NAME`.
+        username: the only accepted user, `system:serviceaccount:NAMESPACE:NAME`.
     """
 
     def __init__(self, kube: Kube, clock: Clock, username: str) -> None:
@@ -43,7 +43,7 @@ class TokenAuthenticator:
         """Say whether a token is a plugin's.
 
         Raises:
-            ApiFault: the API server could not be asked.
+            ApiFault: the TokenReview request failed.
         """
         text = token.reveal()
         if not text or len(text) > _LONGEST_TOKEN:
@@ -54,7 +54,7 @@ class TokenAuthenticator:
                 return True
         if not self._review(text):
             return False
-        # Only the expiry is a date; a clock that is set back must not make two minutes longer.
+        # Only the expiry is wall-clock time; setting the clock back must not extend the TTL.
         now, left = self._clock.monotonic(), _expiry(text) - self._clock.now()
         with self._lock:
             self._until = {k: u for k, u in self._until.items() if u > now}
@@ -81,7 +81,7 @@ class TokenAuthenticator:
 def _expiry(text: str) -> float:
     """Return when a reviewed token expires, seconds since the epoch.
 
-    One whose expiry cannot be read is as good as expired: it is reviewed again every time.
+    A token without a readable expiry counts as expired, so it is reviewed every time.
     """
     payload = text.split(".")[1] if text.count(".") == 2 else ""
     try:

@@ -106,7 +106,7 @@ def expand(node: NodeHarness, value: object) -> object:
 def check_response(
     node: NodeHarness, response: tuple[str, str], codes: set[str], value: object
 ) -> None:
-    """Check an answer: its code, one line that says why, no secret, and nothing mounted."""
+    """Check a response: its code, one line that says why, no secret, and nothing mounted."""
     shown = str(value)[:80]
     code, message = response
     assert code in codes, (shown, response)

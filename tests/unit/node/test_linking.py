@@ -37,7 +37,7 @@ def second_revision(node: NodeHarness, files: dict[str, bytes] = SECOND) -> str:
 
 
 def test_only_what_changed_is_downloaded_and_stored(node: NodeHarness, first: str) -> None:
-    """The hub is asked by the new artifact's own credential, and each byte is stored once."""
+    """Hub requests use the new artifact's own credential, and each byte is stored once."""
     second = second_revision(node)
     assert node.hub.fetched == ["config.json"]
     assert sorted(node.hub.sampled) == [

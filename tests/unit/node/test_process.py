@@ -55,7 +55,7 @@ def plugin(node: NodeHarness, kubeconfig: Path) -> Iterator[subprocess.Popen[byt
 
 
 def test_a_process_serves_and_ends_on_a_signal(node: NodeHarness, kubeconfig: Path) -> None:
-    """Its socket answers; SIGTERM ends it with 0, SIGKILL is followed by a good start."""
+    """Its socket responds; SIGTERM ends it with 0, SIGKILL is followed by a good start."""
     for number, status in ((signal.SIGKILL, -9), (signal.SIGTERM, 0)):
         with plugin(node, kubeconfig) as process:
             process.send_signal(number)

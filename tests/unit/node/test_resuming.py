@@ -81,7 +81,7 @@ def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> No
 
 
 def test_a_correction_while_the_plugin_is_down_ends_the_backoff(node: NodeHarness) -> None:
-    """A restart alone does not."""
+    """A restart without a change keeps the backoff."""
     digest = node.add_artifact()
     node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()

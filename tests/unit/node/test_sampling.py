@@ -21,7 +21,7 @@ ENTRY = ManifestEntry("a b", len(CONTENT), "sha256:" + hashlib.sha256(CONTENT).h
 
 
 def sample(url: str, cancellation: Cancellation | None = None) -> bytes:
-    """Ask for 100 bytes in the middle, with a token."""
+    """Request 100 bytes in the middle, with a token."""
     clock = SystemClock()
     sampler = sampling.Sampler(Http(environment={}), NodeDownloadLimits(clock), clock)
     return sampler.sample(

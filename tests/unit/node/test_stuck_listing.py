@@ -16,13 +16,13 @@ from tests.unit.silent import SilentServer
 
 
 class EndlessHub:
-    """Answers every page with one more file and a link to the next, a moment later."""
+    """Serves every page with one more file and a link to the next, a moment later."""
 
     def __init__(self) -> None:
         self._numbers = itertools.count()
 
     def __call__(self, seen: ReceivedRequest, wire: ResponseWriter) -> None:
-        """Answer a page."""
+        """Serve a page."""
         number = next(self._numbers)
         page = [{"type": "file", "path": f"{number}", "size": 1, "oid": "a" * 40}]
         path = seen.target.partition("?")[0]
@@ -80,6 +80,6 @@ def test_a_silent_hub_does_not_delay_a_stop(
         eventually(hub.has_waiting_client, "a listing that waits")
         stopping = threading.Thread(target=node.stop)
         stopping.start()
-        eventually(lambda: not stopping.is_alive(), "the stop")  # sooner than any request gives up
+        eventually(lambda: not stopping.is_alive(), "the stop")  # shorter than any request timeout
     (record,) = (node.cache / "ledger" / "digests").glob("*.json")
     assert b"reason" not in record.read_bytes()

@@ -72,7 +72,7 @@ engine.start(engine.target("f", pattern(int(sys.argv[3])))).finish()
 
 
 def test_killed_process_loses_at_most_a_checkpoint(serve: Serve, tmp_path: Path) -> None:
-    """After kill -9 the next process asks only for bytes after the last checkpoint."""
+    """After kill -9 the next process requests only bytes after the last checkpoint."""
     until = CHECKPOINT * 3 + SEGMENT * 2
     content = pattern(CHECKPOINT * 6)
     killed: list[int] = []
@@ -106,7 +106,7 @@ def test_any_sequence_of_faults_ends_with_the_right_bytes(seed: int) -> None:
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         content = files[seen.target[1:]]
-        if "range" not in seen.headers:  # asked so after a 416
+        if "range" not in seen.headers:  # the retry after a 416
             wire.respond(200, content)
             return None
         first, last = seen.byte_range

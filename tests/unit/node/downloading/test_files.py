@@ -55,7 +55,7 @@ def test_first_segment_is_requested_alone(serve: Serve) -> None:
 
 
 def test_window_bounds_what_is_fetched_ahead(serve: Serve) -> None:
-    """While the first byte's segment is held up, only a window's worth of segments is asked for."""
+    """While the first byte's segment is held up, only a window's worth of segments is requested."""
     content = pattern(SEGMENT * 40)
     release = threading.Event()
 
@@ -90,7 +90,7 @@ def test_small_files_share_few_connections(serve: Serve) -> None:
 
 
 def test_many_large_files_arrive_together(serve: Serve) -> None:
-    """More large files than may be open at once all arrive, each asked for exactly once."""
+    """More large files than may be open at once all arrive, each requested exactly once."""
     files = {f"shard-{i}": pattern(SEGMENT * 3 + i + 1, i) for i in range(20)}
     engine, origin = serve(files_of(files))
     engine.fetch(*(engine.target(path, content) for path, content in files.items()))

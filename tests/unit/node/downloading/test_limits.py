@@ -216,7 +216,7 @@ def test_many_downloads_with_little_memory_all_end(serve: Serve) -> None:
 
 @pytest.mark.parametrize("sent", [0, 512])
 def test_stalled_range_is_resumed_at_its_last_byte(serve: Serve, sent: int) -> None:
-    """After 30 seconds without a byte the range is asked again from where it stopped."""
+    """After 30 seconds without a byte the range is requested again from where it stopped."""
     content = pattern(1024)
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
@@ -286,7 +286,7 @@ def retry_delays(
     failures: int,
     step_seconds: float = 0.05,
 ) -> list[float]:
-    """Return the delays between the requests to a source that first answers 429."""
+    """Return the delays between the requests to a source that first returns 429."""
     times: list[float] = []
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:

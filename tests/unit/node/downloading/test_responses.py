@@ -272,7 +272,7 @@ def test_flipped_byte_is_found(serve: Serve, at: int) -> None:
 
 
 def test_flipped_byte_of_a_small_file_never_reaches_the_disk(serve: Serve) -> None:
-    """A small file is written only when it is right."""
+    """A small file is written only once it is verified."""
     content = pattern(100)
     engine, _ = serve(ranges_of(content[::-1]))
     assert (

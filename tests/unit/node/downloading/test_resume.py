@@ -41,7 +41,7 @@ def interrupted(serve: Serve, until: int) -> tuple[EngineHarness, TruncatingHand
 
 @pytest.mark.parametrize("until", [1, SEGMENT, SEGMENT * 3 + 5, CHECKPOINT * 2 + SEGMENT + 1])
 def test_failed_download_resumes_at_its_last_byte(serve: Serve, until: int) -> None:
-    """A stop saves a checkpoint at the last byte in order; the resume asks for what follows it."""
+    """A stop saves a checkpoint at the last byte in order; the resume requests the rest."""
     engine, source, target = interrupted(serve, until)
     assert engine.resumable(target) == until
     engine.fetch(target)

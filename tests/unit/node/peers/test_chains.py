@@ -1,4 +1,4 @@
-"""The chains that real searches form in a large fleet, without a network."""
+"""The chains that real searches form in a large cluster, without a network."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NODES = sorted((f"node-{n}" for n in range(40)), key=lambda node: _rank(DIGEST, 
 
 
 class Fleet:
-    """Stands in for the API server and the peers' servers."""
+    """A fake of the API server and the peers' servers."""
 
     def __init__(self) -> None:
         self.trees: dict[str, PartialTree] = {}
@@ -47,7 +47,7 @@ class Fleet:
             self.searches[node] = PeerSearch(directory, clients, clock, DIGEST, cancellation, tree)
 
     def hold(self, size_bytes: int, *nodes: str) -> None:
-        """Give nodes their listing and so many bytes."""
+        """Give nodes their listing and a downloaded byte count."""
         manifest: Any = SimpleNamespace(size_bytes=self.size_bytes)
         workspace: Any = SimpleNamespace()
         for node in nodes:
@@ -93,12 +93,12 @@ class Fleet:
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """Give a fleet without nodes."""
+    """Give a cluster without nodes."""
     return Fleet()
 
 
 def test_nodes_that_start_together_ask_only_their_neighbours(fleet: Fleet) -> None:
-    """Requests grow linearly with the fleet."""
+    """Requests grow linearly with the number of nodes."""
     fleet.form_chain(NODES)
     fleet.assert_one_chain()
     assert fleet.asked == ASKED_NODES * len(NODES)

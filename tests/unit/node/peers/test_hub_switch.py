@@ -11,7 +11,7 @@ RATE = 1000
 
 
 class Reader:
-    """A node that has read for a while from one that asks the hub."""
+    """A node that has been reading from the head of a chain."""
 
     def __init__(self) -> None:
         self.clock = ManualClock()
@@ -31,7 +31,7 @@ def test_the_hub_is_tried_once_and_kept_if_it_is_twice_as_fast(
     rate: int,
     stays: bool,  # noqa: FBT001 - a case
 ) -> None:
-    """A few seconds tell; what came is kept either way."""
+    """The trial takes a few seconds, and its bytes are kept either way."""
     reader = Reader()
     assert reader.switch.check_peer(reader.held, 300 * RATE) is not None
     assert reader.switch.due
@@ -52,7 +52,7 @@ def test_the_hub_is_not_tried_for_a_short_rest() -> None:
 
 
 def test_a_node_at_the_hub_looks_for_others_ever_more_rarely() -> None:
-    """Each look is a question to the API server."""
+    """Each check costs an API request."""
     reader, asked = Reader(), list[float]()
     began = reader.clock.monotonic()
 

@@ -1,4 +1,4 @@
-"""A peer's listing: whatever it answers is a listing that makes the digest, or the peer's fault."""
+"""A peer's listing must hash to the digest; any other response is the peer's failure."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ ANSWERS = [
 
 @pytest.fixture
 def peers(tmp_path: Path) -> Iterator[PeerClients]:
-    """Give the node's way to its peers, which shows them no token."""
+    """Give peer clients that send no token."""
     clock = ManualClock()
     options = PeerOptions(port=1, authentication="none", token_file=tmp_path / "token")
     peers = PeerClients(options, NodeDownloadLimits(clock), clock, KernelDisk())
@@ -49,7 +49,7 @@ def peers(tmp_path: Path) -> Iterator[PeerClients]:
 
 
 def test_true_listing_is_taken(peers: PeerClients) -> None:
-    """A listing that makes the digest is what it says."""
+    """A listing that hashes to the digest is accepted."""
     body = json.dumps({"entries": [GOOD]}).encode()
     with Origin(lambda seen, wire: wire.respond(200, body)) as origin:
         assert peers.listing(Peer("node-b", origin.url), DIGEST).digest == DIGEST
@@ -57,7 +57,7 @@ def test_true_listing_is_taken(peers: PeerClients) -> None:
 
 @pytest.mark.parametrize("answer", ANSWERS)
 def test_any_other_listing_is_the_peers_fault(peers: PeerClients, answer: bytes) -> None:
-    """Nothing a peer answers breaks the attempt: the next source is asked in its place."""
+    """No response of a peer fails the attempt: the next source is tried instead."""
     with (
         Origin(lambda seen, wire: wire.respond(200, answer)) as origin,
         pytest.raises(AttemptFault),

@@ -72,7 +72,7 @@ class Hub:
 
 
 class Node:
-    """A node that downloads the tree as an attempt does, and serves it until the test is over."""
+    """A node that downloads the tree as an attempt does, and serves it until the test ends."""
 
     def __init__(self, name: str, kube: EmulatedKube, root: Path, hub: str) -> None:
         port = self.port = free_port()
@@ -134,7 +134,7 @@ class Node:
         self._http.close()
 
     def contents(self) -> dict[str, bytes]:
-        """Return what is on the disk."""
+        """Return the downloaded files."""
         return {path: (self.workspace.tree / path).read_bytes() for path in CONTENTS}
 
     def _run(self) -> None:
@@ -199,7 +199,7 @@ class Fleet:
         self.nodes = nodes
 
     def head_of_chain(self) -> Node:
-        """Return the node that is to ask the hub when all begin together."""
+        """Return the node that reads from the hub when all start together."""
         fresh = {node.name: DownloadState(0) for node in self.nodes}
         for node in self.nodes:
             others = {name: state for name, state in fresh.items() if name != node.name}

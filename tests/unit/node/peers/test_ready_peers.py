@@ -105,7 +105,7 @@ def test_three_peers_send_one_file_at_once(download):
     ids=["dies", "names another size"],
 )
 def test_a_peer_that_fails_costs_the_last_ranges(download, node, fail):
-    """It alone is blamed, whether it was the first choice or not."""
+    """Only that peer is blamed, whether it was the first choice or not."""
     blamed, received = download(3, **dict.fromkeys("abc", serve) | {node: fail})
     assert blamed == [node]
     assert received <= len(CONTENT) + WINDOW_SEGMENTS * SEGMENT

@@ -33,7 +33,7 @@ NAMESPACE = "gpustack-system"
 class SearchSetup:
     """An API with other nodes on it, and one attempt that searches.
 
-    The nodes are of a version that lets nobody read from a download, so they are waited for.
+    The nodes run a version that serves no partial trees, so the search waits for them.
     """
 
     def __init__(self) -> None:
@@ -119,7 +119,7 @@ def test_a_single_node_does_not_wait(setup: SearchSetup) -> None:
 
 
 def test_a_failed_peer_is_not_asked_again(setup: SearchSetup) -> None:
-    """By this attempt never, by others a minute later."""
+    """This attempt never retries it; other attempts do after a minute."""
     setup.node("a", "127.0.0.9", state="Ready")
     (peer,) = [setup.search.next_peer(wait=False)]
     assert peer is not None
@@ -163,7 +163,7 @@ def test_a_local_fault_does_not_blame_the_peer(setup: SearchSetup, fault: Attemp
 def test_another_download_is_waited_for_to_its_end(
     setup: SearchSetup, end: Json, expected: Peer | None
 ) -> None:
-    """Its copy is taken, or the hub is asked."""
+    """The search then returns that peer, or falls back to the hub."""
     setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=100)
     looked = _checks(setup, 3)
 
@@ -255,7 +255,7 @@ def test_cancellation_ends_the_wait(setup: SearchSetup) -> None:
 
 
 def _checks(setup: SearchSetup, count: int) -> threading.Event:
-    """Return an event that is set when one node's status has been looked at so often."""
+    """Return an event that is set when one node's status has been read a given number of times."""
     seen, original_get, enough = [0], setup.kube.get, threading.Event()
 
     def get(*args: object, **kwargs: object) -> Json:

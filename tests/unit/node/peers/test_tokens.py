@@ -1,4 +1,4 @@
-"""Token reviews: what counts as a yes, and how long it is remembered."""
+"""Token reviews: which tokens are accepted, and how long the result is cached."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ USER = "system:serviceaccount:gpustack-system:plugin"
 
 
 class Reviewer(EmulatedKube):
-    """An API server that answers reviews as it is told."""
+    """A fake API server with configurable TokenReview responses."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -32,7 +32,7 @@ class Reviewer(EmulatedKube):
         self.away = False
 
     def create(self, resource: Resource, body: Json, namespace: str = "") -> Json:
-        """Answer a review."""
+        """Respond to a review."""
         assert resource.plural == "tokenreviews"
         self.asked.append(body["spec"])
         if self.away:
@@ -48,19 +48,19 @@ def jwt(claims: Any) -> Token:
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """Give the time."""
+    """Give a clock."""
     return ManualClock()
 
 
 @pytest.fixture
 def kube() -> Reviewer:
-    """Give an API server that says yes."""
+    """Give an API server that accepts tokens."""
     return Reviewer()
 
 
 @pytest.fixture
 def authenticator(kube: Reviewer, clock: ManualClock) -> TokenAuthenticator:
-    """Give a gate for one account."""
+    """Give an authenticator for one account."""
     return TokenAuthenticator(kube, clock, USER)
 
 
@@ -91,7 +91,7 @@ def test_a_yes_ends_with_the_token(
 
 
 def test_a_yes_does_not_last_longer_when_the_clock_is_set_back(kube: Reviewer) -> None:
-    """Two minutes are two minutes, whatever the date says."""
+    """The TTL uses the monotonic clock."""
 
     class Slipping(ManualClock):
         ahead = 0.0
@@ -148,7 +148,7 @@ def test_a_no_is_never_remembered(
 def test_without_an_answer_there_is_no_verdict(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
-    """The fault passes through, and what was remembered still counts."""
+    """The ApiFault propagates, and cached tokens are still accepted."""
     known, new = jwt({"exp": clock.now() + 3600}), jwt({"exp": clock.now() + 3601})
     assert authenticator.admits(known)
     kube.away = True
@@ -160,7 +160,7 @@ def test_without_an_answer_there_is_no_verdict(
 def test_no_token_is_asked_about_that_cannot_be_one(
     authenticator: TokenAuthenticator, kube: Reviewer
 ) -> None:
-    """Neither an empty one nor a flood."""
+    """Empty and oversized tokens are rejected without a request."""
     assert not authenticator.admits(Token(""))
     assert not authenticator.admits(Token("x" * (17 << 10)))
     assert kube.asked == []
