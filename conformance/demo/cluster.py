@@ -153,14 +153,14 @@ class DemoCluster:
 
     def metrics(self, node: str) -> str:
         """Return a plugin's metrics page."""
-        return str(self._ask_plugin(node, "/metrics"), "utf-8")
+        return str(self._get_from_plugin(node, "/metrics"), "utf-8")
 
     def downloads(self, node: str) -> list[Json]:
         """Return the downloads that run on a node now."""
-        found: list[Json] = json.loads(self._ask_plugin(node, "/model/downloads"))["downloads"]
+        found: list[Json] = json.loads(self._get_from_plugin(node, "/model/downloads"))["downloads"]
         return found
 
-    def _ask_plugin(self, node: str, path: str) -> bytes:
+    def _get_from_plugin(self, node: str, path: str) -> bytes:
         return self._scraper.call("GET", self.plugins[node].metrics_url + path).body
 
     def _registered(self) -> bool:

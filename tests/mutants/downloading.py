@@ -158,8 +158,8 @@ def ignores_other_reservations(patch: Patch) -> None:
 @wrapping(collector._RunningReservation, "measure")
 def releases_the_reservation_halfway(original: Any, self: Any) -> Any:
     found = original(self)
-    over = found.written_bytes * 2 > found.size_bytes
-    return replace(found, size_bytes=found.written_bytes) if over else found
+    past_half = found.written_bytes * 2 > found.size_bytes
+    return replace(found, size_bytes=found.written_bytes) if past_half else found
 
 
 @breaks("NS-DL-09")

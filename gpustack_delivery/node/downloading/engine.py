@@ -1,7 +1,7 @@
 """The download engine: all files of one attempt, in parallel, verified while they arrive.
 
     fetchers   up to `download.concurrency` threads; each takes the next segment, requests it
-           from a source, writes it at its offset and passes the buffer to a hasher
+               from a source, writes it at its offset and passes the buffer to a hasher
     hashers    hash each file's segments in byte order from memory, never from disk; one is enough
                for one file, so there are as many as files, up to a few
     main       the attempt's own thread; ends requests that stall, syncs and writes checkpoints,

@@ -244,7 +244,7 @@ class Fetcher:
                 held.enter_context(self.server.slots.hold(self._context.aborted))
                 url = self.server.base_url + url
             held.enter_context(self._context.limits.slot(self._context.aborted))
-            asked_at = clock.monotonic()
+            sent_at = clock.monotonic()
             stream = self._send_signed(source, byte_range)
             if stream is None:
                 stream = self._send(url, self._context.credential(), byte_range)
@@ -252,7 +252,7 @@ class Fetcher:
             redirected = not same_origin(url, stream.url)
             request = RangeRequest(wanted, source.size, redirected, clock.now())
             body = check_response(stream.status, stream.headers, request)
-            self._latency_seconds = clock.monotonic() - asked_at
+            self._latency_seconds = clock.monotonic() - sent_at
             if redirected and not self.server:  # no server may steer the others' requests
                 source.signed_url = stream.url
             assert self.activity is not None  # noqa: S101 - `_send` has set it

@@ -22,7 +22,7 @@ from gpustack_delivery.node.peers.partial_trees import PartialTree
 from gpustack_delivery.node.peers.pulling import PeerClients
 from gpustack_delivery.ports import Clock
 
-ASKED_NODES: Final = 8
+QUERIED_NODES: Final = 8
 """How many nodes are asked for their progress at first."""
 PREPARING_PAUSES: Final = (0.25, 0.25, 0.5, 1.0, 2.0)
 """Seconds between checks whether those nodes have linked their files."""
@@ -60,11 +60,11 @@ class DownloadChain:
         """
         own, digest = self._own_node, self._digest
         nearest = [running[node] for node in nearest_before(digest, own, running, len(running))]
-        responses = self._prepared_states(nearest[:ASKED_NODES])
+        responses = self._prepared_states(nearest[:QUERIED_NODES])
         node, downloads = self._choose(responses)
         prepared = not self._own.state.preparing
         if prepared and (previous or must_ask_all(digest, own, node, downloads)):
-            rest = (peer for peer in nearest[ASKED_NODES:] if not self._cancellation.requested)
+            rest = (peer for peer in nearest[QUERIED_NODES:] if not self._cancellation.requested)
             responses |= self._peers.download_states(rest, digest)
             node, downloads = self._choose(responses)
         if previous in downloads and not reads_from(previous, own, downloads):

@@ -20,7 +20,7 @@ from gpustack_delivery.vocabulary.node_store import ModelEntry
 from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PluginPod
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json, Resource
 
-SET_ASIDE_SECONDS: Final = 60.0
+COOLDOWN_SECONDS: Final = 60.0
 NO_PEERS: Final = PeerStates({}, {})
 _UNREADABLE: Final = (KeyError, TypeError, ValueError, AttributeError)
 _log = logging.getLogger(__name__)
@@ -41,7 +41,7 @@ class PeerDirectory:
         self.own_node = own_node
         self._namespace = namespace
         self._lock = threading.Lock()
-        self._aside: dict[str, float] = {}
+        self._cooldown_until: dict[str, float] = {}
 
     def states(self, digest: str) -> PeerStates:
         """Return the usable peers, and every other node's status entry for a digest.
@@ -57,7 +57,7 @@ class PeerDirectory:
             _log.warning("peers cannot be looked up: %s (%s)", fault, fault.detail)
             return NO_PEERS
         entries.pop(self.own_node, None)
-        usable = {node: peer for node, peer in found.items() if not self._is_aside(peer)}
+        usable = {node: peer for node, peer in found.items() if not self._in_cooldown(peer)}
         return PeerStates(usable, {node: entry for node, entry in entries.items() if entry})
 
     def serves(self, node: str) -> bool:
@@ -78,20 +78,22 @@ class PeerDirectory:
             _log.warning("a node's status cannot be read: %s (%s)", fault, fault.detail)
             return None
 
-    def set_aside(self, peer: Peer) -> None:
+    def start_cooldown(self, peer: Peer) -> None:
         """Skip a failed peer for a minute, in all attempts."""
         with self._lock:
             now = self._clock.monotonic()
-            self._aside = {url: until for url, until in self._aside.items() if until > now}
-            self._aside[peer.url] = now + SET_ASIDE_SECONDS
+            self._cooldown_until = {
+                url: until for url, until in self._cooldown_until.items() if until > now
+            }
+            self._cooldown_until[peer.url] = now + COOLDOWN_SECONDS
 
     def _peers(self) -> dict[str, Peer]:
         pods = tuple(self._list(PODS, PluginPod.from_wire, self._namespace, COMPONENT_SELECTOR))
         return peers(self.own_node, pods)
 
-    def _is_aside(self, peer: Peer) -> bool:
+    def _in_cooldown(self, peer: Peer) -> bool:
         with self._lock:
-            return self._clock.monotonic() < self._aside.get(peer.url, 0.0)
+            return self._clock.monotonic() < self._cooldown_until.get(peer.url, 0.0)
 
     def _list(
         self,

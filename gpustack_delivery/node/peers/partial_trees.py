@@ -22,7 +22,7 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.waiting import wait_until
 
-HELD_SECONDS: Final = 20.0
+LONG_POLL_SECONDS: Final = 20.0
 """How long a request waits for missing bytes: less than a client's timeout."""
 
 
@@ -31,12 +31,12 @@ class PartialTree:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._moved = threading.Condition()
+        self._changed = threading.Condition()
         self._readable: dict[str, int] = {}
         self._total = 0
         self._readers = 0
         self._restarts = 0
-        self._over = False
+        self._ended = False
         self.source = ""  # the node that this one reads from
         self.at_hub = False
         self._workspace: Workspace | None = None
@@ -49,21 +49,21 @@ class PartialTree:
             held: how many bytes of each file there are already.
         """
         workspace.hashed = self._hashed
-        with self._moved:
+        with self._changed:
             self._workspace, self._manifest = workspace, manifest
             self._readable, self._total = dict(held), sum(held.values())
-            self._moved.notify_all()
+            self._changed.notify_all()
 
     def end(self) -> None:
         """Wake all waiting readers: the download has ended."""
-        with self._moved:
-            self._over = True
-            self._moved.notify_all()
+        with self._changed:
+            self._ended = True
+            self._changed.notify_all()
 
     @property
     def state(self) -> DownloadState:
         """Return the progress to report to peers."""
-        with self._moved:
+        with self._changed:
             return DownloadState(
                 self._total,
                 self._readers,
@@ -76,28 +76,28 @@ class PartialTree:
     @contextmanager
     def reading(self) -> Iterator[None]:
         """Count a request for a file."""
-        with self._moved:
+        with self._changed:
             self._readers += 1
         try:
             yield
         finally:
-            with self._moved:
+            with self._changed:
                 self._readers -= 1
 
     def manifest(self) -> Manifest | None:
-        """Return the tree's listing, None if it is still missing after `HELD_SECONDS`."""
+        """Return the tree's listing, None if it is still missing after `LONG_POLL_SECONDS`."""
         self._wait(lambda: self._manifest is not None)
         return self._manifest
 
     def readable(self, path: str, wanted: int) -> int:
-        """Wait up to `HELD_SECONDS` for `wanted` bytes of a file; return how many are readable."""
+        """Wait up to `LONG_POLL_SECONDS` for `wanted` bytes; return how many are readable."""
         self._wait(lambda: self._readable.get(path, 0) >= wanted)
         return self._readable.get(path, 0)
 
     def _wait(self, ready: Callable[[], bool]) -> None:
-        until = self._clock.monotonic() + HELD_SECONDS
-        with self._moved:
-            wait_until(self._clock, self._moved, lambda: ready() or self._over, until)
+        until = self._clock.monotonic() + LONG_POLL_SECONDS
+        with self._changed:
+            wait_until(self._clock, self._changed, lambda: ready() or self._ended, until)
 
     def open(self, path: str) -> int:
         """Open a listed file.
@@ -113,12 +113,12 @@ class PartialTree:
             return open_file(link.parent, link.name)[0]
 
     def _hashed(self, path: str, offset: int) -> None:
-        with self._moved:
+        with self._changed:
             before = self._readable.get(path, 0)
             self._restarts += before > 0 and not offset
             self._total += offset - before
             self._readable[path] = offset
-            self._moved.notify_all()
+            self._changed.notify_all()
 
 
 class PartialTrees:
@@ -127,22 +127,22 @@ class PartialTrees:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._of: dict[str, PartialTree] = {}
+        self._by_digest: dict[str, PartialTree] = {}
 
     def count(self) -> int:
         """Return how many downloads are running."""
         with self._lock:
-            return len(self._of)
+            return len(self._by_digest)
 
     def of(self, digest: str) -> PartialTree | None:
         """Return a digest's partial tree, None if it is not being downloaded."""
         with self._lock:
-            return self._of.get(digest)
+            return self._by_digest.get(digest)
 
     def end(self) -> None:
         """Wake the waiting readers of every tree."""
         with self._lock:
-            trees = tuple(self._of.values())
+            trees = tuple(self._by_digest.values())
         for tree in trees:
             tree.end()
 
@@ -151,10 +151,10 @@ class PartialTrees:
         """Yield an attempt's partial tree, which is served until the attempt ends."""
         tree = PartialTree(self._clock)
         with self._lock:
-            self._of[digest] = tree
+            self._by_digest[digest] = tree
         try:
             yield tree
         finally:
             with self._lock:
-                del self._of[digest]
+                del self._by_digest[digest]
             tree.end()

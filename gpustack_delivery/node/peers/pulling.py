@@ -118,7 +118,7 @@ class PeerClients:
             AttemptFault: it has none, or it is forged or damaged.
         """
         try:
-            answer = (self._quick if quick else self._http).call(
+            response = (self._quick if quick else self._http).call(
                 "GET",
                 _tree_url(peer, digest),
                 token=self.credential(),
@@ -127,10 +127,10 @@ class PeerClients:
             )
         except TransportFault as fault:
             raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, str(fault)) from None
-        if answer.status != 200:
-            raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, f"HTTP {answer.status}")
+        if response.status != 200:
+            raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, f"HTTP {response.status}")
         try:
-            entries = msgspec.json.decode(answer.body)["entries"]
+            entries = msgspec.json.decode(response.body)["entries"]
             manifest = Manifest.of(
                 ManifestEntry(e["path"], e["size"], e["digest"]) for e in entries
             )
@@ -159,10 +159,10 @@ class PeerClients:
         for peer in peers:
             url = _tree_url(peer, digest, partial=True)
             with suppress(TransportFault, *_UNREADABLE):
-                answer = self._quick.call("GET", url, token=self.credential(), follow=False)
-                if answer.status == 200:
-                    found[peer.node] = msgspec.json.decode(answer.body, type=DownloadState)
-                elif answer.status == 404:
+                response = self._quick.call("GET", url, token=self.credential(), follow=False)
+                if response.status == 200:
+                    found[peer.node] = msgspec.json.decode(response.body, type=DownloadState)
+                elif response.status == 404:
                     found[peer.node] = None
         return found
 

@@ -39,7 +39,7 @@ class ReadyPeers:
         self._rates: dict[Peer, float] = {}
         self._started_at = self._measured_at = 0.0
         self._retry_seconds = RETRY_SECONDS
-        self._most = PEERS_AT_ONCE
+        self._max_peers = PEERS_AT_ONCE
 
     def update(self, ready: Sequence[Peer]) -> None:
         """Set the peers that are ready now, in order of preference."""
@@ -52,11 +52,11 @@ class ReadyPeers:
     def additional(self, first: Peer, missing_bytes: int) -> list[Peer]:
         """Return the peers to read from together with one."""
         others = [peer for peer in fast_enough(self._candidates, self._rates) if peer != first]
-        return others[: min(self._most - 1, missing_bytes // BYTES_PER_PEER)]
+        return others[: min(self._max_peers - 1, missing_bytes // BYTES_PER_PEER)]
 
     def use_one_at_a_time(self) -> None:
         """Stop mixing peers, so that the next wrong file shows which one sent it."""
-        self._most = 1
+        self._max_peers = 1
 
     def start_measuring(self) -> None:
         """Record that a download with a new choice of peers starts."""

@@ -119,8 +119,8 @@ class PeerSearch:
             ahead, unreadable = self._ahead(states, self._left_for_trial)
             if ahead or ready:
                 return ahead or ready
-            passed_over = states.entries.keys() - (unreadable - self._stuck)
-            node = awaited(self._digest, own, states, begun=self._begun, stuck=passed_over)
+            skipped = states.entries.keys() - (unreadable - self._stuck)
+            node = awaited(self._digest, own, states, begun=self._begun, stuck=skipped)
             if not node:
                 return None
             if not await_download(
@@ -296,7 +296,7 @@ class PeerSearch:
             return
         self._failed.add(peer.url)
         if not isinstance(fault, SlowSource | CircularSource):
-            self._directory.set_aside(peer)
+            self._directory.start_cooldown(peer)
 
     def _listing(self, peer: Peer, *, quick: bool = False) -> Manifest:
         try:

@@ -171,8 +171,8 @@ class SourceMonitor:
         return SlowSource(FailureReason.SOURCE_UNAVAILABLE, message) if slow else None
 
     def _states(self, digest: str, *peers: Peer) -> dict[str, DownloadState]:
-        answers = self._client.download_states(peers, digest)
-        return {node: state for node, state in answers.items() if state is not None}
+        responses = self._client.download_states(peers, digest)
+        return {node: state for node, state in responses.items() if state is not None}
 
     def _upstream(self, digest: str, count: int) -> dict[str, DownloadState]:
         """Follow the chain from the source towards its head, for at most `count` nodes."""

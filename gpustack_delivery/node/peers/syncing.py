@@ -48,7 +48,7 @@ class PeerSync:
         disk: Disk,
     ) -> None:
         self._clock = clock
-        self._where = f"{options.host}:{options.port}"
+        self._address = f"{options.host}:{options.port}"
         self._directory = PeerDirectory(kube, self._clock, node_name, namespace)
         self._partial_trees = PartialTrees(self._clock)
         self._peers = PeerClients(options, limits, self._clock, disk, self._partial_trees.count)
@@ -72,7 +72,9 @@ class PeerSync:
         try:
             self._server.start()
         except OSError as error:
-            raise ConfigurationFault(f"cannot listen on {self._where}: {error.strerror}") from error
+            raise ConfigurationFault(
+                f"cannot listen on {self._address}: {error.strerror}"
+            ) from error
 
     def stop(self) -> None:
         """Close the listener and every connection to others; idempotent."""

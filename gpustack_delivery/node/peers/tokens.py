@@ -20,8 +20,8 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.resources import TOKEN_REVIEWS
 
 AUDIENCE: Final = "gpustack-model-peer"
-REMEMBERED_SECONDS: Final = 120.0
-_MOST_REMEMBERED: Final = 8192
+CACHE_TTL_SECONDS: Final = 120.0
+_MAX_CACHED_TOKENS: Final = 8192
 _LONGEST_TOKEN: Final = 16 << 10
 
 
@@ -58,8 +58,8 @@ class TokenAuthenticator:
         now, left = self._clock.monotonic(), _expiry(text) - self._clock.now()
         with self._lock:
             self._until = {k: u for k, u in self._until.items() if u > now}
-            if len(self._until) < _MOST_REMEMBERED:
-                self._until[key] = now + min(REMEMBERED_SECONDS, left)
+            if len(self._until) < _MAX_CACHED_TOKENS:
+                self._until[key] = now + min(CACHE_TTL_SECONDS, left)
         return True
 
     def _review(self, text: str) -> bool:

@@ -14,7 +14,7 @@ from gpustack_delivery.decisions.peering import DownloadState, Peer, PeerStates,
 from gpustack_delivery.errors import AttemptFault
 from gpustack_delivery.node.downloading import Cancellation
 from gpustack_delivery.node.peers import searching
-from gpustack_delivery.node.peers.chain import ASKED_NODES
+from gpustack_delivery.node.peers.chain import QUERIED_NODES
 from gpustack_delivery.node.peers.partial_trees import PartialTree
 from gpustack_delivery.node.peers.searching import PeerSearch
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
@@ -24,13 +24,13 @@ DIGEST = "sha256:" + "ab" * 32
 NODES = sorted((f"node-{n}" for n in range(40)), key=lambda node: _rank(DIGEST, node))
 
 
-class Fleet:
+class FakeCluster:
     """A fake of the API server and the peers' servers."""
 
     def __init__(self) -> None:
         self.trees: dict[str, PartialTree] = {}
         self.searches: dict[str, PeerSearch] = {}
-        self.asked = 0
+        self.requests = 0
         self.ready: list[str] = []
         self.size_bytes = 1 << 30
         self.on_sleep: Callable[[], None] = lambda: None
@@ -82,7 +82,7 @@ class Fleet:
                 if tree.source in self.trees:
                     requests.enter_context(self.trees[tree.source].reading())
             found = {peer.node: self.trees[peer.node].state for peer in peers}
-        self.asked += len(found)
+        self.requests += len(found)
         return found
 
     def _seen(self, own: str) -> PeerStates:
@@ -92,107 +92,109 @@ class Fleet:
 
 
 @pytest.fixture
-def fleet() -> Fleet:
+def cluster() -> FakeCluster:
     """Give a cluster without nodes."""
-    return Fleet()
+    return FakeCluster()
 
 
-def test_nodes_that_start_together_ask_only_their_neighbours(fleet: Fleet) -> None:
+def test_nodes_that_start_together_ask_only_their_neighbours(cluster: FakeCluster) -> None:
     """Requests grow linearly with the number of nodes."""
-    fleet.form_chain(NODES)
-    fleet.assert_one_chain()
-    assert fleet.asked == ASKED_NODES * len(NODES)
+    cluster.form_chain(NODES)
+    cluster.assert_one_chain()
+    assert cluster.requests == QUERIED_NODES * len(NODES)
 
 
 @pytest.mark.parametrize("dead", [0, 1, 20, 38])
-def test_the_chain_closes_around_a_dead_node(fleet: Fleet, dead: int) -> None:
+def test_the_chain_closes_around_a_dead_node(cluster: FakeCluster, dead: int) -> None:
     """Only its reader changes its source."""
-    fleet.form_chain(NODES)
-    del fleet.trees[NODES[dead]]
-    fleet.choose(NODES[dead + 1])
-    fleet.assert_one_chain()
+    cluster.form_chain(NODES)
+    del cluster.trees[NODES[dead]]
+    cluster.choose(NODES[dead + 1])
+    cluster.assert_one_chain()
 
 
-def test_late_nodes_find_the_end_of_a_long_chain(fleet: Fleet) -> None:
+def test_late_nodes_find_the_end_of_a_long_chain(cluster: FakeCluster) -> None:
     """A second reader would halve the bandwidth of all nodes downstream."""
     late = NODES[::10]
-    fleet.form_chain([node for node in NODES if node not in late])
+    cluster.form_chain([node for node in NODES if node not in late])
     for node in late:
-        fleet.form_chain([node])
-        fleet.assert_one_chain()
+        cluster.form_chain([node])
+        cluster.assert_one_chain()
 
 
-def test_the_head_never_reads_from_a_distant_reader(fleet: Fleet) -> None:
+def test_the_head_never_reads_from_a_distant_reader(cluster: FakeCluster) -> None:
     """A reader that linked files has more bytes than the head, but depends on it."""
-    fleet.form_chain(NODES)
-    fleet.hold(900, NODES[-1])
-    fleet.choose(NODES[0])
-    fleet.assert_one_chain()
+    cluster.form_chain(NODES)
+    cluster.hold(900, NODES[-1])
+    cluster.choose(NODES[0])
+    cluster.assert_one_chain()
 
 
 @pytest.mark.parametrize("count", [2, 40])
-def test_a_restarted_node_joins_a_stalled_chain(fleet: Fleet, count: int) -> None:
+def test_a_restarted_node_joins_a_stalled_chain(cluster: FakeCluster, count: int) -> None:
     """It is first in the hash order and has as much as the others, but one is at the hub."""
-    fleet.form_chain(NODES[1:count])
-    with fleet.searches[NODES[1]].monitor_hub(lambda: 100):
-        fleet.start(NODES[0])
-        fleet.hold(100, NODES[0])
-        fleet.choose(NODES[0])
-    fleet.assert_one_chain()
+    cluster.form_chain(NODES[1:count])
+    with cluster.searches[NODES[1]].monitor_hub(lambda: 100):
+        cluster.start(NODES[0])
+        cluster.hold(100, NODES[0])
+        cluster.choose(NODES[0])
+    cluster.assert_one_chain()
 
 
-def test_the_first_node_to_link_files_waits_for_the_others(fleet: Fleet) -> None:
+def test_the_first_node_to_link_files_waits_for_the_others(cluster: FakeCluster) -> None:
     """It only seems to be ahead of nodes that are about to link the same files."""
-    fleet.start(*NODES)
-    fleet.searches[NODES[20]].next_peer(wait=True)  # as an attempt does before it lists
-    fleet.hold(900, NODES[20])
-    fleet.on_sleep = lambda: fleet.hold(900, *NODES)
-    fleet.choose(NODES[20])
-    fleet.hold(900, *NODES)
-    fleet.choose(*NODES[:20], *NODES[21:])
-    fleet.assert_one_chain()
+    cluster.start(*NODES)
+    cluster.searches[NODES[20]].next_peer(wait=True)  # as an attempt does before it lists
+    cluster.hold(900, NODES[20])
+    cluster.on_sleep = lambda: cluster.hold(900, *NODES)
+    cluster.choose(NODES[20])
+    cluster.hold(900, *NODES)
+    cluster.choose(*NODES[:20], *NODES[21:])
+    cluster.assert_one_chain()
 
 
-def test_nodes_that_outnumber_the_ready_peers_form_a_chain(fleet: Fleet) -> None:
+def test_nodes_that_outnumber_the_ready_peers_form_a_chain(cluster: FakeCluster) -> None:
     """Scaling out from one replica does not make its node the bottleneck, nor use the hub."""
-    fleet.ready = ["warm"]
-    fleet.form_chain(NODES)
-    fleet.assert_one_chain()
-    assert fleet.searches[NODES[0]].next_peer(wait=True) == Peer("warm", "warm")
+    cluster.ready = ["warm"]
+    cluster.form_chain(NODES)
+    cluster.assert_one_chain()
+    assert cluster.searches[NODES[0]].next_peer(wait=True) == Peer("warm", "warm")
 
 
 @pytest.mark.parametrize(("ready", "size_bytes"), [("abc", 1 << 30), ("a", 1 << 20)])
-def test_enough_ready_peers_or_a_small_tree_need_no_chain(fleet: Fleet, ready, size_bytes) -> None:
+def test_enough_ready_peers_or_a_small_tree_need_no_chain(
+    cluster: FakeCluster, ready, size_bytes
+) -> None:
     """Every node reads from a ready peer at once."""
-    fleet.ready, fleet.size_bytes = list(ready), size_bytes
-    fleet.on_sleep = lambda: pytest.fail("it waited for other nodes")
-    fleet.form_chain(NODES[:3])
-    assert not any(tree.source for tree in fleet.trees.values())
+    cluster.ready, cluster.size_bytes = list(ready), size_bytes
+    cluster.on_sleep = lambda: pytest.fail("it waited for other nodes")
+    cluster.form_chain(NODES[:3])
+    assert not any(tree.source for tree in cluster.trees.values())
 
 
 @pytest.mark.parametrize(("gain", "kept"), [(1, NODES[0]), (1000, "warm")])
-def test_a_slow_head_is_compared_with_its_ready_peer(fleet, monkeypatch, gain, kept):
+def test_a_slow_head_is_compared_with_its_ready_peer(cluster, monkeypatch, gain, kept):
     """The second node tries that peer, not the hub, and stays only if it is much faster."""
-    fleet.ready = ["warm"]
-    fleet.form_chain(NODES[:2])
-    search, sources = fleet.searches[NODES[1]], list[str]()
+    cluster.ready = ["warm"]
+    cluster.form_chain(NODES[:2])
+    search, sources = cluster.searches[NODES[1]], list[str]()
 
     @contextmanager
     def half_a_minute(check, clock, cancellation):
         clock.advance(30)
-        fleet.hold(200, NODES[0])
-        fleet.hold(200 + gain * sources.count("warm"), NODES[1])
+        cluster.hold(200, NODES[0])
+        cluster.hold(200 + gain * sources.count("warm"), NODES[1])
         if fault := check():
             raise fault
         yield cancellation
 
     monkeypatch.setattr(searching, "monitored", half_a_minute)
-    fleet.listing = fleet.servers = fleet.fetch = lambda *_, **__: {}
+    cluster.listing = cluster.servers = cluster.fetch = lambda *_, **__: {}
     for _ in range(3):
         peer = search.next_peer(wait=True)
         sources.append(peer.node)
         try:
-            search.fetch(peer, SimpleNamespace(size_bytes=fleet.size_bytes), None, None)
+            search.fetch(peer, SimpleNamespace(size_bytes=cluster.size_bytes), None, None)
         except AttemptFault as fault:
             search.failed(peer, fault)
     assert sources == [NODES[0], "warm", kept]

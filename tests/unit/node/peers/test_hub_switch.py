@@ -51,7 +51,7 @@ def test_the_hub_is_not_tried_for_a_short_rest() -> None:
     assert reader.switch.check_peer(reader.held, 150 * RATE) is None
 
 
-def test_a_node_at_the_hub_looks_for_others_ever_more_rarely() -> None:
+def test_a_node_at_the_hub_checks_for_peers_at_growing_intervals() -> None:
     """Each check costs an API request."""
     reader, asked = Reader(), list[float]()
     began = reader.clock.monotonic()

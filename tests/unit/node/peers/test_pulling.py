@@ -48,7 +48,7 @@ def peers(tmp_path: Path) -> Iterator[PeerClients]:
     peers.close()
 
 
-def test_true_listing_is_taken(peers: PeerClients) -> None:
+def test_a_valid_listing_is_accepted(peers: PeerClients) -> None:
     """A listing that hashes to the digest is accepted."""
     body = json.dumps({"entries": [GOOD]}).encode()
     with Origin(lambda seen, wire: wire.respond(200, body)) as origin:

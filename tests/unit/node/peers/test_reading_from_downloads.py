@@ -191,7 +191,7 @@ def _retry_per_file(fetch: Callable[[], None]) -> None:
     return fetch()
 
 
-class Fleet:
+class PeerCluster:
     """Nodes of one cluster, and their hub."""
 
     def __init__(self, hub: Hub, nodes: list[Node]) -> None:
@@ -224,7 +224,7 @@ class Fleet:
 
 
 @pytest.fixture
-def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[PeerCluster]:
     """Give three nodes with short check intervals."""
     monkeypatch.setattr(searching, "GATHER_SECONDS", 0.1)
     monkeypatch.setattr(source_monitor, "CHECK_SECONDS", 0.2)
@@ -238,12 +238,12 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
         stack.callback(hub.resume.set)
         for node in nodes:
             stack.callback(node.stop)
-        yield Fleet(hub, nodes)
+        yield PeerCluster(hub, nodes)
 
 
-def test_partial_trees_have_their_own_routes(fleet: Fleet) -> None:
+def test_partial_trees_have_their_own_routes(cluster: PeerCluster) -> None:
     """Other implementations and earlier releases never see a tree that is not whole."""
-    node = fleet.nodes[0]
+    node = cluster.nodes[0]
     node.start()
     eventually(lambda: node.received["hub"] >= HALF, "the first half")
     base, name = f"https://127.0.0.1:{node.port}/peer/v1", MANIFEST.digest.removeprefix("sha256:")
@@ -258,42 +258,42 @@ def test_partial_trees_have_their_own_routes(fleet: Fleet) -> None:
         assert {http.call("GET", f"{base}/{path}").status for path in paths} == {401}
 
 
-def test_peers_read_a_file_while_it_downloads(fleet: Fleet) -> None:
+def test_peers_read_a_file_while_it_downloads(cluster: PeerCluster) -> None:
     """While the hub pauses in mid-file, all nodes have what it has sent."""
-    fleet.download_half()
-    assert not any(node.done.is_set() for node in fleet.nodes)
-    fleet.finish(fleet.nodes)
-    assert fleet.hub.sent == SIZE
+    cluster.download_half()
+    assert not any(node.done.is_set() for node in cluster.nodes)
+    cluster.finish(cluster.nodes)
+    assert cluster.hub.sent == SIZE
 
 
-def test_nodes_that_discover_each_other_late_form_a_chain(fleet: Fleet) -> None:
+def test_nodes_that_discover_each_other_late_form_a_chain(cluster: PeerCluster) -> None:
     """All start at the hub; once their statuses appear, only one stays there."""
-    for node in fleet.nodes:
+    for node in cluster.nodes:
         node.publish_status(downloads=False)
         node.start()
-    eventually(lambda: all(node.received["hub"] >= HALF for node in fleet.nodes), "three copies")
-    for node in fleet.nodes:
+    eventually(lambda: all(node.received["hub"] >= HALF for node in cluster.nodes), "three copies")
+    for node in cluster.nodes:
         node.publish_status()
-    asking = [node.sync._partial_trees.of(MANIFEST.digest) for node in fleet.nodes]
+    asking = [node.sync._partial_trees.of(MANIFEST.digest) for node in cluster.nodes]
     eventually(lambda: sum(bool(tree and tree.source) for tree in asking) == 2, "two readers")
-    fleet.finish(fleet.nodes)
+    cluster.finish(cluster.nodes)
     let_through = HALF + len(CONTENTS["b/c.bin"] + CONTENTS["d"])
-    assert sum(node.received["hub"] for node in fleet.nodes) <= SIZE + 2 * let_through
+    assert sum(node.received["hub"] for node in cluster.nodes) <= SIZE + 2 * let_through
 
 
-def test_losing_the_head_of_the_chain_costs_no_second_copy(fleet: Fleet) -> None:
+def test_losing_the_head_of_the_chain_costs_no_second_copy(cluster: PeerCluster) -> None:
     """Another node resumes from the hub at the same offset."""
-    first, others = fleet.download_half()
+    first, others = cluster.download_half()
     first.stop()
-    fleet.finish(others)
+    cluster.finish(others)
     assert first.received["hub"] + sum(node.received["hub"] for node in others) < SIZE + HALF
 
 
 def test_only_the_node_that_sends_wrong_bytes_is_blamed(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+    cluster: PeerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its reader switches to the hub, and keeps its own reader."""
-    liar = fleet.head_of_chain()
+    liar = cluster.head_of_chain()
 
     def opened(tree: PartialTree, path: str) -> int:
         assert tree._workspace is not None
@@ -305,26 +305,28 @@ def test_only_the_node_that_sends_wrong_bytes_is_blamed(
         return copy
 
     monkeypatch.setattr(PartialTree, "open", opened)
-    for node in fleet.nodes:
+    for node in cluster.nodes:
         node.start()
-    fleet.finish(fleet.nodes)
-    last = min(fleet.nodes, key=lambda node: node.received["hub"])
+    cluster.finish(cluster.nodes)
+    last = min(cluster.nodes, key=lambda node: node.received["hub"])
     assert last.received["hub"] == 0
     assert last.received["peer"] <= 2 * SIZE
-    assert fleet.hub.sent <= 2 * SIZE
+    assert cluster.hub.sent <= 2 * SIZE
 
 
-def test_waiting_for_a_peer_leaves_request_slots_for_other_models(fleet: Fleet) -> None:
+def test_waiting_for_a_peer_leaves_request_slots_for_other_models(cluster: PeerCluster) -> None:
     """Otherwise two nodes that each head one chain and read the other would block each other."""
     with ExitStack() as stack:
-        for node in fleet.nodes:
+        for node in cluster.nodes:
             node.limits.change(concurrency=4, bytes_per_second=0)
             stack.enter_context(node.sync.search("sha256:other", Cancellation()))
             node.start()
-        head = eventually(lambda: next((n for n in fleet.nodes if n.received["hub"] >= HALF), None))
-        readers = [node for node in fleet.nodes if node is not head]
+        head = eventually(
+            lambda: next((n for n in cluster.nodes if n.received["hub"] >= HALF), None)
+        )
+        readers = [node for node in cluster.nodes if node is not head]
         eventually(lambda: all(node.received["peer"] >= HALF // 4 for node in readers), "data")
         for node in readers:
             for _ in range(2):
                 stack.enter_context(node.limits.slot(lambda: True))  # raises if none is free
-        fleet.finish(fleet.nodes)
+        cluster.finish(cluster.nodes)

@@ -66,7 +66,7 @@ def download(tmp_path, monkeypatch):
     clock, workspace, blamed, received = SystemClock(), Workspace(tmp_path, 1), [], list[int]()
     workspace.tree.mkdir(parents=True)
     directory = PeerDirectory(EmulatedKube(), clock, "own", "ns")
-    monkeypatch.setattr(directory, "set_aside", lambda peer: blamed.append(peer.node))
+    monkeypatch.setattr(directory, "start_cooldown", lambda peer: blamed.append(peer.node))
     options = PeerOptions(port=1, authentication="none", streams_per_source=1)
     clients = pulling.PeerClients(options, NodeDownloadLimits(clock), clock, KernelDisk())
     search = searching.PeerSearch(

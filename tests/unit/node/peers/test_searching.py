@@ -13,7 +13,7 @@ from gpustack_delivery.adapters.host import KernelDisk
 from gpustack_delivery.decisions.peering import PATIENCE_SECONDS, DownloadState, Peer
 from gpustack_delivery.errors import AttemptFault, FailureReason, Forbidden, HostFault
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, disk_fault
-from gpustack_delivery.node.peers.discovery import SET_ASIDE_SECONDS, PeerDirectory
+from gpustack_delivery.node.peers.discovery import COOLDOWN_SECONDS, PeerDirectory
 from gpustack_delivery.node.peers.older_nodes import POLL_SECONDS
 from gpustack_delivery.node.peers.options import PeerOptions
 from gpustack_delivery.node.peers.partial_trees import PartialTree
@@ -126,7 +126,7 @@ def test_a_failed_peer_is_not_asked_again(setup: SearchSetup) -> None:
     setup.search.failed(peer, AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503"))
     assert setup.search.next_peer(wait=False) is None
     assert setup.new_search().next_peer(wait=False) is None
-    setup.clock.advance(SET_ASIDE_SECONDS)
+    setup.clock.advance(COOLDOWN_SECONDS)
     assert setup.search.next_peer(wait=False) is None
     assert setup.new_search().next_peer(wait=False) == peer
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.errors import Unreachable
-from gpustack_delivery.node.peers.tokens import AUDIENCE, REMEMBERED_SECONDS, TokenAuthenticator
+from gpustack_delivery.node.peers.tokens import AUDIENCE, CACHE_TTL_SECONDS, TokenAuthenticator
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.resources import Json, Resource
 from tests.unit.emulated_kube import EmulatedKube
@@ -64,7 +64,7 @@ def authenticator(kube: Reviewer, clock: ManualClock) -> TokenAuthenticator:
     return TokenAuthenticator(kube, clock, USER)
 
 
-def test_a_yes_is_asked_for_once_in_two_minutes(
+def test_a_success_is_cached_for_two_minutes(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
     """The review names the audience."""
@@ -72,12 +72,12 @@ def test_a_yes_is_asked_for_once_in_two_minutes(
     for _ in range(5):
         assert authenticator.admits(token)
     assert kube.asked == [{"token": token.reveal(), "audiences": [AUDIENCE]}]
-    clock.advance(REMEMBERED_SECONDS)
+    clock.advance(CACHE_TTL_SECONDS)
     assert authenticator.admits(token)
     assert len(kube.asked) == 2
 
 
-def test_a_yes_ends_with_the_token(
+def test_a_cached_success_expires_with_the_token(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
     """Even within the two minutes."""
@@ -90,7 +90,7 @@ def test_a_yes_ends_with_the_token(
     assert not authenticator.admits(token)
 
 
-def test_a_yes_does_not_last_longer_when_the_clock_is_set_back(kube: Reviewer) -> None:
+def test_setting_the_clock_back_does_not_extend_the_ttl(kube: Reviewer) -> None:
     """The TTL uses the monotonic clock."""
 
     class Slipping(ManualClock):
@@ -105,13 +105,13 @@ def test_a_yes_does_not_last_longer_when_the_clock_is_set_back(kube: Reviewer) -
     token = jwt({"exp": clock.now() + 7200})
     assert authenticator.admits(token)
     clock.ahead = 0.0
-    clock.advance(REMEMBERED_SECONDS)
+    clock.advance(CACHE_TTL_SECONDS)
     assert authenticator.admits(token)
     assert len(kube.asked) == 2
 
 
 @pytest.mark.parametrize("claims", [{}, [], {"exp": "soon"}, {"exp": None}, "text"])
-def test_a_yes_whose_end_cannot_be_read_is_not_remembered(
+def test_a_token_without_a_readable_expiry_is_not_cached(
     authenticator: TokenAuthenticator, kube: Reviewer, claims: object
 ) -> None:
     """It is reviewed every time."""
@@ -132,7 +132,7 @@ def test_a_yes_whose_end_cannot_be_read_is_not_remembered(
         {"user": None},
     ],
 )
-def test_a_no_is_never_remembered(
+def test_a_rejection_is_never_cached(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock, change: Json
 ) -> None:
     """Every field must be right; as soon as it is, the token is good."""
@@ -145,7 +145,7 @@ def test_a_no_is_never_remembered(
     assert len(kube.asked) == 3
 
 
-def test_without_an_answer_there_is_no_verdict(
+def test_an_api_error_is_raised(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
     """The ApiFault propagates, and cached tokens are still accepted."""
@@ -157,7 +157,7 @@ def test_without_an_answer_there_is_no_verdict(
         authenticator.admits(new)
 
 
-def test_no_token_is_asked_about_that_cannot_be_one(
+def test_a_malformed_token_is_not_reviewed(
     authenticator: TokenAuthenticator, kube: Reviewer
 ) -> None:
     """Empty and oversized tokens are rejected without a request."""
