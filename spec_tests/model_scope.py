@@ -1,6 +1,6 @@
 """A world's ModelScope hub, and artifacts that come from it.
 
-    scope = ModelScope(world)
+    scope = ModelScopeWorld(world)
     artifact = scope.unresolved("a", scope.repository())
 
 Every file of it is known by its SHA-256, so its trees differ from Hugging Face's in all digests
