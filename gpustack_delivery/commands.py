@@ -1,7 +1,7 @@
 """The table of commands, and how one is loaded.
 
 A command is a module with `add_arguments` and `run`, and `EXAMPLES` where they help. It is imported
-only when it is asked for, so that the node plugin starts without the worker's modules and a
+only when it is invoked, so that the node plugin starts without the worker's modules and a
 production image needs no emulator.
 """
 

@@ -2,20 +2,20 @@
 
     DeliveryError
     ├── ExpectedError           a negative response; nothing is broken
-    │   ├── Malformed           the request lacks what every request has       -> INVALID_ARGUMENT
-    │   ├── Refused             a rule says no; the message names the rule     -> PERMISSION_DENIED
-    │   ├── Pending             work is under way; ask again                   -> ABORTED
+    │   ├── Malformed           the request lacks a required field             -> INVALID_ARGUMENT
+    │   ├── Refused             denied by a rule, which the message names      -> PERMISSION_DENIED
+    │   ├── Pending             work is in progress; retry                     -> ABORTED
     │   └── NotReady            not now: starting up, or backing off           -> UNAVAILABLE
-    └── Fault                   something outside failed
+    └── Fault                   an external dependency failed
         ├── AttemptFault        a download attempt ended, with its FailureReason
-        │   └── DiskFault       by the node's own disk: no source is to blame
+        │   └── DiskFault       caused by the node's disk, not by a source
         ├── HubFault            a hub refused or failed, with its ResolutionReason
         ├── HostFault           the kernel or the filesystem failed            -> INTERNAL
         ├── ConfigurationFault  an invalid flag, Setting or spec
-        └── ApiFault            the Kubernetes API said no
+        └── ApiFault            a Kubernetes API request failed
             ├── NotFound · AlreadyExists · Conflict · Gone · Forbidden · Invalid
-            └── Unreachable     no answer, or an answer that says try again
-                └── ReadTimeout the answer has begun, and nothing more came in time
+            └── Unreachable     no response, 429 or 5xx
+                └── ReadTimeout the response started, then a read timed out
 
 Every error carries two texts. `str(error)` is for the person who reads an event or a status: it
 names no tenant, no URL and no secret. `detail` is for the plugin's own log, and still never holds a

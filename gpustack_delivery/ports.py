@@ -30,8 +30,8 @@ class Clock(Protocol):
     def wait(self, condition: threading.Condition, seconds: float | None) -> None:
         """Wait on a held condition until it is notified or `seconds` have passed on this clock.
 
-        May return early: callers loop on their own predicate and deadline. None waits for the
-        notification alone.
+        May return early: callers loop on their own predicate and deadline. None means no
+        timeout.
         """
 
 
@@ -189,7 +189,7 @@ class PluginDownloads(Protocol):
 class Hub(Protocol):
     """A model hub's API.
 
-    Every call may raise `errors.HubFault`, whose texts come from status and error codes alone.
+    Every call may raise `errors.HubFault`, whose texts come only from status and error codes.
     """
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:

@@ -1,6 +1,6 @@
 """Reads a response body from its socket straight into the caller's buffer.
 
-urllib3 has no call that does so without a copy, or that keeps the bytes which came before a
+urllib3 has no call that does so without a copy, or that keeps the bytes received before a
 failure. `http.ResponseStream` reads through this.
 
 A TLS read returns one record, 16 KiB at most. Waking a thread for each costs more than decrypting
@@ -17,12 +17,12 @@ import threading
 from typing import Any, Final
 
 READ_BYTES: Final = 4 << 20
-"""The most that one call returns."""
+"""The maximum number of bytes that one call returns."""
 
 _BATCH_BYTES: Final = 1 << 20
 _BATCH_MILLISECONDS: Final = 20
 _RECORD_BYTES: Final = 16 << 10
-# Threads that decrypt side by side hand the GIL back and forth for every record, which costs more
+# Threads that decrypt concurrently hand the GIL back and forth for every record, which costs more
 # than taking turns. Nothing waits for the network under this lock.
 _decrypting: Final = threading.Lock()
 
@@ -43,16 +43,16 @@ class BodyReader:
         self._failure: OSError | None = None
 
     def read_into(self, view: memoryview) -> int:
-        """Wait for bytes and return how many came, at most a view's length; 0 at the end.
+        """Block until data arrives and return the number of bytes read; 0 at EOF.
 
         Raises:
-            OSError: the connection failed; what had come before was returned.
+            OSError: the connection failed; all earlier bytes have been returned.
         """
         if self._failure is not None:
             raise self._failure
         if self._buffered:
-            # What came with the headers lies in the reader's buffer. A view larger than that buffer
-            # would get it only together with a read that may block for ever.
+            # Bytes received with the headers are in the reader's buffer. A larger view would get
+            # them only together with a read that may block forever.
             view = view[: io.DEFAULT_BUFFER_SIZE]
             self._buffered = len(view) < io.DEFAULT_BUFFER_SIZE
             return int(self._reader.readinto1(view))
@@ -67,7 +67,7 @@ class BodyReader:
         return count
 
     def _wait_for(self, size_bytes: int) -> None:
-        """Wait until the socket has so many bytes or has ended, but only for a moment."""
+        """Wait briefly until `size_bytes` are readable or the socket is closed."""
         readable = select.poll()
         readable.register(self._connection, select.POLLIN)
         self._connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size_bytes)

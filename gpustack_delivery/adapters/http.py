@@ -55,7 +55,7 @@ __all__ = [
 BODY_LIMIT_BYTES: Final = 16 << 20
 TIMEOUT_SECONDS: Final = 30.0
 _POOLS: Final = 16
-_CONNECTIONS: Final = 64  # the most that download.concurrency can ask for
+_CONNECTIONS: Final = 64  # the maximum of download.concurrency
 _DRAINED_BYTES: Final = 64 << 10
 
 
@@ -111,7 +111,7 @@ class ResponseStream:
         if self._open_request is not None:
             self._open_request.release()
         if self._remaining == 0 and not self._response.chunked:
-            self._body.close()  # the reader alone; its connection stays open
+            self._body.close()  # only the reader; its connection stays open
             self._response.release_conn()
         self._response.close()
 
@@ -244,7 +244,7 @@ class Http:
         return 0.0 if limits is None else limits.record(chain.url, chain.token, status, headers)
 
     def close(self) -> None:
-        """Close idle connections; requests that run keep theirs until they end."""
+        """Close idle connections; requests in flight keep theirs until they finish."""
         self._session.close()
         with self._lock:
             managers, self._managers = self._managers, {}

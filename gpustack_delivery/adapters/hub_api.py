@@ -100,7 +100,7 @@ def head_file(http: Http, url: str, token: Token | None) -> HttpResponse:
 
 
 def decode(response: HttpResponse, shape: type) -> Any:
-    """Return the JSON of an answer, which must be a list or an object as `shape` says.
+    """Decode a response's JSON, which must be of the type `shape`: list or dict.
 
     Raises:
         HubFault: `SourceUnavailable` when it is anything else.

@@ -1,12 +1,12 @@
 """The Hugging Face client: revisions, trees, access checks and file URLs.
 
-Errors become a `ResolutionReason` from the status and the hub's own error code alone; bodies and
-headers are never repeated, because a proxy may have put anything there.
+Only the status and the hub's own error code determine an error's `ResolutionReason`; bodies and
+headers are never quoted, because a proxy may have put anything there.
 
     404 with X-Error-Code RevisionNotFound        RevisionNotFound
     any status with X-Error-Code GatedRepo        AccessDenied
     401, 403, any other 404                       AccessDenied: missing and private look the same
-    everything else, and no answer                SourceUnavailable
+    everything else, and no response              SourceUnavailable
 
 Mirrors often implement only part of the API, and a missing endpoint does not count as a denial.
 Without `revision`, the commit comes from the repository's details or a file's headers. Without

@@ -1,13 +1,13 @@
 """The ModelScope client: revisions, trees, access checks and file URLs.
 
-Every JSON answer is an envelope of `Code`, `Message` and `Data`; only HTTP 200 with Code 200 is a
-success. For a revision it does not know the hub may silently answer for its default branch, so a
+Every JSON response is an envelope of `Code`, `Message` and `Data`; only HTTP 200 with Code 200 is a
+success. For a revision it does not know the hub may fall back to its default branch, so a
 branch or tag is also looked up among the repository's git refs, and both must name one commit.
 
     Code 10990101004                        RevisionNotFound
     Code 10010205001 or 10010200001         AccessDenied
     401, 403, 404                           AccessDenied
-    everything else, and no answer          SourceUnavailable
+    everything else, and no response        SourceUnavailable
 
 Rules: AR-MS-01, AR-MS-02, AR-MS-03.
 """

@@ -51,7 +51,7 @@ class OpenRequest:
     def _shut(self) -> None:
         for waited_on in filter(None, self._sockets):
             # The base class's method on purpose: SSLSocket.shutdown first forgets its TLS state,
-            # and a thread that reads at that moment would take ciphertext for content.
+            # and a thread that reads at that moment would get ciphertext as plaintext.
             with suppress(OSError):
                 socket.socket.shutdown(waited_on, socket.SHUT_RDWR)
 

@@ -3,8 +3,8 @@
 A proxy from the configuration serves https targets only; without one the process environment
 decides (`HTTP_PROXY`, `HTTPS_PROXY`, `NO_PROXY`, upper case before lower). In both cases the
 noProxy list means what it means to Go's `httpproxy`: `*`, addresses, networks, `name` (with its
-subdomains), `.name` and `*.name` (subdomains alone), each with an optional port; `localhost` and
-loopback addresses never take a proxy. Other spellings of a list are read too.
+subdomains), `.name` and `*.name` (subdomains only), each with an optional port; `localhost` and
+loopback addresses never use a proxy. Other spellings of a list are read too.
 
 Rules: NS-DL-11, NS-FR-01.
 """

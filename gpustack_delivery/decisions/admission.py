@@ -224,7 +224,7 @@ def validate_artifact_status(requester: Requester, worker: str) -> tuple[Denial,
 def validate_store_status(
     requester: Requester, store_name: str, plugin: str
 ) -> tuple[Denial, ...] | BoundPod:
-    """Validate an update of a node's status, as far as the request alone tells.
+    """Validate an update of a node's status, using only the request.
 
     Args:
         requester: the requesting user.

@@ -16,7 +16,7 @@ def mounts_images(version: object) -> bool:
     """Return whether a cluster mounts images as volumes.
 
     Args:
-        version: the decoded answer of `/version`; its minor may carry a suffix, such as `35+`.
+        version: the decoded response of `/version`; its minor may carry a suffix, such as `35+`.
     """
     if not isinstance(version, dict):
         return False

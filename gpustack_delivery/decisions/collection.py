@@ -2,7 +2,7 @@
 
 The order is oldest use first. A tree is a candidate when no Pod references it, it is not pinned,
 nothing downloads it, and it has been unreferenced for ten minutes. Partial downloads and failure
-records go by age alone, whatever the usage is. How much to remove is not decided here: the
+records expire by age, regardless of disk usage. How much to remove is not decided here: the
 collector removes one candidate at a time and measures again.
 
 Rules: NS-GC-02..07.
@@ -29,7 +29,7 @@ class StoredTree:
 
 @dataclass(frozen=True, slots=True)
 class Partial:
-    """The unfinished download of a digest, and when a mount last asked for it."""
+    """The unfinished download of a digest, and when a mount last requested it."""
 
     digest: str
     last_asked: float
@@ -89,7 +89,7 @@ def why_kept(
 def choose_partials(
     partials: Iterable[Partial], *, downloading: Set[str], now: float
 ) -> tuple[str, ...]:
-    """Return the digests whose partial no attempt writes and no mount has asked for in 24 hours."""
+    """Return the digests whose partial no attempt writes and no mount has requested in 24 hours."""
     return tuple(
         partial.digest
         for partial in partials

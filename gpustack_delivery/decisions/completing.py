@@ -32,7 +32,7 @@ _SECRET_REF: Final = "nodePublishSecretRef"  # noqa: S105 - a field's name
 class IncompleteVolume:
     """An inline volume of ours that names an artifact and lacks its UID, its digest or both.
 
-    `given` holds the attributes of those two that are there; `index` counts the Pod's volumes.
+    `given` holds whichever of the two is set; `index` is the position in the Pod's volumes.
     """
 
     index: int
@@ -82,9 +82,9 @@ def complete(
     """Return the JSON patch that completes a volume, or why there is none.
 
     Args:
-        volume: the volume; its name has no fault.
+        volume: the volume; its artifact name is valid.
         artifact: the artifact of that name in the Pod's namespace, None when there is none.
-        namespace: the Pod's.
+        namespace: the Pod's namespace.
     """
     name = volume.artifact
     here = f"{volume.field}.{ATTRIBUTE_ARTIFACT}"

@@ -106,7 +106,7 @@ def render(
 
     Args:
         owner: controls the Pod.
-        name: the Pod's.
+        name: the Pod's name.
         template: a Pod template without a `template_fault`.
         uses: the artifacts to mount.
         hostnames: the hosts to prefer, by digest.

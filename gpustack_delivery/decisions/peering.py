@@ -31,7 +31,7 @@ SLOWEST_BYTES_PER_SECOND: Final = 4 << 20
 class Peer:
     """A node whose plugin serves its trees, and the base URL it serves them at.
 
-    `partial` is true where the tree that is wanted is still being downloaded.
+    `partial` is true if the peer is still downloading the requested tree.
     """
 
     node: str
@@ -78,7 +78,7 @@ def peers(own_node: str, pods: Iterable[PluginPod]) -> dict[str, Peer]:
 
 
 def holders(own_node: str, states: PeerStates) -> tuple[Peer, ...]:
-    """Return the peers that hold the tree, the one to begin with first."""
+    """Return the peers that have the complete tree, in order of preference."""
     ready = (
         states.peers[node]
         for node, entry in states.entries.items()
@@ -90,7 +90,7 @@ def holders(own_node: str, states: PeerStates) -> tuple[Peer, ...]:
 def fast_enough(ready: Sequence[Peer], rates: Mapping[Peer, float]) -> list[Peer]:
     """Return the peers with more than a third of the best rate, and those not measured yet.
 
-    Below a third, waiting for a peer's segments costs more than they bring. If no peer sends
+    Below a third, waiting for a peer's segments costs more than it saves. If no peer sends
     anything, all are returned.
     """
     best = max((rates.get(peer, 0.0) for peer in ready), default=0.0)
@@ -100,11 +100,11 @@ def fast_enough(ready: Sequence[Peer], rates: Mapping[Peer, float]) -> list[Peer
 def awaited(
     digest: str, own_node: str, states: PeerStates, *, begun: bool, stuck: Collection[str]
 ) -> str:
-    """Return the node whose copy is to be waited for, "" if this node is to ask the hub itself.
+    """Return the node whose download to wait for, or "" to download from the hub.
 
     Args:
-        begun: whether this node has its listing, as one that lost a peer half way.
-        stuck: nodes that are not waited for any more.
+        begun: whether this node already has its listing, e.g. after losing a peer mid-download.
+        stuck: stalled nodes, which are ignored.
     """
     running = {
         node: entry
@@ -118,7 +118,7 @@ def awaited(
 
 
 def downloading(states: PeerStates) -> dict[str, Peer]:
-    """Return the peers that say that they download the tree, by name."""
+    """Return the peers that report the tree as Downloading, by name."""
     return {
         node: states.peers[node]
         for node, entry in states.entries.items()
@@ -133,7 +133,7 @@ def nearest_before(digest: str, own_node: str, nodes: Iterable[str], count: int)
 
 
 def precedes(digest: str, node: str, other: str) -> bool:
-    """Say whether a node comes before another in the digest's hash order."""
+    """Return whether a node comes before another in the digest's hash order."""
     return _rank(digest, node) < _rank(digest, other)
 
 
@@ -151,7 +151,7 @@ def choose_downloading(
     nearest in the hash order.
 
     Args:
-        own_bytes: what this node has of the tree.
+        own_bytes: the bytes of the tree that this node has.
         others: the nodes that can be read from.
         at_hub: whether this node already downloads from the hub.
     """
@@ -171,7 +171,7 @@ def choose_downloading(
     readers = Counter(state.source for state in others.values())
 
     def load(node: str) -> tuple[int, int, int]:
-        # Requests also reveal readers that were not asked.
+        # Requests also reveal readers that were not queried.
         return readers[node], others[node].requests, others[node].readable_bytes
 
     return min(ahead, key=load, default="")
@@ -180,7 +180,7 @@ def choose_downloading(
 def must_ask_all(
     digest: str, own_node: str, choice: str, asked: Mapping[str, DownloadState]
 ) -> bool:
-    """Say whether a choice among the nearest nodes has to be repeated among all.
+    """Return whether a choice among the nearest nodes has to be repeated among all.
 
     A node with a reader is not the end of the chain, and one that is later in the hash order may
     read from this node through others. The hub is the obvious choice only while no node has data.
@@ -192,7 +192,7 @@ def must_ask_all(
 
 
 def reads_from(node: str, source: str, states: Mapping[str, DownloadState]) -> bool:
-    """Say whether a node gets its bytes from another, directly or through others."""
+    """Return whether a node gets its bytes from another, directly or through others."""
     seen: set[str] = set()
     while node in states and node not in seen:
         seen.add(node)

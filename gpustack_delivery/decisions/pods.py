@@ -232,7 +232,7 @@ def _spec(node: str, template: WarmUpTemplate) -> Json:
                     "capabilities": {"drop": ["ALL"]},
                     "readOnlyRootFilesystem": True,
                 },
-                # Small enough to fit anywhere, and stated, for namespaces whose quota demands it.
+                # Small enough for any node, and explicit because a ResourceQuota may require it.
                 "resources": {
                     "requests": {"cpu": "10m", "memory": "32Mi"},
                     "limits": {"cpu": "1", "memory": "128Mi"},
@@ -300,7 +300,7 @@ def _mounted_digest(spec: Mapping[str, Any]) -> str:
 
 
 def _own_phase(status: Mapping[str, Any]) -> str:
-    """Return a Pod's phase by our container alone, ignoring injected sidecars."""
+    """Derive a Pod's phase from our container only, ignoring injected sidecars."""
     phase: str = status.get("phase", "Pending")
     for container in status.get("containerStatuses") or ():
         ended = (container.get("state") or {}).get("terminated")

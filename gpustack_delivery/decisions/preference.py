@@ -1,7 +1,7 @@
 """Preferred node affinity for the nodes that already hold a Pod's model.
 
 It is a preference and never a requirement: a Pod runs elsewhere when those nodes are full, and its
-node then downloads. The preference is taken when the Pod is made and stays as it is.
+node then downloads. The preference is computed once, when the Pod is created.
 
 Rules: SC-PRF-01, SC-PRF-02, NS-REQ-04.
 """

@@ -112,7 +112,7 @@ def validate_targets(
     """Validate that the targets are in the binding's stores and can satisfy `minReady`.
 
     Args:
-        spec: the prefetch's.
+        spec: the prefetch's spec.
         targets: its target nodes.
         nodes: every node with its labels.
         stores: the binding's ModelStores that exist.

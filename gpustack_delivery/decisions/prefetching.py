@@ -6,8 +6,8 @@ Downloads have no deadline: a Pod is replaced only if neither it nor its node's 
 progress for `STALL_SECONDS`.
 
 A copy that nothing mounted for the retention's time to live lapses: it is unpinned and not warmed
-again, not even when collection has taken it, until a consumer brings it back or the prefetch is
-changed. `lastUsedTime` is cut to the hour, so a copy is given that hour, and never lapses early.
+again, not even after it has been collected, until a consumer brings it back or the prefetch is
+changed. `lastUsedTime` is truncated to the hour, so one hour is added and no copy lapses early.
 
 Rules: MP-RES-09, MP-POD-01, MP-POD-05, MP-PIN-01, MP-PIN-03, MP-STA-04.
 """

@@ -1,6 +1,6 @@
 """Builds a node's status and decides when to write it.
 
-An unchanged status is not written. A change in progress alone is written after 30 seconds, and only
+An unchanged status is not written. A progress-only change is written after 30 seconds, and only
 once a download has advanced by 5% of its size. Any other change is written at once.
 
 No message names a tenant: a failure has its reason's meaning and a detail such as an HTTP status.
@@ -151,7 +151,7 @@ def _ready(facts: ReportFacts, omitted: int) -> Condition:
     skipped = f"collection skipped: {facts.skipped}" if facts.skipped else ""
     if facts.cache_error or facts.invalid:
         # The contract has one reason for a node on which no download starts and nothing is
-        # collected; the message tells a cache that fails from a configuration that does.
+        # collected; the message distinguishes a cache failure from an invalid configuration.
         out = f"nothing new is mounted or downloaded: {facts.cache_error}"
         wrong = f"no download starts until the configuration is corrected: {facts.invalid}"
         parts = [out if facts.cache_error else "", wrong if facts.invalid else "", skipped]

@@ -4,11 +4,11 @@
 status and requeue delay. Neither calls a hub.
 
 An artifact is announced (Resolved=Unknown) before the first contact with its source. A hub source
-is then resolved to a commit and a digest, for good: afterwards only access to it is checked. A
+is then resolved to a commit and a digest, only once: afterwards only access to it is checked. A
 refusal must be confirmed a minute later before it revokes, a failure to reach the hub never
 revokes, and a Secret that is gone revokes at once. An artifact that names its expected digest
-becomes mountable on that digest alone once the hub gave no answer at all for a minute. Where an
-administrator chose so, an artifact without a Secret stays resolved when its hub refuses everybody.
+resolves to that digest once the hub has been unreachable for a minute. If the refused-source
+Setting is Keep, an artifact without a Secret stays resolved when its hub denies anonymous access.
 
 Rules: AR-HF-01, AR-REV-01..04, AR-ANC-01..03, AR-CLM-01, AR-RES-05.
 """
@@ -67,7 +67,7 @@ class ResolutionAction(Enum):
     RESOLVE = auto()  # resolve the revision and list its tree
     PROBE = auto()  # check that the credential still reads the commit
     RELIST = auto()  # list the commit again and compare its digest
-    FIND_CLAIM = auto()  # look whether the claim exists
+    FIND_CLAIM = auto()  # check whether the claim exists
     SETTLE = auto()  # conclude with `Step.outcome`, without a request
     REST = auto()  # nothing before `Step.wait_seconds`; None waits for a change
 
@@ -109,7 +109,7 @@ def plan(
     Args:
         artifact: the artifact as stored.
         credential: the result of reading its Secret.
-        schedule: what was noted after the last conclusion; None after a restart or a lost write.
+        schedule: the one saved after the last conclusion; None after a restart or a lost write.
         now: seconds since the epoch.
         interval_seconds: how often a healthy artifact is revalidated.
     """
@@ -155,7 +155,7 @@ def _due(
     """Return when the next request to the source is due; a past time means now."""
     same_credential = schedule is not None and schedule.credential_version == credential.version
     if not same_credential and (schedule is not None or credential.version):
-        # The Secret changed, or may have changed while no worker looked.
+        # The Secret changed, or may have changed while no worker was running.
         return 0.0
     checked = status.resolved.last_validated_time if status.resolved else None
     if checked is not None and status.is_resolved and not holds(status.conditions, DEGRADED):

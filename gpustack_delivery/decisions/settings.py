@@ -7,7 +7,7 @@ worker at its start.
 
 Each `parse_…` returns the value or raises a ValueError that describes the check without quoting the
 value. A valid but implausible value, such as 100 bytes per second, is rejected in an edit; if it is
-stored already, it stays in force and is reported.
+stored already, it still applies and is reported.
 
 Rules: OP-SET-01, OP-SET-02.
 """
@@ -104,7 +104,7 @@ def parse_low_percent(text: str) -> int:
 
 
 def parse_concurrency(text: str) -> int:
-    """Return the number of requests at once."""
+    """Return the number of concurrent requests."""
     return _parse_integer(text, 1, MAX_CONCURRENCY)
 
 
@@ -114,7 +114,7 @@ def parse_bandwidth(text: str) -> int:
         amount = quantity.parse(text)
     except ValueError:
         raise ValueError("must be a quantity of bytes per second such as 200Mi, or 0") from None
-    whole = amount.denominator == 1 or amount > MIN_PLAUSIBLE_BANDWIDTH  # 0.1Gi is as good as whole
+    whole = amount.denominator == 1 or amount > MIN_PLAUSIBLE_BANDWIDTH  # allows 0.1Gi
     if amount < 0 or not whole or amount > _MAX_BYTES:
         thousandth = "; m is a thousandth, M a million" if text.endswith("m") else ""
         raise ValueError(f"must be a whole number of bytes per second, not negative{thousandth}")
@@ -253,7 +253,7 @@ def implausible_values(values: Mapping[str, str]) -> dict[str, str]:
 
 
 def edited(stored: Mapping[str, str], name: str, value: str | None) -> dict[str, str]:
-    """Return the stored values after an edit; None gives a Setting its seed or default back."""
+    """Return the stored values after an edit; None resets a Setting to its seed or default."""
     others = {key: text for key, text in stored.items() if key != name}
     return others if value is None else others | {name: value.strip()}
 

@@ -40,11 +40,11 @@ class WaitingCall:
         return self.deadline_seconds >= CALL_SECONDS / 2
 
     def seconds_left(self, waited: float, needed: float | None) -> float:
-        """Return how much longer the call waits; 0 or less to answer now.
+        """Return how much longer the call waits; 0 or less to respond now.
 
         Args:
             waited: seconds since the call began.
-            needed: seconds until the download ends, by its speed; None when that is not known.
+            needed: the estimated remaining download time in seconds; None if unknown.
         """
         left = min(self.deadline_seconds, CALL_SECONDS) - ANSWER_SECONDS - waited
         usual = min(max(USUAL_SECONDS - waited, 0.0), left)
@@ -53,10 +53,10 @@ class WaitingCall:
         if needed <= left:
             return left
         pause = min(2 * self.last_pause_seconds, _LONGEST_PAUSE_SECONDS)
-        # What is left of the download when kubelet calls again, if this call waits as usual.
+        # The remaining download time when kubelet calls again, if this call waits as usual.
         then = needed - usual - pause
         far = then >= pause + _LONGEST_WAIT_SECONDS / 2
         if far or 0.15 <= then / _LONGEST_WAIT_SECONDS <= 0.85:
             return usual
-        # Otherwise the end would fall into a pause: have it in the middle of the next call.
+        # Otherwise it would finish during a backoff: aim for the middle of the next call.
         return min(needed - pause - _LONGEST_WAIT_SECONDS / 2, left)

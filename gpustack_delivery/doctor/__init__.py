@@ -1,6 +1,6 @@
 """`gpustack-delivery doctor`: diagnoses a cluster or a node and suggests remedies.
 
-Without a node it asks the cluster's API server. In a plugin's Pod, or with --node-name, it looks at
+By default it queries the cluster's API server. In a plugin's Pod, or with --node-name, it checks
 the machine that it runs on. It changes nothing. Exit status 1 means that a problem was found.
 """
 

@@ -63,7 +63,7 @@ def check_workload(kube: Kube, kind: Resource) -> str:
 
 
 def unreachable_worker_remedy(kube: Kube, failure: str, port: int, value: str) -> str:
-    """Return what to do when the control plane gets no answer from the worker.
+    """Return the remedy for a worker that the control plane cannot reach.
 
     Args:
         failure: the API server's error message.

@@ -3,7 +3,7 @@
 Keys are kept as PEM text in memory. OpenSSL loads a key only from a file, so `server_context`
 writes it to a private temporary directory for the duration of the call.
 
-Validity is a fixed span, because what is issued here lives no longer than the process that trusts
+The validity period is fixed, because a certificate lives no longer than the process that trusts
 it.
 """
 
@@ -70,7 +70,7 @@ class Authority:
 
         Args:
             common_name: the subject's name, at most 64 characters.
-            hosts: DNS names and IP addresses that the server answers to.
+            hosts: DNS names and IP addresses of the server.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         subject = _name(common_name)

@@ -2,7 +2,7 @@
 
 Comments in any script, a byte order mark, UTF-16, Windows line ends, a private key beside the
 certificates, DER, PKCS#7, and base64 of any of these are read. OpenSSL and Python's `ssl` refuse
-most of them, some with a TypeError, so no bundle reaches them unread.
+most of them, some with a TypeError, so no bundle reaches them unparsed.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ class Server:
     """Listens from `start` to `stop`; after that it may be started again, on the same port.
 
     Args:
-        handler: answers requests, on many threads at once.
+        handler: handles requests, concurrently on many threads.
         name: the prefix of the threads' names.
         host: an IPv4 or IPv6 address to listen on; `::` is every address of both families.
         port: 0 takes a free one; see `port` after `start`.

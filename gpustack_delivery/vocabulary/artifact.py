@@ -131,7 +131,7 @@ class ArtifactSpec:
 class Resolved:
     """`status.resolved`, written once; only `last_validated_time` changes afterwards.
 
-    A claim or an image has a `resolved_time` alone. Under `DigestSource.EXPECTED` there is a digest
+    A claim or an image has only a `resolved_time`. Under `DigestSource.EXPECTED` there is a digest
     and no revision, file count or size.
     """
 

@@ -26,7 +26,7 @@ class Resource:
 
     @property
     def api_version(self) -> str:
-        """Return `group/version`, or the version alone for the core group."""
+        """Return `group/version`, or only the version for the core group."""
         return f"{self.group}/{self.version}" if self.group else self.version
 
     def path(self, namespace: str = "", name: str = "", subresource: str = "") -> str:

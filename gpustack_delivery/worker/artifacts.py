@@ -251,7 +251,7 @@ class Artifacts:
         return self._with_counts(artifact, ReconcileResult(conclusion.status, requeue, schedule))
 
     def _with_counts(self, artifact: ModelArtifact, result: ReconcileResult) -> ReconcileResult:
-        """Add the nodes' counts; alone they are written at most every thirty seconds."""
+        """Add the node counts; if only they changed, write at most every thirty seconds."""
         digest = result.status.digest
         counts = count(self._digest_index.entries(digest).values())
         counted = replace(result.status, nodes=counts)

@@ -113,5 +113,5 @@ def _add_serving_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Run the worker until a signal stops it; `clock` defaults to the system clock."""
-    # Imported now, so that --help and a mistyped flag are answered at once.
+    # Imported late, so that --help and usage errors are fast.
     return int(importlib.import_module("gpustack_delivery.worker.process").run(args, clock))

@@ -63,7 +63,7 @@ def holders(kube: Kube, namespace: str, artifact: str) -> Iterator[str]:
     """Yield the kind and name of each object that keeps an artifact from being removed.
 
     Raises:
-        ApiFault: the API server does not answer, or does not allow it.
+        ApiFault: the API server is unreachable or denies the request.
     """
     for resource, kind in _CONSUMERS.items():
         try:

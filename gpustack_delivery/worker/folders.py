@@ -83,7 +83,7 @@ def _matches(pattern: str, path: str) -> bool:
     if "/" not in pattern:
         return fnmatchcase(path.rpartition("/")[2], pattern)
     pattern = pattern.lstrip("/")
-    # In git `/**/` also stands for a single slash.
+    # In git `/**/` also matches a single slash.
     return fnmatchcase(path, pattern) or fnmatchcase(path, pattern.replace("/**/", "/"))
 
 
@@ -96,7 +96,7 @@ def read_folder(
 ) -> Iterator[ManifestEntry]:
     """Yield the files below a folder that the patterns keep, hashed; links to files are followed.
 
-    A pointer of Git LFS counts as the file that it stands for.
+    A Git LFS pointer counts as the file that it points to.
 
     Args:
         hub: selects the hash algorithms and the metadata files to skip.

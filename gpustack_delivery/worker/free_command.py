@@ -44,7 +44,7 @@ def free(kube: Kube, namespace: str = "") -> int:
     """Remove the finalizer in one namespace or in all; return how many artifacts had it.
 
     Raises:
-        ApiFault: the API server does not answer, or does not allow it.
+        ApiFault: the API server is unreachable or denies the request.
     """
     try:
         artifacts = [

@@ -22,12 +22,12 @@ def learn_identity(kube: Kube, own_token: Callable[[], Token | None]) -> str:
     """Return the worker's own username.
 
     Args:
-        kube: the API as the worker.
+        kube: a client with the worker's credentials.
         own_token: reads the bearer token the worker authenticates with; None without one.
 
     Raises:
         ConfigurationFault: neither review returns a username.
-        Unreachable: it does not answer.
+        Unreachable: the API server does not respond.
     """
     try:
         review: Mapping[str, Any] = kube.create(
@@ -60,7 +60,7 @@ def _review(kind: str) -> dict[str, Any]:
 
 
 def _username(status: Mapping[str, Any] | None) -> str:
-    """Read either review's answer; a refused token has no user."""
+    """Return the username in either review's status; a rejected token has none."""
     status = status or {}
     user = status.get("userInfo") or status.get("user") or {}
     return str(user.get("username", ""))

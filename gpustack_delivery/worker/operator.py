@@ -96,7 +96,7 @@ class Worker:
 
         Raises:
             ConfigurationFault: the identity, the certificate or the address is unavailable.
-            ApiFault: the API server does not answer, or does not allow what a worker needs.
+            ApiFault: the API server is unreachable, or the worker lacks a permission.
         """
         options = self._options
         for unknown in unknown_seeds(options.environment):
@@ -204,7 +204,7 @@ class Worker:
             term.stop()
 
     def _handle(self, request: Request) -> Response:
-        """Answer webhooks, metrics and probes."""
+        """Serve webhooks, metrics and probes."""
         webhooks = self._webhooks
         text = [("Content-Type", "text/plain; charset=utf-8")]
         match request.path.split("/")[1]:

@@ -44,7 +44,7 @@ class WorkerOptions:
         runs_consumers: run the Pods of ModelDeployments and Instances.
         startup_taint: the key of a taint to remove from nodes that can mount, "" for none.
         warm_ups: extra labels, annotations and pull Secrets for warm-up Pods.
-        completes_volumes: complete Pods' inline volumes that name their artifact alone.
+        completes_volumes: complete Pods' inline volumes that name only their artifact.
         certificate_directory: serve the certificate mounted here instead.
         replica: this replica's identity in the leader election.
         lease_seconds: how long the leader's Lease lasts unrenewed; another replica leads after it.

@@ -81,10 +81,10 @@ class Review:
 
 
 def response_timeout_seconds(query: str) -> float:
-    """Return within how many seconds a review is to be answered.
+    """Return the time limit for responding to a review, in seconds.
 
     Args:
-        query: the request's, in which the API server says how long it waits: `timeout=10s`.
+        query: the request's query string, with the API server's timeout: `timeout=10s`.
     """
     try:
         timeout = parse_duration(parse_qs(query)["timeout"][0])

@@ -1,7 +1,7 @@
 """The effective Settings: the watched Secret's values override the seeds.
 
 An invalid value is reported in the log and as an Event on the Secret, and the last valid value
-stays in force.
+is kept.
 
 Rules: NS-OWN-04, OP-SET-02.
 """
@@ -54,7 +54,7 @@ class Settings:
         self._environment = environment
         self._events = events
         self._values = effective({}, environment)
-        self._valid: dict[str, str] = {}  # touched by the informer's thread alone
+        self._valid: dict[str, str] = {}  # used only by the informer's thread
         selection = ListSelection(SECRETS, namespace, field_selector=f"metadata.name={SECRET_NAME}")
         self._informer = Informer(kube, clock, selection, _decode)
         self._informer.subscribe(self._secret_changed)
@@ -91,7 +91,7 @@ class Settings:
             self._warn(stored, f"the Setting {name} {problem}; it is in force as it stands")
         for key, name in (stored.misspelled if stored else {}).items():
             self._warn(stored, f"the key {key} is no Setting and changes nothing; {name} is one")
-        # Replaced at once, so that a reader never sees half of a change.
+        # Replaced atomically, so that a reader never sees half of a change.
         self._values = values | {name: self._valid.get(name, values[name]) for name in faults}
 
     def _warn(self, stored: _Stored | None, message: str) -> None:

@@ -61,7 +61,7 @@ def find_mountable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
 
     Raises:
         ConfigurationFault: there is none of that name, or it is not resolved.
-        ApiFault: the API server does not answer, or does not allow it.
+        ApiFault: the API server is unreachable or denies the request.
     """
     try:
         artifact = ModelArtifact.from_wire(kube.get(MODEL_ARTIFACTS, name, namespace))

@@ -118,7 +118,7 @@ class Webhooks:
         }
 
     def handle(self, request: Request) -> Response:
-        """Answer one request to a path below `/validate` or `/mutate`."""
+        """Handle one request to a path below `/validate` or `/mutate`."""
         if request.method != "POST":
             return _plain(405, "webhooks are called with POST", [("Allow", "POST")])
         try:
@@ -221,7 +221,7 @@ def _start_completion(
 
 
 def _mounts_images(kube: Kube) -> bool:
-    """Ask the cluster for its version; one that does not answer counts as too old."""
+    """Return whether the cluster's version supports image volumes; False if unknown."""
     try:
         version = json.loads(kube.get_raw("/version", timeout_seconds=LOOKUP_TIMEOUT_SECONDS))
     except (ApiFault, ValueError):

@@ -78,7 +78,7 @@ class EmulatedKube:
     closed = False
 
     def __init__(self, *, page_size: int = 500) -> None:
-        self.clock = ManualClock(1_800_000_000.0)  # stands still: no watch ends by itself
+        self.clock = ManualClock(1_800_000_000.0)  # frozen, so no watch times out
         self._api = Api(State(self.clock), controllers=False)
         self._page_size = page_size
         self.watches: list[EmulatedWatch] = []
@@ -265,7 +265,7 @@ class EmulatedKube:
             self._client.delete(api_version, kind, name, namespace=namespace, options=options)
 
     def get_raw(self, path: str, *, timeout_seconds: float, server: str = "") -> bytes:
-        """Return a planned answer."""
+        """Return a canned response."""
         self.calls.append(f"raw {server}{path}")
         answer = self._planned(self.raw, server + path)
         return answer if isinstance(answer, bytes) else json.dumps(answer).encode()

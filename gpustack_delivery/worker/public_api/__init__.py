@@ -5,7 +5,7 @@ certificate. This server authorizes the user with a SubjectAccessReview. It then
 for the five kinds to `v1alpha1` under the worker's identity, serves Settings from their Secret, and
 computes `progress` on demand.
 
-Nothing else depends on it. Mounts, webhooks and controllers go on while it is down.
+Nothing else depends on it. Mounts, webhooks and controllers keep working while it is down.
 
 Rules: VW-RES-01, VW-RES-02, VW-AUT-01, VW-PRG-01..03, NS-OWN-09, NS-MET-09, OP-SET-01.
 """

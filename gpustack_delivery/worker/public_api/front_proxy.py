@@ -38,7 +38,7 @@ class AuthenticatedUser:
 class FrontProxy:
     """How the aggregator is recognized: its CA (PEM), its names, and the headers it writes.
 
-    No names at all allow every certificate of the CA.
+    An empty `names` allows every certificate signed by the CA.
     """
 
     ca_pem: str

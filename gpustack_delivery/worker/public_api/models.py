@@ -66,7 +66,7 @@ class ModelsApi:
 
         Raises:
             StatusError: the request cannot be forwarded.
-            ApiFault: the API server does not answer.
+            ApiFault: the API server is unreachable.
         """
         wanted = negotiate_format(request.headers.get("Accept") or "")
         layout = (

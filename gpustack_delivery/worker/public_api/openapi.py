@@ -55,7 +55,7 @@ class _Documents:
 
 
 class OpenApi:
-    """Answers requests for OpenAPI from `start` to `stop`; thread-safe."""
+    """Serves the OpenAPI documents from `start` to `stop`; thread-safe."""
 
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
         self._forwarder = forwarder

@@ -43,7 +43,7 @@ from gpustack_delivery.worker.public_api.statuses import StatusError, not_found
 LIVE_NODES: Final = 64
 LIVE_AT_ONCE: Final = 16
 LIVE_SECONDS: Final = 2.0
-# With the review's 2 seconds, and four waves of 2, the whole stays within 13.
+# With 2 seconds for the review and four batches of 2 seconds, the total is at most 13.
 _ARTIFACT_SECONDS: Final = 3.0
 _DEFAULT_PORT: Final = 32444
 
@@ -119,7 +119,7 @@ class ProgressApi:
 
     @property
     def synced(self) -> bool:
-        """Return whether the reports and Pods were read once."""
+        """Return whether both informers have synced."""
         return self._stores.synced and self._pods.synced
 
     def progress(self, namespace: str, name: str) -> Json:
@@ -127,7 +127,7 @@ class ProgressApi:
 
         Raises:
             StatusError: there is no such artifact, or nothing is known of the nodes yet.
-            ApiFault: the API server does not answer.
+            ApiFault: the API server is unreachable.
         """
         artifact = self._artifact(namespace, name)
         if no_progress_reason(artifact):
@@ -195,6 +195,6 @@ class _Download(msgspec.Struct):
 
 
 class _Downloads(msgspec.Struct):
-    """The answer of /model/downloads."""
+    """The response of /model/downloads."""
 
     downloads: list[_Download]

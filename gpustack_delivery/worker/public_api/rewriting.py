@@ -54,7 +54,7 @@ def stored_object(raw: bytes, content_type: str) -> Json:
     """Return a request's object as it is stored.
 
     Raises:
-        StatusError: the body is no object of the public version.
+        StatusError: the body is not an object of the public version.
     """
     if media_type(content_type) not in {"application/json", "application/yaml", ""}:
         raise _unsupported("application/json, application/yaml")
@@ -92,7 +92,7 @@ def stored_patch(raw: bytes, content_type: str) -> Any:
 
 
 def delete_options(raw: bytes, content_type: str) -> bytes:
-    """Return DeleteOptions that any group version takes.
+    """Return DeleteOptions that any group version accepts.
 
     Raises:
         StatusError: the body is not DeleteOptions in JSON or YAML.

@@ -53,8 +53,8 @@ class SettingsApi:
         """Handle an authorized request.
 
         Raises:
-            StatusError: it cannot be done.
-            ApiFault: the API server does not answer.
+            StatusError: the request is rejected.
+            ApiFault: the API server is unreachable.
         """
         wanted = negotiate_format(request.headers.get("Accept") or "")
         if (
@@ -92,7 +92,7 @@ class SettingsApi:
         return document(self._store.edit(edit), headers=[*JSON, *headers])
 
     def _selected(self, target: RequestTarget, current: SettingsSecret) -> list[Json]:
-        """Return the Settings that a list or watch is about."""
+        """Return the Settings that a list or watch selects."""
         if target.parameter("labelSelector"):
             raise bad_request("settings have no labels: name one instead")
         objects = self._store.objects(current)
@@ -169,7 +169,7 @@ class _SettingsWatchBody:
         """Return the next event's line.
 
         Raises:
-            StopIteration: the watch is over.
+            StopIteration: the watch has ended.
         """
         while not self._pending:
             try:

@@ -46,7 +46,7 @@ _NOT_IN_FORCE: Final = "the last valid value stays in force"
 class SettingsSecret:
     """The Secret as it was read; `secret_version` is empty while there is none.
 
-    `version` is what a watch begins after.
+    `version` is the resourceVersion that a watch starts from.
     """
 
     stored: Mapping[str, str]
@@ -58,7 +58,7 @@ class SettingsSecret:
 class Edit:
     """One edit of a Setting: the value wanted, and the version it was made from if any.
 
-    A value of None gives the Setting its seed or default back.
+    A value of None resets the Setting to its seed or default.
     """
 
     name: str
@@ -126,7 +126,7 @@ class SettingsStore:
 
         Raises:
             StatusError: there is no such Setting, the value is bad, or the version is old.
-            ApiFault: the API server does not store it.
+            ApiFault: the API request failed.
         """
         for _ in range(_ATTEMPTS):
             current = self.read()

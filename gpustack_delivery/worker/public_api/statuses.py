@@ -1,6 +1,6 @@
 """JSON responses and Kubernetes Status errors.
 
-Any part of the public API raises a StatusError, which `service` answers as a Status.
+Any part of the public API raises a StatusError, which `service` returns as a Status.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ JSON: Final = [("Content-Type", "application/json")]
 
 
 class StatusError(Exception):
-    """A request that is answered with a Status.
+    """An error that is returned to the client as a Status.
 
     Args:
         code: the HTTP status.
         reason: the Status reason, such as `Forbidden`.
         message: for the client; says what to change.
         details: the Status details, if any.
-        headers: further headers of the answer.
+        headers: additional response headers.
     """
 
     def __init__(

@@ -41,13 +41,13 @@ def _schema(schema: Any) -> Any:
         return [_schema(value) for value in schema]
     if not isinstance(schema, dict):
         return schema
-    # A reference with anything beside it is wrapped in version 3, and stands alone in version 2.
+    # Version 3 wraps a reference with sibling keys in `allOf`; version 2 has the bare reference.
     wrapped = schema.get("allOf")
     if isinstance(wrapped, list) and len(wrapped) == 1 and "$ref" in wrapped[0]:
         return _schema(wrapped[0])
     found = {key: value for key, value in schema.items() if key not in _V3_ONLY and key != "allOf"}
     if schema.get("nullable") or schema.get("x-kubernetes-preserve-unknown-fields"):
-        # Version 2 would refuse the null, or the fields that nobody has declared.
+        # Version 2 would reject null or undeclared fields.
         found = {key: value for key, value in found.items() if key not in _TYPE_KEYWORDS}
     if schema.get("x-kubernetes-int-or-string"):
         found.pop("type", None)

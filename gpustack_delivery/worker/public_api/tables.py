@@ -23,7 +23,7 @@ _REVISION_LENGTH: Final = 12
 _UNKNOWN: Final = "<unknown>"
 _SECOND, _MINUTE, _HOUR, _DAY, _YEAR = 1, 60, 3600, 86400, 365 * 86400
 INCLUDE_OBJECT_VALUES: Final = ("", "Metadata", "Object", "None")
-# (below so many seconds, a big unit with its letter, the small unit that is shown beside it)
+# (upper bound in seconds, major unit and its suffix, optional minor unit and its suffix)
 _STEPS: Final = (
     (2 * _MINUTE, (_SECOND, "s"), None),
     (10 * _MINUTE, (_MINUTE, "m"), (_SECOND, "s")),
@@ -38,7 +38,7 @@ _STEPS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class TableColumn:
-    """One column; `wide` ones are shown with `-o wide` alone."""
+    """One column; `wide` ones are shown only with `-o wide`."""
 
     name: str
     type: str
@@ -69,7 +69,7 @@ class TableLayout:
         Args:
             objects: as they are published.
             metadata: of the list that they came in, or of the one object.
-            include: how much of an object its row brings: Metadata, Object or None.
+            include: how much of an object its row includes: Metadata, Object or None.
             now: for ages.
         """
         kept = ("resourceVersion", "continue", "remainingItemCount")

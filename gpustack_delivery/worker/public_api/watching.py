@@ -34,7 +34,7 @@ class UpstreamWatch:
 
     Args:
         forwarded: the first request, without a query.
-        target: what the client asked for.
+        target: the client's parsed request.
         hidden: parameters that the stored version does not get.
     """
 
@@ -84,7 +84,7 @@ class UpstreamWatch:
 
 
 class PublicWatchBody:
-    """The body of a watch's answer, for `httpd.Response` with `live`.
+    """The body of a watch response, for `httpd.Response` with `live`.
 
     Args:
         upstream: reopens the watch after a read timeout.
@@ -116,7 +116,7 @@ class PublicWatchBody:
         """Return the next event's line; an upstream error ends the watch.
 
         Raises:
-            StopIteration: the watch is over.
+            StopIteration: the watch has ended.
         """
         while True:
             try:

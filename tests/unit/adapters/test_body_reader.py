@@ -20,14 +20,14 @@ RECORD_HEADER = b"\x17\x03\x03\x00\x20"
 
 
 def read(reader: BodyReader, size: int = READ_BYTES) -> bytes:
-    """Return what one call brings."""
+    """Return the bytes of one read."""
     view = memoryview(bytearray(size))
     return bytes(view[: reader.read_into(view)])
 
 
 @pytest.fixture
 def ends() -> Iterator[Ends]:
-    """Give a server's socket, and a reader that is past what came with the headers."""
+    """Yield a server's socket and a reader whose header buffer is drained."""
     near, far = socket.socketpair()
     far.settimeout(20)
     context = server_context(self_signed(["localhost"]))
@@ -63,7 +63,7 @@ def test_half_a_record_holds_back_nothing(ends: Ends) -> None:
 
 
 def test_a_failure_comes_after_the_bytes_before_it(ends: Ends) -> None:
-    """A damaged record is what the next call raises."""
+    """A corrupt record makes the next call raise."""
     server, reader = ends
     server.sendall(RECORD)
     socket.socket.sendall(server, RECORD_HEADER + bytes(32))
@@ -73,7 +73,7 @@ def test_a_failure_comes_after_the_bytes_before_it(ends: Ends) -> None:
 
 
 def test_an_end_comes_after_the_bytes_before_it(ends: Ends) -> None:
-    """Bytes and the end of the body in one go: first the bytes, then nothing."""
+    """If data and EOF arrive together, the data is returned first."""
     server, reader = ends
     server.sendall(RECORD)
     socket.socket.shutdown(server, socket.SHUT_WR)

@@ -61,7 +61,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[Host]:
 
 
 def connected_port(seconds: float | None = 60.0) -> int:
-    """Connect; return the port that answered."""
+    """Connect; return the port that accepted."""
     connection, address = open_connection((HOST, 1), seconds, ())
     with connection:
         assert connection.getpeername() == address

@@ -17,7 +17,7 @@ from spec_tests.waiting import eventually
 
 
 def test_classes_satisfy_their_ports() -> None:
-    """The real world fits where the emulated one fits."""
+    """The real adapters implement the same Protocols as the fakes."""
     clock: Clock = SystemClock()
     disk: Disk = KernelDisk()
     mounts: Mounts = KernelMounts()

@@ -143,7 +143,7 @@ def test_stream_closed_early_discards_its_connection(http: Http) -> None:
 
 
 def test_stream_of_a_chunked_body(http: Http) -> None:
-    """A chunked body has no declared length, and its end shows."""
+    """A chunked body has no declared length, and truncation is detectable."""
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond(200, Content_Length="", Transfer_Encoding="chunked")
@@ -160,7 +160,7 @@ def test_stream_of_a_chunked_body(http: Http) -> None:
 
 
 def test_stream_of_a_body_that_ends_with_its_connection(http: Http) -> None:
-    """Without length and chunks the end is only the connection's end, and the stream says so."""
+    """Without a length or chunked encoding, the stream is not `delimited`."""
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
         wire.respond(200, CONTENT, Content_Length="")
@@ -241,7 +241,7 @@ def test_an_invalid_token_is_never_sent(http: Http, value: str) -> None:
 
 
 def test_debug_logging_shows_no_signed_url(http: Http, caplog: pytest.LogCaptureFixture) -> None:
-    """Even with everything logged, the library below does not write request targets."""
+    """urllib3 logs no request targets, even at DEBUG."""
     with (
         caplog.at_level(logging.DEBUG),
         Origin(lambda seen, wire: wire.respond(200, b"ok")) as origin,

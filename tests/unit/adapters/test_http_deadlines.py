@@ -29,7 +29,7 @@ ENDLESS = {
 
 @pytest.fixture
 def http() -> Iterator[Http]:
-    """Give requests that have a moment each, without any proxy of the machine's."""
+    """Yield a client with a short timeout that ignores the machine's proxy variables."""
     http = Http(environment={}, timeout_seconds=0.2)
     yield http
     http.close()

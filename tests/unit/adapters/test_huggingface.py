@@ -55,7 +55,7 @@ FIRST = {"resolve": f"{MODELS}/revision/main", "list_tree": TREE, "probe": TREE}
 
 
 def test_revision_becomes_a_commit(hub: Hub, web: responses.RequestsMock) -> None:
-    """A revision with slashes is one segment of the path, and the token goes along."""
+    """A revision with slashes is one segment of the path, and the token is sent."""
     web.get(f"{MODELS}/revision/refs%2Fpr%2F1", json={"sha": COMMIT, "id": "org/model"})
     assert hub.resolve("org/model", "refs/pr/1", TOKEN) == COMMIT
     assert web.calls[0].request.url == f"{MODELS}/revision/refs%2Fpr%2F1"
@@ -107,7 +107,7 @@ def test_error_responses(
     """Every operation maps status and error code to the same reason."""
     headers = {"X-Error-Code": code} if code else {}
     web.get(FIRST[name], status=status, headers=headers, body="innards hf_canary")
-    if status in {400, 404} and not code:  # it may be the call that is missing
+    if status in {400, 404} and not code:  # the endpoint may be unimplemented
         web.get(MODELS if name == "resolve" else f"{MODELS}/revision/{COMMIT}", status=status)
     assert reason_of(CALLS[name], hub) is expected
 

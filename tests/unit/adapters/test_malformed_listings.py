@@ -55,7 +55,7 @@ OPERATIONS: dict[str, Callable[[Hub], object]] = {
 
 
 def enveloped(data: object) -> object:
-    """Return an answer of ModelScope."""
+    """Return a ModelScope response."""
     return {"Code": 200, "Data": data}
 
 

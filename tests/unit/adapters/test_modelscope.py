@@ -37,12 +37,12 @@ def hub(http: Http) -> Hub:
 
 
 def envelope(data: object, code: int = 200) -> dict[str, object]:
-    """Return a JSON answer's envelope."""
+    """Return a JSON response's envelope."""
     return {"Code": code, "Message": "innards", "Data": data, "Success": code == 200}
 
 
 def commits(*ids: object) -> dict[str, object]:
-    """Return the answer of the commits call."""
+    """Return the response of the commits call."""
     return envelope({"Commit": [{"Id": one} for one in ids]})
 
 
@@ -57,7 +57,7 @@ def tree(path: str) -> dict[str, Any]:
 
 
 def advertise(*lines: str) -> bytes:
-    """Return git's answer with some refs, each given as `<commit> <name>`."""
+    """Return git's response with some refs, each given as `<commit> <name>`."""
     body = b"001e# service=git-upload-pack\n0000"
     for number, line in enumerate(lines):
         text = line + ("\0multi_ack thin-pack" if number == 0 else "") + "\n"

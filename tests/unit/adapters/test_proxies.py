@@ -1,4 +1,4 @@
-"""Which requests take the proxy, case by case as Go programs decide it."""
+"""Proxy selection, with Go's semantics."""
 
 from __future__ import annotations
 

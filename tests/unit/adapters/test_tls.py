@@ -35,7 +35,7 @@ class Signed:
 
     @property
     def pem(self) -> str:
-        """The certificate alone."""
+        """The certificate as PEM."""
         return self.certificate.public_bytes(Encoding.PEM).decode()
 
     @property

@@ -79,7 +79,7 @@ def test_pasted_repositories(pasted: str, repository: str, revision: str) -> Non
     ],
 )
 def test_images(reference: str) -> None:
-    """A registry, a path, a tag and a digest, of which the path alone is needed."""
+    """A registry, a path, a tag and a digest, of which only the path is required."""
     assert is_image(reference)
     assert is_image(reference, pinned=True) is reference.endswith(HEX)
 

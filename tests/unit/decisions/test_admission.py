@@ -219,7 +219,7 @@ def test_token_with_node_needs_no_lookup() -> None:
 
 
 def test_token_without_node_needs_its_pod() -> None:
-    """On 1.29 the Pod is looked up; an ambiguous node is as good as none."""
+    """On 1.29 the Pod is looked up; an ambiguous node counts as absent."""
     assert validate_store_status(Requester(PLUGIN, POD), "node-a", PLUGIN) == BoundPod(
         "plugin-x", "uid-1"
     )

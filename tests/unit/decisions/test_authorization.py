@@ -1,4 +1,4 @@
-"""Mount authorization: every rule refuses alone, and the request that keeps them all is granted."""
+"""Mount authorization: any single violation is refused, and a valid request is granted."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def test_a_whole_request_is_well_formed() -> None:
     ],
 )
 def test_each_rule_of_the_volume_refuses_alone(change: dict[str, object], rule: str) -> None:
-    """Everything else is in order, and the message names the one rule that is not."""
+    """The message names the one violated rule."""
     with pytest.raises(Refused, match=rule):
         authorize(replace(REQUEST, **change), KUBELET, artifact())  # type: ignore[arg-type]
 
@@ -136,7 +136,7 @@ def test_each_rule_of_the_volume_refuses_alone(change: dict[str, object], rule: 
     ],
 )
 def test_each_rule_of_the_artifact_refuses_alone(found: ModelArtifact | None, rule: str) -> None:
-    """The artifact is judged as the API server holds it."""
+    """The artifact is checked as stored in the API server."""
     with pytest.raises(Refused, match=rule):
         authorize(REQUEST, KUBELET, found)
 

@@ -166,7 +166,7 @@ def test_counts_and_observed_generation() -> None:
 
 
 def test_the_status_is_stable() -> None:
-    """Transition times stay, so a prefetch at rest is not written."""
+    """Transition times are kept, so an unchanged prefetch is not written."""
     subject = prefetch()
     status = describe(subject, summary(READY, FAILED), NOW)
     assert describe(replace(subject, status=status), summary(READY, FAILED), NOW + 60) == status

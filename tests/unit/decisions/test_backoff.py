@@ -1,4 +1,4 @@
-"""Backoff: one minute, doubling to one hour; two reasons are free of it."""
+"""Backoff: one minute, doubling to one hour; two reasons are exempt."""
 
 from __future__ import annotations
 
@@ -59,5 +59,5 @@ def test_a_clock_that_was_set_back_makes_no_backoff_longer(earlier: int, back: f
 
 
 def test_a_digest_without_a_failure_is_free() -> None:
-    """No reason on record, nothing to wait for."""
+    """Without a recorded failure there is no backoff."""
     assert not is_backing_off(None, Backoff(9, 5000.0), 4990.0)

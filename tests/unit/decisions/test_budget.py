@@ -87,7 +87,7 @@ def test_a_bindings_status(
     ready: tuple[str, str],
     over: tuple[str, str],
 ) -> None:
-    """Phase, figure and both conditions, for every way they can come together."""
+    """Phase, usage and both conditions, in every combination."""
     status = account(BINDING, missing, footprint, NOW)
     assert status.phase == phase
     assert status.used_bytes == footprint.used_bytes

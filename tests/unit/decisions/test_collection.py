@@ -28,7 +28,7 @@ def test_the_oldest_use_goes_first_and_equals_by_digest() -> None:
 
 
 def test_trees_in_use_pinned_or_downloading_are_no_candidates() -> None:
-    """Each of the three protects alone."""
+    """Any one of the three protects a tree."""
     trees = [StoredTree(name, 1, 0.0) for name in "abcd"]
     assert chosen(*trees, referenced={"a"}, pinned={"b"}, downloading={"c"}) == ["d"]
 

@@ -95,7 +95,7 @@ def test_store_overrides_what_it_states() -> None:
 def test_bad_setting_keeps_the_last_valid_value(
     setting: settings.Setting, bad: str, said: str
 ) -> None:
-    """A bad value changes nothing of its part and everything else goes on; a new node waits."""
+    """Only the invalid field keeps its old value; a new node gets no spec."""
     values = DEFAULTS | {setting.name: bad}
     stored = NodeStoreSpec(
         watermarks=Watermarks(66, 55),
@@ -121,7 +121,7 @@ def test_bad_setting_keeps_the_last_valid_value(
 
 
 def test_crossed_watermarks_of_a_store_keep_the_last_pair() -> None:
-    """A store whose pair crosses is set aside as a pair."""
+    """If a store's low watermark is not below its high one, both are ignored."""
     crossed = store("a", {}, watermarks={"highPercent": 50, "lowPercent": 60})
     merged = merge(DEFAULTS, [crossed], GPU, None, DEFAULT_SPEC)
     assert merged.spec == replace(DEFAULT_SPEC, store="a")
@@ -129,7 +129,7 @@ def test_crossed_watermarks_of_a_store_keep_the_last_pair() -> None:
 
 
 def test_broken_selector_freezes_only_its_own_nodes() -> None:
-    """A node of a store whose selector broke keeps its spec; any other node goes on."""
+    """A node of a store whose selector broke keeps its spec; any other node is updated."""
     broken = store("a", {"matchExpressions": [{"key": "x", "operator": "Near"}]})
     inside = merge(DEFAULTS, [broken], GPU, None, replace(DEFAULT_SPEC, store="a"))
     assert inside.spec is None
@@ -164,7 +164,7 @@ def test_check_names_the_field(spec: NodeStoreSpec, said: str) -> None:
 
 
 def test_check_reports_everything() -> None:
-    """All faults are told at once; a valid kubelet adds none."""
+    """All faults are reported together; a valid kubelet adds none."""
     spec = replace(DEFAULT_SPEC, watermarks=Watermarks(0, 0), download=DownloadLimits(0, -1))
     assert len(check(spec)) == 3
     assert check(replace(DEFAULT_SPEC, kubelet=KubeletThresholds("12.5%", "20Gi", 85))) == ()
@@ -192,7 +192,7 @@ def test_thresholds() -> None:
     ],
 )
 def test_unusable_thresholds_are_left_out(configuration: dict[str, object]) -> None:
-    """A threshold that means nothing is as good as unset."""
+    """A malformed threshold counts as unset."""
     assert read_thresholds({"kubeletconfig": configuration}) == KubeletThresholds()
 
 

@@ -27,7 +27,7 @@ from tests.unit.decisions.lifecycle import (
 
 
 def test_expected_digest_mismatch() -> None:
-    """A listing that differs from the expected digest names both, and is asked again later."""
+    """A listing that differs from the expected digest names both, and is retried later."""
     lifecycle = ArtifactLifecycle(expected=OTHER).announce()
     assert lifecycle.conclude(LISTING).requeue_seconds == 600
     assert lifecycle.condition_summary == "False/DigestMismatch True/DigestMismatch"

@@ -1,4 +1,4 @@
-"""Whom a cold node asks, and whose copy it waits for."""
+"""Which peers a cold node reads from or waits for."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NODES = tuple(f"node-{number}" for number in range(40))
 
 
 def around(**entries: ModelEntry) -> PeerStates:
-    """Return a neighbourhood in which everybody serves."""
+    """Return peer states in which every node serves."""
     named = {name.replace("_", "-"): entry for name, entry in entries.items()}
     return PeerStates({name: Peer(name, f"https://{name}") for name in named}, named)
 
@@ -42,7 +42,7 @@ FAILED = entry(ModelState.FAILED)
 
 
 def test_only_ready_pods_with_an_address_and_the_port_are_peers() -> None:
-    """And this node is not its own."""
+    """A node is not its own peer."""
     pods = [
         PluginPod("good", "10.0.0.1", 32445, ready=True),
         PluginPod("six", "fd00::1", 32445, ready=True),
@@ -81,7 +81,7 @@ def test_holders_are_those_that_have_it_whole() -> None:
 
 
 def test_cold_nodes_spread_over_the_holders() -> None:
-    """Every holder is somebody's first, and a node's order never changes."""
+    """Every holder is some node's first choice, and a node's order never changes."""
     found = around(a=READY, b=READY, c=READY)
     firsts = {holders(node, found)[0].node for node in NODES}
     assert firsts == {"a", "b", "c"}
@@ -107,7 +107,7 @@ def test_of_nodes_that_begin_together_one_asks_the_hub() -> None:
 
 
 def test_a_download_that_runs_is_waited_for_whatever_its_rank() -> None:
-    """A node that comes late never asks the hub beside one that does already."""
+    """A late node does not download from the hub while another one does."""
     for other in NODES:
         found = around(**{other.replace("-", "_"): RUNNING, "late": WAITING})
         assert awaited(DIGEST, "own", found, begun=False, stuck=()) == other
@@ -121,7 +121,7 @@ def test_nodes_that_lost_their_peer_half_way_agree_too() -> None:
 
 
 def test_nobody_waits_for_the_stuck_the_failed_or_the_unreachable() -> None:
-    """Then this node asks the hub itself."""
+    """Then this node downloads from the hub itself."""
     assert awaited(DIGEST, "own", around(a=RUNNING), begun=False, stuck={"a"}) == ""
     assert awaited(DIGEST, "own", around(a=FAILED), begun=False, stuck=()) == ""
     alone = PeerStates({}, {"a": RUNNING})
@@ -129,7 +129,7 @@ def test_nobody_waits_for_the_stuck_the_failed_or_the_unreachable() -> None:
 
 
 def test_a_large_download_may_stand_still_for_one_step_of_its_status() -> None:
-    """Whatever its size, one that is not too slow is waited for from step to step."""
+    """The stall timeout grows with the size, to cover one progress step."""
     for size in (0, 1, 10**9, 10**11, 10**12):
         step_seconds = size * 0.05 / SLOWEST_BYTES_PER_SECOND
         patience = patience_seconds(entry(ModelState.DOWNLOADING, size))
@@ -138,7 +138,7 @@ def test_a_large_download_may_stand_still_for_one_step_of_its_status() -> None:
 
 
 def test_nodes_that_begin_together_form_a_chain() -> None:
-    """One asks the hub; of the others each reads from another one, and all see the same chain."""
+    """One node reads from the hub and each other from a peer; all compute the same chain."""
     fresh = dict.fromkeys(NODES, DownloadState(0))
     sources = {
         node: choose_downloading(
@@ -172,7 +172,7 @@ def test_no_two_nodes_read_from_each_other() -> None:
 
 
 def test_nodes_that_come_late_together_extend_the_chain() -> None:
-    """Wherever the first two stand in the digest's order, no node gets a second reader."""
+    """Wherever the first two are in the digest's order, no node gets a second reader."""
     for first, second in pairwise(NODES):
         states = dict.fromkeys(NODES, DownloadState(0))
         states |= {first: DownloadState(9), second: DownloadState(9, source=first)}

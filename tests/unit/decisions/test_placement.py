@@ -80,6 +80,6 @@ def test_an_invalid_placement_matches_no_node(placement: Placement, words: str) 
 
 
 def test_a_valid_placement_has_no_fault() -> None:
-    """Either kind alone, and neither."""
+    """Only one kind is set, or neither."""
     for placement in (Placement(), Placement(("a",)), Placement((), Selector())):
         assert fault_of(placement) == ""

@@ -54,7 +54,7 @@ def test_the_volume_is_read_only_and_names_the_artifact() -> None:
 
 
 def test_the_pod_has_two_labels_and_an_owner() -> None:
-    """Nothing of its prefetch's own labels comes along."""
+    """The prefetch's own labels are not copied."""
     metadata = rendered()["metadata"]
     assert metadata["labels"] == {
         "worker.gpustack.ai/model-prefetch": "warm",
@@ -167,7 +167,7 @@ def test_a_foreign_pod_with_our_label_has_no_target() -> None:
 
 
 def test_only_its_controller_owns_it() -> None:
-    """By UID: a prefetch of the same name made anew is another."""
+    """Ownership is by UID, so a recreated prefetch does not own it."""
     pod = read(rendered())
     assert pod.belongs_to(prefetch())
     assert not pod.belongs_to(prefetch("other"))

@@ -1,4 +1,4 @@
-"""Pools: how many nodes, what they hold, who has which override, and who overlaps."""
+"""A ModelStore's status: node count, capacity, overrides and overlap."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def message(status: StoreStatus, kind: str) -> str:
 
 
 def test_node_count_and_capacity() -> None:
-    """Matched nodes alone, and only those that reported have a capacity."""
+    """Only matching nodes count, and only those that reported have a capacity."""
     nodes = {"a": node("p", total=10), "b": node("p"), "c": PoolNode({}, has_plugin=True)}
     status = describe(store("p", GPU), [store("q", {"pool": "cpu"})], nodes, NOW)
     assert (status.nodes, status.total_bytes, status.stored_bytes) == (2, 10, 5)
@@ -67,7 +67,7 @@ def test_a_pool_without_nodes_is_ready_and_has_no_capacity() -> None:
 
 
 def test_overrides_are_applied_when_every_node_follows_them() -> None:
-    """A node of another store, one with older values, and one whose object is to come wait."""
+    """Nodes with another store, outdated values or no NodeModelStore yet are pending."""
     pool = store(
         "p", GPU, download={"concurrency": 3}, watermarks={"highPercent": 80, "lowPercent": 70}
     )
@@ -115,7 +115,7 @@ def test_an_invalid_selector_is_reported() -> None:
 
 
 def test_transition_times_stay_while_nothing_changes() -> None:
-    """A pass over a pool at rest gives the status it has."""
+    """Reconciling an unchanged pool gives the same status."""
     pool = store("p", GPU)
     status = describe(pool, [], {"a": node("p")}, NOW)
     again = describe(replace(pool, status=status), [], {"a": node("p")}, NOW + 60)
@@ -124,7 +124,7 @@ def test_transition_times_stay_while_nothing_changes() -> None:
 
 
 def test_an_implausible_bandwidth_is_reported() -> None:
-    """A hundred bytes a second is in force, and the store says what it is."""
+    """A limit of 100 bytes per second is applied, and noted in the status."""
     pool = store("p", GPU, download={"bytesPerSecond": 100, "concurrency": 8})
     found = node("p")
     assert found.store is not None

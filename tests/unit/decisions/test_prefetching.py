@@ -65,7 +65,7 @@ def test_every_waiting_target_gets_one_pod() -> None:
 
 
 def test_many_targets_come_in_batches() -> None:
-    """Eight a pass, in order, and the next pass soon."""
+    """Eight Pods per reconcile, in order, with an early requeue."""
     names = [f"node-{number:02}" for number in range(20)]
     planned = plan(facts(targets=names), NOW)
     assert made(planned) == [(name, 1) for name in names[:PODS_PER_RECONCILE]]
@@ -129,7 +129,7 @@ def test_backoff_doubles_up_to_half_an_hour() -> None:
 
 
 def test_backoff_starts_now_without_a_finish_time() -> None:
-    """Its end is unknown, so it is taken to be just now."""
+    """An unknown finish time defaults to now."""
     planned = plan(facts(pods=[pod("node-a", "Failed")]), NOW)
     assert planned.requeue_seconds == INITIAL_BACKOFF_SECONDS
 

@@ -41,7 +41,7 @@ def entry(state: ModelState, size: int = 0, received: int = 0, reason: str = "")
     ],
 )
 def test_nothing_to_count_says_why(found: ModelArtifact) -> None:
-    """Zeros stay in the answer, a percentage does not, and the reason does."""
+    """The response has zero counts and a reason, but no percentage."""
     wire = measure(found, {}, {}).to_wire("n", "m", 0.0)
     assert wire["reason"] == no_progress_reason(found) != ""
     assert (wire["ready"], wire["downloadingBytes"], wire["manifestDigest"]) == (0, 0, "")
@@ -49,7 +49,7 @@ def test_nothing_to_count_says_why(found: ModelArtifact) -> None:
 
 
 def test_counts_by_state_and_reason() -> None:
-    """Percent is whole and cut, bytes beyond the size count once, reasons are sorted."""
+    """Percent is rounded down, bytes beyond the size count once, reasons are sorted."""
     entries = {
         "a": entry(ModelState.READY),
         "b": entry(ModelState.DOWNLOADING, received=999),

@@ -130,7 +130,7 @@ def test_saturation_is_a_condition() -> None:
 
 @pytest.mark.parametrize("reason", list(FailureReason))
 def test_every_reason_has_a_meaning(reason: FailureReason) -> None:
-    """With a detail behind it, or alone."""
+    """With or without a detail."""
     assert failure_message(reason, "") == MEANING[reason]
     assert failure_message(reason, "HTTP 503") == f"{MEANING[reason]}: HTTP 503"
 
@@ -188,7 +188,7 @@ def test_progress_is_shown_in_binary_units(received: int, size: int | None, text
 
 
 def test_a_backoff_names_reason_meaning_and_next_attempt() -> None:
-    """What a person on call needs from the event alone."""
+    """The Event has all that an operator needs."""
     message = failure_message(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
     text = backoff_message("sha256:" + "ab" * 32, FailureReason.SOURCE_UNAVAILABLE, message, 0.0)
     assert text == (

@@ -55,7 +55,7 @@ def test_first_resolution() -> None:
     ],
 )
 def test_first_refusal(verdict: ResolutionReason) -> None:
-    """What the hub refuses at first is not resolved, and asked again in ten minutes."""
+    """An initial denial leaves it unresolved, and is retried in ten minutes."""
     lifecycle = ArtifactLifecycle().announce()
     conclusion = lifecycle.conclude(StepFailure(verdict, "why"))
     assert lifecycle.condition_summary == f"False/{verdict} True/{verdict}"
@@ -77,7 +77,7 @@ def test_first_outage_is_retried_every_minute() -> None:
 
 
 def test_probe_after_the_interval() -> None:
-    """A healthy artifact is probed, and success moves the validation time alone."""
+    """A healthy artifact is probed, and success updates only the validation time."""
     lifecycle = settled()
     before = lifecycle.artifact.status
     lifecycle.now += DAY
@@ -120,7 +120,7 @@ def test_refusal_revokes_only_when_confirmed() -> None:
 
 
 def test_a_refused_source_is_kept_if_the_setting_is_keep() -> None:
-    """It stays mountable and says why, until the hub has it again or the Setting is taken back."""
+    """It stays mountable and says why, until the hub has it again or the Setting is reverted."""
     lifecycle = settled()
     lifecycle.keeps_refused = True
     assert lifecycle.conclude(DENIED).requeue_seconds == 60
@@ -213,7 +213,7 @@ def test_missing_secret_before_the_first_resolution() -> None:
 
 
 def test_unreadable_secret_before_the_first_resolution() -> None:
-    """An API that cannot be read says nothing about the artifact: it stays being resolved."""
+    """A Kubernetes API failure leaves the artifact in Resolving."""
     lifecycle = ArtifactLifecycle().announce()
     assert lifecycle.conclude(UNREADABLE).requeue_seconds == 60
     assert lifecycle.condition_summary == "Unknown/Resolving True/SourceUnavailable"
@@ -228,7 +228,7 @@ def test_a_changed_secret_is_used_at_once() -> None:
 
 
 def test_after_a_restart() -> None:
-    """Healthy public sources wait for their turn, private and unhealthy ones are asked at once."""
+    """Healthy public sources keep their schedule; private and unhealthy ones are checked now."""
     lifecycle = settled()
     lifecycle.schedule = None
     assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=DAY)

@@ -126,7 +126,7 @@ def test_checks(setting: settings.Setting, good: list[str], bad: list[str]) -> N
     ],
 )
 def test_implausible_values(setting: settings.Setting, wrong: list[str], said: str) -> None:
-    """They are rejected in an edit; stored ones stay in force and are reported."""
+    """They are rejected in an edit; stored ones still apply and are reported."""
     for value in wrong:
         values = effective({setting.name: value}, {})
         assert check(values) == {}, value
@@ -138,7 +138,7 @@ def test_implausible_values(setting: settings.Setting, wrong: list[str], said: s
 
 
 def test_watermarks_are_validated_together() -> None:
-    """A pair that crosses is refused even if each value alone would do."""
+    """The low one must be below the high one, even if each is within its range."""
     values = effective({settings.HIGH_WATERMARK.name: "60"}, {})
     assert check(values) == {
         settings.HIGH_WATERMARK.name: "must be above model-store-low-watermark"
@@ -146,7 +146,7 @@ def test_watermarks_are_validated_together() -> None:
 
 
 def test_bandwidth_value() -> None:
-    """A bandwidth is worth its bytes per second."""
+    """A bandwidth is parsed to bytes per second."""
     assert parse_bandwidth("200Mi") == 200 * 2**20
 
 

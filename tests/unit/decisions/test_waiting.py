@@ -15,7 +15,7 @@ def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[f
     """Simulate kubelet's calls during a download of constant speed.
 
     Returns:
-        How many seconds after its end that is, and how long each call took that was in vain.
+        The delay from the download's end to the mount, and the duration of each failed call.
     """
     now, pause = 0.0, FIRST_PAUSE
     lengths: list[float] = []

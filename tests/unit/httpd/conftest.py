@@ -52,14 +52,14 @@ class LiveBody:
         raise StopIteration
 
     def close(self) -> None:
-        """End the stream; safe from any thread, and twice."""
+        """End the stream; thread-safe and idempotent."""
         with self._condition:
             self.closed.set()
             self._condition.notify()
 
 
 def echo(request: Request) -> Response:
-    """Answer with the request's method, path, query and body, a space between them."""
+    """Respond with the request's method, path, query and body, a space between them."""
     parts = (request.method.encode(), request.path.encode(), request.query.encode(), request.body)
     return Response(200, [("Content-Type", "application/octet-stream")], b" ".join(parts))
 

@@ -44,10 +44,10 @@ def test_stalled_clients_do_not_block_new_ones(serve: Serve, connect: Connect, s
 
 
 def test_the_longest_idle_connection_is_evicted_first(serve: Serve, connect: Connect) -> None:
-    """A client that was answered a moment ago outlives those that have been silent for longer."""
+    """A recently active connection outlives those that have been idle for longer."""
     server = serve(respond, limits=ServerLimits(connections=3))
     clients = []
-    for _ in range(3):  # one after another: each has been waited for longer than the next
+    for _ in range(3):  # sequentially, so that each has been idle longer than the next
         clients.append(connect(server, GET))
         assert clients[-1].recv(1000)
         eventually(lambda: all(each.waiting_since for each in server._connections))

@@ -237,7 +237,7 @@ def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve) -> None:
 
 
 def test_slow_body_is_answered_408(serve: Serve) -> None:
-    """A body that never arrives is given up."""
+    """A body that never arrives times out."""
     server = serve(limits=ServerLimits(body_seconds=0.1))
     with open_socket(server) as sock:
         sock.sendall(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nab")
@@ -309,7 +309,7 @@ FRAGMENTS = st.sampled_from(
 )
 @given(pieces=st.lists(st.one_of(FRAGMENTS, st.binary(max_size=30)), max_size=12))
 def test_hostile_bytes_never_kill_the_server(serve: Serve, pieces: list[bytes]) -> None:
-    """Whatever is sent, the answers are well-formed statuses, no thread dies, others are served."""
+    """Any input gets well-formed responses; no thread dies, and other clients are served."""
     died: list[object] = []
     hook, threading.excepthook = threading.excepthook, died.append
     try:

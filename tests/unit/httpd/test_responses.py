@@ -59,7 +59,7 @@ def test_head_is_answered_like_get_without_the_body(serve: Serve, tmp_path: Path
 
 @pytest.mark.parametrize("status", [204, 304])
 def test_statuses_without_a_body(serve: Serve, status: int) -> None:
-    """204 and 304 have neither body nor length, and the connection lives on."""
+    """204 and 304 have neither body nor length, and the connection stays open."""
     answer = exchange(serve(lambda _: Response(status)), GET + GET)
     assert answer.count(b"HTTP/1.1 %d " % status) == 2
     assert b"Content-Length" not in answer
@@ -74,7 +74,7 @@ def test_large_bytes_arrive_whole(serve: Serve) -> None:
 
 
 def test_file_slice_is_sent_and_closed(serve: Serve, tmp_path: Path) -> None:
-    """Exactly the slice arrives, its file is closed, and the connection lives on."""
+    """Exactly the slice arrives, its file is closed, and the connection stays open."""
     path = tmp_path / "file"
     content = bytes(range(256)) * 40000
     path.write_bytes(content)
@@ -95,7 +95,7 @@ def test_file_slice_is_sent_and_closed(serve: Serve, tmp_path: Path) -> None:
 def test_file_that_shrank_ends_short(
     serve: Serve, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A file shorter than promised cuts the connection: the client must not take it for whole."""
+    """A file shorter than declared aborts the connection, so the client detects truncation."""
     path = tmp_path / "file"
     path.write_bytes(b"x" * 1000)
     server = serve(lambda _: Response(200, [], FileSlice(path.open("rb"), 0, 2000)))
@@ -108,7 +108,7 @@ def test_file_that_shrank_ends_short(
 
 
 def test_iterator_is_sent_in_chunks(serve: Serve) -> None:
-    """Each piece is a chunk, an empty piece is no end, and the connection lives on."""
+    """Each non-empty piece is a chunk, and the connection stays open."""
     answer = exchange(serve(lambda _: Response(200, [], iter([b"ab", b"", b"c" * 20]))), GET + GET)
     assert answer.count(b"\r\n\r\n2\r\nab\r\n14\r\n" + b"c" * 20 + b"\r\n0\r\n\r\n") == 2
 
@@ -209,7 +209,7 @@ def test_close_by_client_or_handler(serve: Serve) -> None:
 
 
 def test_done_is_called_once(serve: Serve, tmp_path: Path) -> None:
-    """`done` is called once per answer, whole or not."""
+    """`done` is called once per response, complete or not."""
     path = tmp_path / "file"
     path.write_bytes(b"x" * 1000)
     over: list[str] = []

@@ -32,7 +32,7 @@ def clients() -> certificates.Authority:
 
 
 def whoami(request: Request) -> Response:
-    """Answer with the common name of the client's certificate."""
+    """Respond with the common name of the client's certificate."""
     if request.client_certificate is None:
         return Response(200, [], b"anonymous")
     (((_, name),),) = request.client_certificate["subject"]
@@ -41,7 +41,7 @@ def whoami(request: Request) -> Response:
 
 @pytest.fixture
 def server(authority: Authority, clients: certificates.Authority) -> Iterator[Server]:
-    """Serve `whoami` over TLS, client certificates welcome."""
+    """Serve `whoami` over TLS, with optional client certificates."""
     pair = authority.issue("server", ["127.0.0.1", "localhost"])
     tls = server_context(pair, client_ca=clients.certificate_pem)
     with Server(whoami, name="tls", tls=tls) as running:
@@ -132,7 +132,7 @@ def test_keys_leave_no_trace(
 
 
 def test_old_tls_is_refused(server: Server, authority: Authority) -> None:
-    """A client that insists on a version before 1.2 does not get in."""
+    """A client limited to versions before TLS 1.2 is rejected."""
     context = client_context(authority)
     context.set_ciphers("ALL:@SECLEVEL=0")
     with pytest.warns(DeprecationWarning, match="TLSv1 is deprecated"):
@@ -164,7 +164,7 @@ def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
 
 
 def test_silent_handshakes_block_nobody(server: Server, authority: Authority) -> None:
-    """Clients that connect and never shake hands delay neither others nor the stop."""
+    """Clients that stall in the handshake delay neither other clients nor shutdown."""
     silent = [open_socket(server) for _ in range(30)]
     try:
         silent[0].sendall(b"\x16\x03\x01")  # the beginning of a handshake, and no more

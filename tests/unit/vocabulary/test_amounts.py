@@ -124,7 +124,7 @@ def test_times() -> None:
 
 
 def test_overlay_keeps_unknown_fields() -> None:
-    """Members of a newer schema survive; a known member that became empty goes."""
+    """Members of a newer schema survive; a known member that became empty is removed."""
     stored = {"known": 1, "emptied": 2, "newer": False}
     assert overlay(stored, {"known": 3, "emptied": 0}) == {"known": 3, "newer": False}
     assert present({"zero": 0, "no": False, "text": "", "list": [], "map": {}, "one": 1}) == {

@@ -29,7 +29,7 @@ def test_round_trip() -> None:
 
 
 def test_same_status_keeps_its_time_and_place() -> None:
-    """A new reason and message replace the old ones where they stood."""
+    """A new reason and message replace the old ones in place."""
     wanted = Condition("Ready", "True", "Serving", "capped")
     ready, low = assign((READY, LOW), wanted, now=500.7)
     assert (ready.message, ready.transition_time, low) == ("capped", 100.0, LOW)
@@ -52,7 +52,7 @@ def test_new_type_is_appended() -> None:
 
 
 def test_find_and_holds() -> None:
-    """Absence is neither found nor held; only True holds."""
+    """`find` returns None for an absent type, and `holds` requires the status True."""
     assert find((READY,), "CapacityLow") is None
     assert holds((READY, LOW), "Ready")
     assert not holds((READY, LOW), "CapacityLow")

@@ -231,13 +231,13 @@ def field(plural: str, path: str) -> Json:
     ],
 )
 def test_bounds(plural: str, path: str, bounds: Json) -> None:
-    """The published bounds stand in the schema."""
+    """The published bounds are in the schema."""
     node = field(plural, path)
     assert {key: node.get(key) for key in bounds} == bounds
 
 
 def test_expected_digest_pattern_agrees_with_is_digest() -> None:
-    """The schema's pattern takes what the code takes."""
+    """The schema's pattern and `is_digest` accept the same values."""
     assert field("modelartifacts", ".spec.expectedDigest")["pattern"] == "^sha256:[0-9a-f]{64}$"
     assert is_digest(SAMPLES["expectedDigest"])
 

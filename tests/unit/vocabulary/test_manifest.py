@@ -19,7 +19,7 @@ GIT = "gitsha1:" + "0" * 40
 
 
 def test_no_files_encode_to_the_header() -> None:
-    """An empty set is its header line alone, with a digest of its own."""
+    """An empty set is only the header line, with a digest of its own."""
     manifest = Manifest.of([])
     assert manifest.encode() == b"gpustack-manifest v1\n"
     assert manifest.digest == (

@@ -66,7 +66,7 @@ def test_zero_percent_is_a_measurement() -> None:
 
 
 def test_explicit_zero_is_an_override() -> None:
-    """A pool's written 0 bytes per second differs from saying nothing."""
+    """An explicit 0 bytes per second differs from an unset field."""
     wire = {"nodeSelector": {}, "download": {"bytesPerSecond": 0}}
     assert stores.StoreSpec.from_wire(wire).bytes_per_second == 0
     assert stores.StoreSpec.from_wire({"nodeSelector": {}}).bytes_per_second is None

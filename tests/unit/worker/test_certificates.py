@@ -105,7 +105,7 @@ def test_replicas_that_serve_different_hosts_agree_after_one_round() -> None:
 
 
 def test_concurrent_reissues_converge() -> None:
-    """A conflict is answered by reading again."""
+    """After a conflict the Secret is read again."""
     kube = EmulatedKube()
     shared(kube).read()
     update = kube.update

@@ -108,7 +108,7 @@ def test_metadata_and_ignored_files_are_skipped(tmp_path: Path) -> None:
 
 
 def test_links_to_files_are_followed(tmp_path: Path) -> None:
-    """A snapshot folder of links reads like the files it stands for."""
+    """A snapshot folder of links reads like the files it points to."""
     (tmp_path / "blobs").mkdir()
     (tmp_path / "blobs" / "1").write_bytes(b"weights")
     snapshot = tmp_path / "snapshot"

@@ -19,7 +19,7 @@ from tests.unit.worker.fake_hub import FakeHub
 
 
 class SilentHub(FakeHub):
-    """A real server that takes every request and answers none before it is released."""
+    """A real server that accepts requests and does not respond until it is released."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""The worker learns its own name, or does not start."""
+"""The worker does not start without knowing its own username."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from tests.unit.worker.node_store_harness import PATH, cluster, running, spec
 
 
 def test_a_kubelet_with_configz_permission_is_called_directly() -> None:
-    """Nothing goes through the API server's node proxy while its own port answers."""
+    """The API server's node proxy is not used while the kubelet's port responds."""
     kube = cluster()
     status = {
         "nodeInfo": {"kubeletVersion": "v1.33.1+k3s1"},

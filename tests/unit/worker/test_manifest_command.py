@@ -184,7 +184,7 @@ def test_the_hub_flag_prefers_a_repository_to_a_folder(
 def test_bad_repositories(
     hub: FakeHub, arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A bad flag is named before anything is asked."""
+    """A bad flag is named before any request."""
     assert run(arguments) == 2
     assert message in capsys.readouterr().err
 

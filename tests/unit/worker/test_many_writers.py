@@ -1,4 +1,4 @@
-"""No update is lost among conflicting writers, restarts and leader changes; `make walk` goes on."""
+"""No update is lost to conflicts, restarts or leader changes; `make walk` runs this longer."""
 
 from __future__ import annotations
 

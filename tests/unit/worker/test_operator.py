@@ -55,7 +55,7 @@ def running(kube: EmulatedKube, clock: SteppedClock, **options: Any) -> Iterator
 
 
 def call(worker: Worker, path: str, body: bytes | None = None) -> tuple[int, bytes]:
-    """Call the worker over HTTPS, trusting its certificate alone."""
+    """Call the worker over HTTPS, trusting only its certificate."""
     context = ssl.create_default_context(cadata=worker.ca_pem)
     port = int(worker.url.rpartition(":")[2])
     with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=20)) as connection:

@@ -29,7 +29,7 @@ def running_informer(kube: EmulatedKube, clock: SteppedClock) -> Iterator[Inform
 
 
 def test_a_missing_kind_is_an_empty_cache() -> None:
-    """It is synced at once, and asks again only now and then."""
+    """It syncs at once and relists periodically."""
     kube, clock = EmulatedKube(), SteppedClock()
     kube.missing = {"instancetypes"}
     with running_informer(kube, clock) as informer:

@@ -55,7 +55,7 @@ class Service:
         return base64.b64decode(held[0]["tls.crt"]).decode() if held else ""
 
     def delete(self) -> None:
-        """Ask for a new certificate, as an administrator does."""
+        """Force a new certificate by deleting the Secret."""
         self.cluster.client.delete("v1", "Secret", SECRET, namespace=NAMESPACE)
 
     def replace(self) -> None:
@@ -95,7 +95,7 @@ def service() -> Iterator[Service]:
 def test_no_review_fails_while_the_certificate_is_replaced(
     service: Service, rotate: Callable[[Service], None]
 ) -> None:
-    """Every replica answers throughout, and all end up with the new certificate."""
+    """Every replica responds throughout, and all end up with the new certificate."""
     before = service.stored()
     rotate(service)
     for _ in range(STEPS):

@@ -11,7 +11,7 @@ KEY = "model.csi.gpustack.ai/agent-not-ready"
 
 
 def test_the_taint_goes_when_the_plugin_is_registered_and_ready() -> None:
-    """Neither alone is enough; other taints stay."""
+    """Both conditions are required; other taints are kept."""
     kube = EmulatedKube()
     other = {"key": "nvidia.com/gpu", "effect": "NoSchedule"}
     taints = [{"key": KEY, "effect": "NoExecute"}, other]

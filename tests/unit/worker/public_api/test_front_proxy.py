@@ -61,7 +61,7 @@ def test_headers_alone_do_not_authenticate(name: str | None) -> None:
 
 
 def test_no_names_allow_every_certificate_of_the_ca() -> None:
-    """An empty list of names leaves the CA alone to decide; a user must still be named."""
+    """Without allowed names only the CA is checked; the user header is still required."""
     proxy = FrontProxy.from_wire(config_map(**{"requestheader-allowed-names": "[]"}))
     assert proxy.caller(request("anything")).username == "ada"
     with pytest.raises(StatusError):

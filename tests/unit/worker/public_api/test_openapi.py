@@ -200,7 +200,7 @@ def loaded(forwarder: FakeForwarder) -> OpenApi:
 
 
 def get(api: OpenApi, path: str, tag: str = "") -> tuple[int, str, Any]:
-    """Return status, ETag and body of an answer."""
+    """Return status, ETag and body of a response."""
     headers = Headers([("If-None-Match", tag)] if tag else [])
     response = api.handle(Request("GET", path, path, "", headers, b""))
     body = response.body

@@ -62,7 +62,7 @@ def artifact() -> Json:
 
 
 def downloads(amount: int, digest: str = DIGEST) -> Json:
-    """Return a plugin's answer."""
+    """Return a plugin's response."""
     return {"downloads": [{"digest": digest, "downloadedBytes": amount, "sizeBytes": 1000}]}
 
 
@@ -98,7 +98,7 @@ def progress_api(
 
 
 def test_at_most_64_nodes_are_asked_16_at_once() -> None:
-    """Nodes beyond the bound, and those that do not answer, contribute what they reported."""
+    """Nodes beyond the limit and unresponsive nodes count with their last status."""
     kube = EmulatedKube()
     for number in range(80):
         add_node(kube, number, 10)

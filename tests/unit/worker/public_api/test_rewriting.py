@@ -95,7 +95,7 @@ def test_json_patches_are_converted(step: Any, expected: Any) -> None:
 
 
 def test_other_patches() -> None:
-    """A merge patch need not name the version; an apply must; a strategic one is not taken."""
+    """A merge patch need not name the version; an apply must; a strategic one is rejected."""
     assert stored_patch(encoded({"spec": None}), MERGE) == {"spec": None}
     assert stored_patch(encoded({"apiVersion": PUBLIC}), MERGE) == {"apiVersion": STORED}
     assert stored_patch(encoded({"apiVersion": PUBLIC}), APPLY_PATCH) == {"apiVersion": STORED}

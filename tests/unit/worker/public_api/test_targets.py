@@ -106,7 +106,7 @@ def test_chooses_the_first_supported_format(accept: str, expected: ResponseForma
 
 
 def test_rejects_unsupported_formats() -> None:
-    """Protobuf alone is not served."""
+    """A client that accepts only protobuf is rejected."""
     with pytest.raises(StatusError) as refused:
         negotiate_format("application/vnd.kubernetes.protobuf")
     assert refused.value.code == 406

@@ -59,7 +59,7 @@ class FakeApiServer:
         self._answers = list(answers)
 
     def forward(self, request: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
-        """Note the query and give the next answer."""
+        """Record the query and return the next response."""
         self.queries.append(dict(parse_qsl(urlsplit(request.target).query)))
         answer = self._answers.pop(0)
         answer.before_the_end = lambda: self.clock.advance(timeout_seconds)
