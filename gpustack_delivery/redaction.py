@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
 WITHHELD: Final = "(withheld)"
-_AROUND: Final = " \t\r\n\v\f'\"`\xa0\ufeff\u200b"
+_STRIP_CHARS: Final = " \t\r\n\v\f'\"`\xa0\ufeff\u200b"
 # Shorter tokens would match ordinary words, so only the patterns below redact them.
 _SHORTEST_VALUE: Final = 8
 _QUOTED: Final = re.compile(r"""['"].*""", re.DOTALL)
@@ -49,7 +49,7 @@ class Token:
     @classmethod
     def of_text(cls, text: str) -> Self:
         """Return a token, stripped of surrounding whitespace, quotes and byte order marks."""
-        return cls(text.strip(_AROUND))
+        return cls(text.strip(_STRIP_CHARS))
 
     def reveal(self) -> str:
         """Return the secret itself; only for the request that needs it."""
@@ -85,8 +85,8 @@ def redacted_url(url: str) -> str:
 
 def withhold(text: str) -> str:
     """Redact the value of every live Token, and anything that looks like a credential."""
-    for pattern, instead in _PATTERNS:
-        text = pattern.sub(instead, text)
+    for pattern, replacement in _PATTERNS:
+        text = pattern.sub(replacement, text)
     # `valuerefs` copies atomically; `values` raises if another thread creates a Token meanwhile.
     tokens = [ref() for ref in _live_tokens.valuerefs()]
     for value in {token.reveal().strip() for token in tokens if token}:

@@ -67,7 +67,7 @@ class Hashing:
 
     def start(self, algorithm: str, size_bytes: int) -> Hasher:
         """Begin a file's hash; `gitsha1` puts git's blob header before the content."""
-        hasher = self._bare("sha1" if algorithm == "gitsha1" else algorithm)
+        hasher = self._new_hasher("sha1" if algorithm == "gitsha1" else algorithm)
         hasher.update(_header(algorithm, size_bytes))
         return hasher
 
@@ -81,7 +81,7 @@ class Hashing:
             return None
         return self._make(plain, state)
 
-    def _bare(self, algorithm: str) -> Hasher:
+    def _new_hasher(self, algorithm: str) -> Hasher:
         return _PlainHasher(algorithm) if self._make is None else self._make(algorithm)
 
 

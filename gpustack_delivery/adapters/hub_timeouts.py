@@ -29,12 +29,12 @@ class HubTimeouts:
         self._clock = clock
         self._changed = threading.Condition()
         self._open_requests: set[OpenRequest] = set()
-        self._over = False
+        self._aborted = False
 
     @property
-    def over(self) -> bool:
+    def aborted(self) -> bool:
         """Return whether `end` was called."""
-        return self._over
+        return self._aborted
 
     @contextmanager
     def hub_call(self) -> Iterator[OpenRequest]:
@@ -68,12 +68,12 @@ class HubTimeouts:
     def end(self) -> None:
         """Abort all current and future operations."""
         with self._changed:
-            self._over = True
+            self._aborted = True
             self._changed.notify_all()
 
     def _watch(self, open_request: OpenRequest, until: float) -> None:
         def ended() -> bool:
-            return self._over or open_request not in self._open_requests
+            return self._aborted or open_request not in self._open_requests
 
         with self._changed:
             wait_until(self._clock, self._changed, ended, until)

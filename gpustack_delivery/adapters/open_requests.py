@@ -35,7 +35,7 @@ class OpenRequest:
         with self._lock:
             self._sockets = waited_on
             if self._aborted:
-                self._shut()
+                self._shutdown_sockets()
 
     def release(self) -> None:
         """Unregister the socket, because its connection returns to the pool."""
@@ -46,9 +46,9 @@ class OpenRequest:
         """End the request: its thread reads end-of-file or an error at once."""
         with self._lock:
             self._aborted = True
-            self._shut()
+            self._shutdown_sockets()
 
-    def _shut(self) -> None:
+    def _shutdown_sockets(self) -> None:
         for waited_on in filter(None, self._sockets):
             # The base class's method on purpose: SSLSocket.shutdown first forgets its TLS state,
             # and a thread that reads at that moment would get ciphertext as plaintext.
@@ -90,7 +90,7 @@ class OpenRequests:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._active: set[OpenRequest] = set()
-        self._ended = False
+        self._aborted_all = False
 
     @contextmanager
     def open_request(self) -> Iterator[None]:
@@ -101,7 +101,7 @@ class OpenRequests:
         """
         open_request = OpenRequest()
         with self._lock:
-            if self._ended:
+            if self._aborted_all:
                 raise OSError(errno.ECANCELED, "this program is ending")
             self._active.add(open_request)
         try:
@@ -115,7 +115,7 @@ class OpenRequests:
     def abort_all(self) -> None:
         """Abort all current and future requests."""
         with self._lock:
-            self._ended = True
+            self._aborted_all = True
             running = tuple(self._active)
         for open_request in running:
             open_request.abort()

@@ -51,8 +51,8 @@ class ProxyRule:
     def __init__(self, proxies: Mapping[str, str], no_proxy: str) -> None:
         self._proxies = dict(proxies)
         entries = [entry for entry in read_hosts(no_proxy) if entry]
-        self._never = EVERY_HOST in entries
-        self._exceptions = tuple(map(_parse_exception, entries))
+        self._bypass_all = EVERY_HOST in entries
+        self._no_proxy = tuple(map(_parse_entry, entries))
 
     @classmethod
     def configured(cls, proxy: str, no_proxy: str) -> Self:
@@ -87,15 +87,15 @@ class ProxyRule:
         """Return the proxy's URL for a target, or "" to go there directly."""
         parts = urlsplit(url)
         proxy = self._proxies.get(parts.scheme, "")
-        if not proxy or self._never:
+        if not proxy or self._bypass_all:
             return ""
         host = _ascii((parts.hostname or "").lower().rstrip("."))
         port = str(parts.port or _PORTS[parts.scheme])
         address = _address(host)
         if host == "localhost" or (address is not None and address.is_loopback):
             return ""
-        excepted = any(entry.matches(host, port, address) for entry in self._exceptions)
-        return "" if excepted else proxy
+        bypassed = any(entry.matches(host, port, address) for entry in self._no_proxy)
+        return "" if bypassed else proxy
 
 
 def _checked(proxy: str, name: str) -> str:
@@ -109,7 +109,7 @@ def _checked(proxy: str, name: str) -> str:
     return proxy
 
 
-def _parse_exception(entry: str) -> _NoProxyEntry:
+def _parse_entry(entry: str) -> _NoProxyEntry:
     if "/" in entry:
         return _NoProxyEntry(network=ipaddress.ip_network(entry))
     host, port = split_port(entry)

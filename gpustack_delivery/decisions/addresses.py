@@ -24,9 +24,9 @@ PUBLIC_HUBS: Final = {
     "www.modelscope.ai": "https://www.modelscope.ai",
     "modelscope.ai": "https://www.modelscope.ai",
 }
-_AROUND: Final = " \t\r\n/,;.'\"`<>()[]\u2018\u2019\u201c\u201d"
+_STRIP_CHARS: Final = " \t\r\n/,;.'\"`<>()[]\u2018\u2019\u201c\u201d"
 # Undoes the typographic substitutions of word processors, chats and web pages.
-_TYPED: Final = str.maketrans(
+_TYPOGRAPHY: Final = str.maketrans(
     "\\\N{FRACTION SLASH}\N{DIVISION SLASH}\N{HYPHEN}\N{EN DASH}\N{EM DASH}\N{MINUS SIGN}",
     "///----",
     "\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}\N{ZERO WIDTH JOINER}\N{WORD JOINER}\ufeff",
@@ -42,7 +42,7 @@ _REVISION_MARKS: Final = {"tree", "blob", "resolve", "raw", "view", "commit"}
 _PAGES: Final = {
     *("summary", "files", "feedback", "discussions", "commits", "edit", "settings", "tree"),
 }
-_NO_MODELS: Final = {"datasets", "spaces", "collections", "papers", "docs", "blog", "buckets"}
+_NON_MODELS: Final = {"datasets", "spaces", "collections", "papers", "docs", "blog", "buckets"}
 _MAX_LENGTH: Final = 2048
 _REPOSITORY_PART: Final = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9_.-]{0,94}[A-Za-z0-9_])?")
 # [registry/]path[:tag][@digest]
@@ -69,7 +69,7 @@ def proxy_fault(url: str) -> str:
     return _url_fault(url, "http://proxy.example:3128")
 
 
-def _url_fault(url: str, such_as: str) -> str:
+def _url_fault(url: str, example: str) -> str:
     if len(url) > _MAX_LENGTH or not url.isprintable() or " " in url or "\\" in url:
         return "must be a URL without spaces, backslashes or control characters"
     try:
@@ -80,7 +80,7 @@ def _url_fault(url: str, such_as: str) -> str:
     if port == 0:
         return "must be a URL with a valid host and port"
     if parts.scheme not in {"http", "https"} or not host:
-        return f"must be an absolute http or https URL with a host, such as {such_as}"
+        return f"must be an absolute http or https URL with a host, such as {example}"
     if "@" in parts.netloc:
         return "must not hold credentials"
     return ""
@@ -115,7 +115,7 @@ def is_repository(name: str) -> bool:
 
 def guess_repository(text: str) -> tuple[str, str]:
     """Guess repository and revision from a pasted URL or command; "" for what is not found."""
-    plain = normalize("NFKC", text).translate(_TYPED).strip(_AROUND)
+    plain = normalize("NFKC", text).translate(_TYPOGRAPHY).strip(_STRIP_CHARS)
     plain = re.sub(r"\s*/\s*", "/", re.split("[?#]", plain)[0])
     plain = _SITE.sub("", _COMMAND.sub("", plain, count=1).split(" -")[0], count=1)
     parts = [part for part in plain.split("/") if part]
@@ -138,7 +138,7 @@ def guess_repository(text: str) -> tuple[str, str]:
         revision = unquote(parts[3])
     elif len(parts) > 2 and parts[2] not in _PAGES:
         return "", ""
-    known = is_repository(name) and parts[0] not in _NO_MODELS
+    known = is_repository(name) and parts[0] not in _NON_MODELS
     return (name, revision) if known else ("", "")
 
 

@@ -48,7 +48,7 @@ _SOURCES: Final = (*(hub.value for hub in HubKind), "persistentVolumeClaim", "im
 _MAX_PATTERNS: Final = 32
 _MAX_PATTERN_LENGTH: Final = 256
 _MAX_REVISION_LENGTH: Final = 255
-_IN_NO_REVISION: Final = re.compile(r"[:?*\[\\^~]")  # git refuses these in every name
+_INVALID_REF_CHARS: Final = re.compile(r"[:?*\[\\^~]")  # git refuses these in every name
 _MAX_CLAIM_PATH_LENGTH: Final = 1024
 
 
@@ -151,7 +151,7 @@ def _validate_hub(source: HubSource) -> list[Denial]:
             message += f"; write {name}" + (f" and the revision {revision}" if revision else "")
         denials.append(Denial(f"{where}.repository", message))
     revision = source.revision
-    named = _is_one_word(revision) and not _IN_NO_REVISION.search(revision)
+    named = _is_one_word(revision) and not _INVALID_REF_CHARS.search(revision)
     if not revision or len(revision) > _MAX_REVISION_LENGTH or not named:
         message = (
             "must be a branch, tag or commit of at most 255 characters, without spaces, control "

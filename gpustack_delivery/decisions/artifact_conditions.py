@@ -10,7 +10,7 @@ from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ArtifactSt
 from gpustack_delivery.vocabulary.conditions import TRUE, UNKNOWN, Condition, assign, find
 
 REACHED: Final = "; the hub answers, so the expected digest does not stand in for it"
-_AHEAD_SECONDS: Final = 600.0
+_MAX_SKEW_SECONDS: Final = 600.0
 
 
 def held_seconds(
@@ -27,7 +27,7 @@ def held_seconds(
             return None
         seconds = now - (condition.transition_time or 0.0)
         # Slightly in the future is clock skew; far in the future, our clock was set back.
-        held.append(-seconds if seconds < -_AHEAD_SECONDS else seconds)
+        held.append(-seconds if seconds < -_MAX_SKEW_SECONDS else seconds)
     return max(0.0, min(held))
 
 

@@ -86,8 +86,8 @@ def describe(prefetch: ModelPrefetch, summary: TargetSummary, now: float) -> Pre
 
 
 def _required(prefetch: ModelPrefetch, desired: int) -> int:
-    asked = prefetch.spec.min_ready
-    return asked if 0 < asked < desired else desired
+    min_ready = prefetch.spec.min_ready
+    return min_ready if 0 < min_ready < desired else desired
 
 
 def _progressing(summary: TargetSummary, desired: int, ready: int) -> Condition:
@@ -98,8 +98,8 @@ def _progressing(summary: TargetSummary, desired: int, ready: int) -> Condition:
     if not desired:
         message = "no node is a target; nothing is delivered until one is"
         return Condition(PROGRESSING, FALSE, "NoTargets", message)
-    under_way = summary.count(TargetState.WAITING) + summary.count(TargetState.FAILED)
-    if not under_way:
+    in_progress = summary.count(TargetState.WAITING) + summary.count(TargetState.FAILED)
+    if not in_progress:
         return Condition(PROGRESSING, FALSE, "Delivered", f"{ready} of {desired} nodes are ready")
     message = _unresolved(summary.artifact) or f"{ready} of {desired} nodes are ready"
     return Condition(PROGRESSING, TRUE, "Delivering", message)

@@ -32,7 +32,7 @@ class Partial:
     """The unfinished download of a digest, and when a mount last requested it."""
 
     digest: str
-    last_asked: float
+    last_requested: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +93,7 @@ def choose_partials(
     return tuple(
         partial.digest
         for partial in partials
-        if partial.digest not in downloading and _age(partial.last_asked, now) >= STALE_SECONDS
+        if partial.digest not in downloading and _age(partial.last_requested, now) >= STALE_SECONDS
     )
 
 

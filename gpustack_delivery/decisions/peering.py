@@ -112,8 +112,8 @@ def awaited(
         if entry.state is ModelState.DOWNLOADING and node in states.peers and node not in stuck
     }
     ahead = {node for node, entry in running.items() if entry.size_bytes}
-    rivals = ahead | {own_node} if begun else ahead or {*running, own_node}
-    first = min(rivals, key=lambda node: _rank(digest, node))
+    candidates = ahead | {own_node} if begun else ahead or {*running, own_node}
+    first = min(candidates, key=lambda node: _rank(digest, node))
     return "" if first == own_node else first
 
 
@@ -178,7 +178,7 @@ def choose_downloading(
 
 
 def must_ask_all(
-    digest: str, own_node: str, choice: str, asked: Mapping[str, DownloadState]
+    digest: str, own_node: str, choice: str, queried: Mapping[str, DownloadState]
 ) -> bool:
     """Return whether a choice among the nearest nodes has to be repeated among all.
 
@@ -186,8 +186,8 @@ def must_ask_all(
     read from this node through others. The hub is the obvious choice only while no node has data.
     """
     if not choice:
-        return not asked or any(state.readable_bytes for state in asked.values())
-    has_reader = asked[choice].requests > 0 or any(s.source == choice for s in asked.values())
+        return not queried or any(state.readable_bytes for state in queried.values())
+    has_reader = queried[choice].requests > 0 or any(s.source == choice for s in queried.values())
     return has_reader or precedes(digest, own_node, choice)
 
 

@@ -182,12 +182,12 @@ def _check_endpoint(text: str, hub: str) -> str:
     public = PUBLIC_HUBS.get(parts.hostname or "", "")
     if public and hub not in public:
         return f"must be {hub} or a mirror of it, not another hub"
-    alone = _PAGE_OF_HUB.split(text)[0]
+    base_url = _PAGE_OF_HUB.split(text)[0]
     # HTTP exposes the token, and the redirect from www drops it.
     unsafe = parts.scheme == "http" or parts.hostname == "www.huggingface.co"
     if public and (unsafe or parts.path.strip("/")):
-        alone = public
-    return "" if alone == text else f"must be the hub alone, as in {alone}"
+        base_url = public
+    return "" if base_url == text else f"must be the hub alone, as in {base_url}"
 
 
 def _check_no_proxy(text: str) -> str:

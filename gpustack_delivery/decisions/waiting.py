@@ -16,10 +16,10 @@ from typing import Final
 USUAL_SECONDS: Final = 30.0
 CALL_SECONDS: Final = 120.0
 """kubelet's timeout for a call."""
-ANSWER_SECONDS: Final = 5.0
+RESPONSE_SECONDS: Final = 5.0
 """The part of the timeout reserved for mounting and responding."""
 _LONGEST_PAUSE_SECONDS: Final = 122.0
-_LONGEST_WAIT_SECONDS: Final = CALL_SECONDS - ANSWER_SECONDS
+_LONGEST_WAIT_SECONDS: Final = CALL_SECONDS - RESPONSE_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class WaitingCall:
             waited: seconds since the call began.
             needed: the estimated remaining download time in seconds; None if unknown.
         """
-        left = min(self.deadline_seconds, CALL_SECONDS) - ANSWER_SECONDS - waited
+        left = min(self.deadline_seconds, CALL_SECONDS) - RESPONSE_SECONDS - waited
         usual = min(max(USUAL_SECONDS - waited, 0.0), left)
         if needed is None:
             return usual

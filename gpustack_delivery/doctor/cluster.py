@@ -115,10 +115,10 @@ def _webhooks(kube: KubeClient, namespace: str) -> str:
     headers = {"Content-Type": "application/json", "Accept": "application/json"}
     request = ForwardedRequest("POST", target, headers, json.dumps(body).encode())
     reply = kube.forward(request, timeout_seconds=_TIMEOUT_SECONDS)
-    answer = reply.read()
+    raw = reply.read()
     if reply.status < 300:
         return "they answer"
-    fault = fault_of(reply.status, answer)
+    fault = fault_of(reply.status, raw)
     if isinstance(fault, Forbidden) and "denied the request" not in fault.detail:
         raise fault
     if isinstance(fault, NotFound):

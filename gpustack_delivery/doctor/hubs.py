@@ -85,8 +85,8 @@ def _first_byte(http: Http, url: str) -> str:
     try:
         head = http.call("HEAD", url, follow=False)
         host = urlsplit(head.headers.get("Location", "")).netloc or host
-        answer = http.call("GET", url, headers=_FIRST_BYTE, limit_bytes=0)
-        why = "" if answer.status < 300 else f"HTTP {answer.status}"
+        response = http.call("GET", url, headers=_FIRST_BYTE, limit_bytes=0)
+        why = "" if response.status < 300 else f"HTTP {response.status}"
     except TransportFault as fault:
         why = str(fault)
     if why:

@@ -3,8 +3,7 @@
 Keys are kept as PEM text in memory. OpenSSL loads a key only from a file, so `server_context`
 writes it to a private temporary directory for the duration of the call.
 
-The validity period is fixed, because a certificate lives no longer than the process that trusts
-it.
+The validity period is fixed, from 2020 to 2099.
 """
 
 from __future__ import annotations

@@ -109,7 +109,7 @@ class ArtifactSources:
         )
         if not call.aborted or not unavailable:
             return outcome
-        if self._timeouts.over:
+        if self._timeouts.aborted:
             raise Unreachable("this replica stops; the next leader asks the hub again")
         return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, TOO_LONG)
 

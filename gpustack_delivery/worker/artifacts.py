@@ -10,7 +10,6 @@ Rules: AR-RES-05, AR-RES-07, AR-RES-08, AR-HF-01, AR-REV-01..04, AR-ANC-01..03, 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
@@ -51,8 +50,6 @@ _THREADS: Final = 4
 _HUB_ACTIONS: Final = frozenset(
     {ResolutionAction.RESOLVE, ResolutionAction.PROBE, ResolutionAction.RELIST}
 )
-
-_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

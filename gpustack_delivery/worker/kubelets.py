@@ -99,8 +99,8 @@ class Kubelets:
 
     def _fetch(self, node: str, last: ThresholdReading | None) -> tuple[ThresholdReading, float]:
         try:
-            answer = json.loads(self._configz(node))
-            return ThresholdReading(read_thresholds(answer)), READ_SECONDS
+            configz = json.loads(self._configz(node))
+            return ThresholdReading(read_thresholds(configz)), READ_SECONDS
         except (ApiFault, ValueError, RecursionError) as error:
             _log.info("the kubelet of %s cannot be read: %s", node, type(error).__name__)
             return last or ThresholdReading(None), RETRY_SECONDS

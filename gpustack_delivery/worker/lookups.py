@@ -16,7 +16,7 @@ from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.waiting import wait_until
 
-AT_ONCE: Final = 32
+MAX_CONCURRENCY: Final = 32
 _OVERLOADED: Final = "too many concurrent Kubernetes API requests"
 _TIMED_OUT: Final = "the Kubernetes API did not answer in time"
 
@@ -36,7 +36,7 @@ class Lookups:
         at_once: the maximum number of concurrent lookups.
     """
 
-    def __init__(self, kube: Kube, clock: Clock, at_once: int = AT_ONCE) -> None:
+    def __init__(self, kube: Kube, clock: Clock, at_once: int = MAX_CONCURRENCY) -> None:
         self._kube = kube
         self._clock = clock
         self._changed = threading.Condition()

@@ -25,7 +25,7 @@ from tests.unit.fakes import write_kubeconfig
 from tests.unit.node.harness import NodeHarness
 from tests.unit.silent import SilentServer
 
-PATIENCE_SECONDS = 25.0
+TIMEOUT_SECONDS = 25.0
 
 
 @contextmanager
@@ -43,7 +43,7 @@ def program(*args: str) -> Iterator[subprocess.Popen[bytes]]:
 def assert_exits_on_sigterm(process: subprocess.Popen[bytes]) -> None:
     """Send SIGTERM and expect exit status 0 before any request times out."""
     process.send_signal(signal.SIGTERM)
-    _, stderr = process.communicate(timeout=PATIENCE_SECONDS)
+    _, stderr = process.communicate(timeout=TIMEOUT_SECONDS)
     assert process.returncode == 0, stderr.decode()
 
 
@@ -60,18 +60,18 @@ def test_abort_requests_interrupts_every_phase(
     with SilentServer(accepts=accepts) as server:
         kube = connect(str(write_kubeconfig(tmp_path, f"{scheme}://{server.address}")))
 
-        def ask() -> None:
+        def send_request() -> None:
             try:
                 kube.within(3600.0).get(MODEL_ARTIFACTS, "a", "ns")
             except Unreachable as fault:
                 faults.append(fault)
 
-        thread = threading.Thread(target=ask)
+        thread = threading.Thread(target=send_request)
         thread.start()
         eventually(server.has_waiting_client, "a request that waits")
         kube.abort_requests()
         eventually(lambda: not thread.is_alive(), "the end of the request")
-        ask()
+        send_request()
     assert len(faults) == 2
 
 
@@ -127,14 +127,14 @@ def test_a_worker_stops_while_the_api_is_silent(tmp_path: Path) -> None:
     """Blocked informers and Lease requests do not delay the exit."""
     silent = threading.Event()
 
-    def answer(request: Request) -> Response:
+    def handler(request: Request) -> Response:
         if "selfsubjectreviews" in request.path:
             body = {"status": {"userInfo": {"username": "worker"}}}
             return Response(201, [], json.dumps(body).encode())
         silent.wait()
         return Response(503)
 
-    with Server(answer, name="api") as server:
+    with Server(handler, name="api") as server:
         try:
             with program(*worker_args(write_kubeconfig(tmp_path, server.url))) as process:
                 assert process.stderr is not None

@@ -41,7 +41,7 @@ from gpustack_delivery.vocabulary.resources import (
 from gpustack_delivery.worker.public_api.statuses import StatusError, not_found
 
 LIVE_NODES: Final = 64
-LIVE_AT_ONCE: Final = 16
+LIVE_CONCURRENCY: Final = 16
 LIVE_SECONDS: Final = 2.0
 # With 2 seconds for the review and four batches of 2 seconds, the total is at most 13.
 _ARTIFACT_SECONDS: Final = 3.0
@@ -171,7 +171,7 @@ class ProgressApi:
         )[:LIVE_NODES]
         if not downloading:
             return {}
-        with ThreadPoolExecutor(min(LIVE_AT_ONCE, len(downloading)), "live") as pool:
+        with ThreadPoolExecutor(min(LIVE_CONCURRENCY, len(downloading)), "live") as pool:
             read = pool.map(lambda node: self._received(plugins[node], digest), downloading)
             readings = zip(downloading, read, strict=True)
             return {node: received for node, received in readings if received is not None}

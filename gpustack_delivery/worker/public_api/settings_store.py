@@ -39,7 +39,7 @@ from gpustack_delivery.worker.public_api.statuses import StatusError, not_found
 
 _RESOURCE: Final = targets.SETTINGS
 _ATTEMPTS: Final = 5
-_NOT_IN_FORCE: Final = "the last valid value stays in force"
+_INVALID_VALUE_NOTE: Final = "the last valid value stays in force"
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +104,7 @@ class SettingsStore:
         }
         # An invalid Setting shows no value, since only the leader knows the last valid one.
         faults = check(values)
-        messages |= {name: f"{text}; {_NOT_IN_FORCE}" for name, text in faults.items()}
+        messages |= {name: f"{text}; {_INVALID_VALUE_NOTE}" for name, text in faults.items()}
         return {
             setting.name: {
                 "apiVersion": _RESOURCE.api_version,

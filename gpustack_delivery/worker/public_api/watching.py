@@ -51,8 +51,8 @@ class UpstreamWatch:
         self._forwarded = forwarded
         self._target = target
         self._hidden = ("allowWatchBookmarks", *hidden)
-        asked = target.parameter("timeoutSeconds")
-        seconds = float(asked) if asked.isascii() and asked.isdigit() else 0.0
+        requested = target.parameter("timeoutSeconds")
+        seconds = float(requested) if requested.isascii() and requested.isdigit() else 0.0
         self._until = clock.monotonic() + (seconds or _DEFAULT_TIMEOUT_SECONDS)
 
     def open(self) -> ForwardedReply:

@@ -44,7 +44,7 @@ def ends() -> Iterator[Ends]:
         assert client.getsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT) == 1
 
 
-def test_what_has_arrived_comes_at_once(ends: Ends) -> None:
+def test_buffered_records_are_read_in_one_call(ends: Ends) -> None:
     """Many records fill one view, and what does not fit waits for the next."""
     server, reader = ends
     for _ in range(20):
@@ -62,7 +62,7 @@ def test_half_a_record_holds_back_nothing(ends: Ends) -> None:
     assert reader._failure is None
 
 
-def test_a_failure_comes_after_the_bytes_before_it(ends: Ends) -> None:
+def test_data_is_returned_before_an_error(ends: Ends) -> None:
     """A corrupt record makes the next call raise."""
     server, reader = ends
     server.sendall(RECORD)
@@ -72,7 +72,7 @@ def test_a_failure_comes_after_the_bytes_before_it(ends: Ends) -> None:
         read(reader)
 
 
-def test_an_end_comes_after_the_bytes_before_it(ends: Ends) -> None:
+def test_data_is_returned_before_eof(ends: Ends) -> None:
     """If data and EOF arrive together, the data is returned first."""
     server, reader = ends
     server.sendall(RECORD)

@@ -25,8 +25,12 @@ CONTENT = bytes(range(256)) * 1000
 def test_call_returns_status_headers_and_body(http: Http) -> None:
     """The response is buffered, and the request has our User-Agent and a bearer token."""
     with Origin(lambda seen, wire: wire.respond(404, b"no", X_Error_Code="Gone")) as origin:
-        answer = http.call("GET", f"{origin.url}/x?y=1", token=TOKEN)
-    assert (answer.status, answer.body, answer.headers["x-error-code"]) == (404, b"no", "Gone")
+        response = http.call("GET", f"{origin.url}/x?y=1", token=TOKEN)
+    assert (response.status, response.body, response.headers["x-error-code"]) == (
+        404,
+        b"no",
+        "Gone",
+    )
     (seen,) = origin.seen
     assert (seen.method, seen.target) == ("GET", "/x?y=1")
     assert seen.headers["user-agent"] == "gpustack-operator"
@@ -70,8 +74,8 @@ def test_call_follows_redirects_unless_told_not_to(http: Http) -> None:
 
     with Origin(handler) as origin:
         assert http.call("GET", f"{origin.url}/here").url == f"{origin.url}/there"
-        answer = http.call("HEAD", f"{origin.url}/here", follow=False)
-        assert (answer.status, answer.url) == (302, f"{origin.url}/here")
+        response = http.call("HEAD", f"{origin.url}/here", follow=False)
+        assert (response.status, response.url) == (302, f"{origin.url}/here")
 
 
 @call_and_stream
@@ -197,12 +201,12 @@ def test_body_that_ends_early_is_a_fault(http: Http, broken: bytes) -> None:
 
 
 @call_and_stream
-@pytest.mark.parametrize("answer", [b"", b"no HTTP at all\r\n\r\n"])
-def test_connection_errors_name_no_host_or_url(http: Http, via: str, answer: bytes) -> None:
+@pytest.mark.parametrize("response", [b"", b"no HTTP at all\r\n\r\n"])
+def test_connection_errors_name_no_host_or_url(http: Http, via: str, response: bytes) -> None:
     """This holds for a disconnect, a malformed response and a closed port."""
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> str:
-        wire.send(answer)
+        wire.send(response)
         return HANG_UP
 
     with Origin(handler) as origin, refusing_address() as address:

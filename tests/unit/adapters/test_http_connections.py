@@ -86,7 +86,7 @@ def test_https_goes_through_the_proxy_by_name(via: str, monkeypatch: pytest.Monk
 
 @call_and_stream
 @pytest.mark.parametrize(
-    ("answer", "words"),
+    ("response", "words"),
     [
         (b"HTTP/1.1 407 canary\r\nContent-Length: 0\r\n\r\n", "the proxy answered HTTP 407"),
         (b"HTTP/1.1 502 canary\r\nContent-Length: 0\r\n\r\n", "the proxy answered HTTP 502"),
@@ -94,16 +94,16 @@ def test_https_goes_through_the_proxy_by_name(via: str, monkeypatch: pytest.Monk
     ],
 )
 def test_proxy_errors_are_attributed_to_the_proxy(
-    via: str, answer: bytes | None, words: str
+    via: str, response: bytes | None, words: str
 ) -> None:
     """The message has the proxy's status code but none of its text."""
 
     def refuse(_: ReceivedRequest, wire: ResponseWriter) -> object:
-        wire.send(answer or b"")
+        wire.send(response or b"")
         return HANG_UP
 
     with Origin(refuse) as proxy, refusing_address() as address:
-        url = proxy.url if answer else f"http://{address}"
+        url = proxy.url if response else f"http://{address}"
         client = Http(proxy=url, environment={})
         target = "https://hub.example/x"
         with pytest.raises(TransportFault) as raised:
@@ -141,7 +141,7 @@ def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
         reached.wait()
         open_request.abort()
 
-    def ask() -> None:
+    def send_request() -> None:
         stream = client.stream(origin.url, open_request=open_request)
         try:
             read_all(stream)
@@ -157,7 +157,7 @@ def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
         watchdog = threading.Thread(target=abort)
         watchdog.start()
         with pytest.raises(TransportFault):
-            ask()
+            send_request()
         reached.set()
         watchdog.join()
         assert open_request.aborted

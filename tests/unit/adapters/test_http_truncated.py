@@ -33,12 +33,12 @@ def test_truncated_headers_are_a_transport_fault(http: Http, what: str, via: str
     head = HEADS[what]
     cuts = [head[:length] for length in range(len(head))]
 
-    def answer(_: ReceivedRequest, wire: ResponseWriter) -> object:
+    def handler(_: ReceivedRequest, wire: ResponseWriter) -> object:
         wire.send(remaining.pop(0))
         return HANG_UP
 
     remaining = list(cuts)
-    with Origin(answer) as origin:
+    with Origin(handler) as origin:
         for _ in cuts:
             with pytest.raises(TransportFault):
                 get(http, via, origin.url)
@@ -50,10 +50,10 @@ def test_informational_responses_are_skipped(http: Http, via: str) -> None:
     """A hub or proxy may send any number of 1xx responses, such as Early Hints."""
     interim = b"".join(b"HTTP/1.1 %d Wait\r\nLink: </x>\r\n\r\n" % code for code in (103, 100, 199))
 
-    def answer(_: ReceivedRequest, wire: ResponseWriter) -> None:
+    def handler(_: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.send(interim + b"HTTP/1.1 206 Part\r\nContent-Length: 2\r\n\r\nok")
 
-    with Origin(answer) as origin:
+    with Origin(handler) as origin:
         for _ in range(2):  # the second request reuses the connection
             if via == "call":
                 whole = http.call("GET", origin.url)
@@ -68,7 +68,7 @@ def test_a_download_resumes_after_truncated_headers(tmp_path: Path) -> None:
     """A truncated Content-Range is not mistaken for a changed file."""
     cuts: Iterator[int] = iter(())
 
-    def answer(seen: ReceivedRequest, wire: ResponseWriter) -> object:
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> object:
         first, last = seen.byte_range
         head = f"HTTP/1.1 206 Partial\r\nContent-Range: bytes {first}-{last}/{len(CONTENT)}\r\n"
         if first and (end := next(cuts, None)) is not None:
@@ -79,7 +79,7 @@ def test_a_download_resumes_after_truncated_headers(tmp_path: Path) -> None:
 
     for cut in range(-8, 0):
         cuts = iter((cut, cut))
-        with Origin(answer) as origin:
+        with Origin(handler) as origin:
             engine = EngineHarness(tmp_path / str(cut), origin.url)
             engine.fetch(engine.target("model", CONTENT))
             assert engine.content("model") == CONTENT

@@ -32,7 +32,7 @@ from spec_tests.waiting import eventually
 OBJECT = {"metadata": {"name": "a", "namespace": "ns"}}
 
 
-def answer(body: object, status: int = 200) -> Response:
+def json_response(body: object, status: int = 200) -> Response:
     """Return a JSON response."""
     return Response(status, [("Content-Type", "application/json")], json.dumps(body).encode())
 
@@ -44,12 +44,12 @@ class Api:
         authority = Authority("test")
         self.ca = authority.certificate_pem
         context = server_context(authority.issue("api", hosts=["127.0.0.1"]))
-        self.asked: list[Request] = []
-        self.respond: Callable[[Request], Response] = lambda _request: answer(OBJECT)
+        self.requests: list[Request] = []
+        self.respond: Callable[[Request], Response] = lambda _request: json_response(OBJECT)
         self.server = Server(self._handle, name="api", tls=context)
 
     def _handle(self, request: Request) -> Response:
-        self.asked.append(request)
+        self.requests.append(request)
         return self.respond(request)
 
     def service_account(self, directory: Path, token: str) -> KubeClient:
@@ -109,7 +109,7 @@ def test_a_service_account_sends_its_bearer_and_notices_a_rotation(
     kube.get(CONFIG_MAPS, "a", "ns")
     (tmp_path / "token").write_text("second")
     kube.get(CONFIG_MAPS, "a", "ns")
-    sent = [request.headers.get("Authorization") for request in api.asked]
+    sent = [request.headers.get("Authorization") for request in api.requests]
     assert sent == ["Bearer first", "Bearer second"]
 
 
@@ -124,15 +124,17 @@ def test_a_kubeconfig_is_read_again_after_a_401(api: Api, tmp_path: Path) -> Non
     """The request is retried once; a second 401 is raised."""
     path = api.kubeconfig(tmp_path, "old")
 
-    def judge(request: Request) -> Response:
+    def authenticate(request: Request) -> Response:
         good = request.headers.get("Authorization") == "Bearer new"
-        return answer(OBJECT) if good else answer({"kind": "Status", "code": 401}, 401)
+        return (
+            json_response(OBJECT) if good else json_response({"kind": "Status", "code": 401}, 401)
+        )
 
-    api.respond = judge
+    api.respond = authenticate
     kube = connect(str(path))
     with pytest.raises(Forbidden):
         kube.get(CONFIG_MAPS, "a", "ns")
-    assert len(api.asked) == 2
+    assert len(api.requests) == 2
     api.kubeconfig(tmp_path, "new")
     assert kube.get(CONFIG_MAPS, "a", "ns") == OBJECT
     kube.close()
@@ -142,11 +144,11 @@ def test_a_failed_kubeconfig_reload_keeps_the_old_configuration(api: Api, tmp_pa
     """The 401 is raised and later requests still work."""
     path = api.kubeconfig(tmp_path, "old")
     kube = connect(str(path))
-    api.respond = lambda _request: answer({"kind": "Status", "code": 401}, 401)
+    api.respond = lambda _request: json_response({"kind": "Status", "code": 401}, 401)
     path.write_text("][")
     with pytest.raises(Forbidden):
         kube.get(CONFIG_MAPS, "a", "ns")
-    api.respond = lambda _request: answer(OBJECT)
+    api.respond = lambda _request: json_response(OBJECT)
     assert kube.get(CONFIG_MAPS, "a", "ns") == OBJECT
     kube.close()
 
@@ -165,7 +167,7 @@ def test_each_call_has_its_method_path_query_and_body(api: Api, kube: KubeClient
     kube.merge_patch(CONFIG_MAPS, "a", {"x": 1}, "ns")
     kube.delete(CONFIG_MAPS, "a", "ns", uid="u")
     kube.get_raw("/healthz", timeout_seconds=5)
-    lines = [f"{request.method} {request.path}" for request in api.asked]
+    lines = [f"{request.method} {request.path}" for request in api.requests]
     assert lines == [
         "POST /api/v1/namespaces/ns/configmaps",
         "PUT /api/v1/namespaces/ns/configmaps/a/status",
@@ -174,7 +176,7 @@ def test_each_call_has_its_method_path_query_and_body(api: Api, kube: KubeClient
         "DELETE /api/v1/namespaces/ns/configmaps/a",
         "GET /healthz",
     ]
-    apply, patch, delete = api.asked[2:5]
+    apply, patch, delete = api.requests[2:5]
     assert dict(parse_qsl(apply.query)) == {"fieldManager": "me", "force": "true"}
     assert apply.headers.get("Content-Type") == "application/apply-patch+yaml"
     assert json.loads(apply.body)["kind"] == "NodeModelStore"
@@ -185,13 +187,13 @@ def test_each_call_has_its_method_path_query_and_body(api: Api, kube: KubeClient
 
 def test_a_page_names_its_items_and_the_next_page(api: Api, kube: KubeClient) -> None:
     """Items of built-in lists lack their kind on the wire."""
-    api.respond = lambda _request: answer(
+    api.respond = lambda _request: json_response(
         {"metadata": {"resourceVersion": "7", "continue": "x"}, "items": [OBJECT]}
     )
     page = kube.list_page(ListSelection(CONFIG_MAPS, "ns", field_selector="metadata.name=a"), "t")
     assert (page.resource_version, page.continue_token) == ("7", "x")
     assert page.items[0]["kind"] == "ConfigMap"
-    assert dict(parse_qsl(api.asked[0].query)) == {
+    assert dict(parse_qsl(api.requests[0].query)) == {
         "limit": "500",
         "fieldSelector": "metadata.name=a",
         "continue": "t",
@@ -218,7 +220,7 @@ def test_a_status_becomes_its_fault(
 ) -> None:
     """The server's message may name tenants, so it goes only into the detail."""
     status = {"kind": "Status", "code": code, "reason": reason, "message": "ns/secret-name"}
-    api.respond = lambda _request: answer(status, code)
+    api.respond = lambda _request: json_response(status, code)
     with pytest.raises(kind) as caught:
         kube.get(CONFIG_MAPS, "a", "ns")
     assert caught.value.code == code
@@ -228,19 +230,19 @@ def test_a_status_becomes_its_fault(
 
 def test_retry_after_is_parsed_and_capped(api: Api, kube: KubeClient) -> None:
     """Only a number of seconds is accepted, up to one minute."""
-    for code, asked, heard in (
+    for code, header, expected in (
         (429, "7", 7.0),
         (503, "soon", 0.0),
         (503, "86400", 60.0),
         (413, "9" * 5000, 60.0),
     ):
-        api.respond = lambda _request, code=code, asked=asked: Response(  # type: ignore[misc]
-            code, [("Retry-After", asked)], b"not a Status"
+        api.respond = lambda _request, code=code, header=header: Response(  # type: ignore[misc]
+            code, [("Retry-After", header)], b"not a Status"
         )
         with pytest.raises(ApiFault) as caught:
             kube.get(CONFIG_MAPS, "a", "ns")
-        assert (caught.value.retry_after_seconds, caught.value.detail) == (heard, "not a Status")
-    assert len(api.asked) == 4  # the client does not retry
+        assert (caught.value.retry_after_seconds, caught.value.detail) == (expected, "not a Status")
+    assert len(api.requests) == 4  # the client does not retry
 
 
 def test_a_response_that_is_not_an_object_is_unreachable(api: Api, kube: KubeClient) -> None:
@@ -257,7 +259,7 @@ def test_within_sets_a_shorter_timeout(api: Api, kube: KubeClient) -> None:
 
     def late(_request: Request) -> Response:
         release.wait(20)
-        return answer(OBJECT)
+        return json_response(OBJECT)
 
     api.respond = late
     with pytest.raises(Unreachable):
@@ -289,7 +291,7 @@ def test_a_watch_yields_changes_until_the_server_ends_it(api: Api, kube: KubeCli
     watching(api, event("ADDED", OBJECT), event("BOOKMARK", OBJECT))
     watch = kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5")
     assert [change.type for change in watch] == ["ADDED", "BOOKMARK"]
-    assert dict(parse_qsl(api.asked[0].query)) == {
+    assert dict(parse_qsl(api.requests[0].query)) == {
         "watch": "true",
         "allowWatchBookmarks": "true",
         "resourceVersion": "5",
@@ -302,7 +304,7 @@ def test_an_expired_resource_version_is_gone(api: Api, kube: KubeClient) -> None
     watching(api, event("ERROR", {"kind": "Status", "code": 410, "reason": "Expired"}))
     with pytest.raises(Gone):
         list(kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5"))
-    api.respond = lambda _request: answer({"kind": "Status", "code": 410}, 410)
+    api.respond = lambda _request: json_response({"kind": "Status", "code": 410}, 410)
     with pytest.raises(Gone):
         kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5")
 

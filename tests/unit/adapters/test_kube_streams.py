@@ -14,7 +14,7 @@ from gpustack_delivery.errors import ReadTimeout, Unreachable
 EVENT = b'{"type":"ADDED","object":{"metadata":{"name":"a","resourceVersion":"7"}}}\n'
 
 
-class Answer:
+class FakeResponse:
     """A response that yields one event and then raises."""
 
     def __init__(self, error: HTTPError) -> None:
@@ -36,9 +36,9 @@ def test_a_read_timeout_ends_a_watch_without_an_error() -> None:
     """A server may send no bookmarks for a kind that does not change."""
     with PoolManager() as pools:
         pool = pools.connection_from_url("https://api.test")
-        answer = Answer(ReadTimeoutError(pool, "/api/v1/nodes", "Read timed out."))
-        assert [change.type for change in WatchStream(answer)] == ["ADDED"]
-    assert answer.closed
+        response = FakeResponse(ReadTimeoutError(pool, "/api/v1/nodes", "Read timed out."))
+        assert [change.type for change in WatchStream(response)] == ["ADDED"]
+    assert response.closed
 
 
 def test_a_forwarded_response_distinguishes_a_read_timeout() -> None:
@@ -46,19 +46,19 @@ def test_a_forwarded_response_distinguishes_a_read_timeout() -> None:
     with PoolManager() as pools:
         silence = ReadTimeoutError(pools.connection_from_url("https://api.test"), "/", "late")
     for error, fault in ((silence, ReadTimeout), (ProtocolError("broke"), Unreachable)):
-        answer = Answer(error)
-        lines = ForwardedResponse(answer).lines()
+        response = FakeResponse(error)
+        lines = ForwardedResponse(response).lines()
         assert next(lines) == EVENT.strip()
         with pytest.raises(Unreachable) as raised:
             next(lines)
-        assert (type(raised.value), answer.closed) == (fault, True)
+        assert (type(raised.value), response.closed) == (fault, True)
 
 
 def test_a_watch_whose_connection_breaks_is_a_fault() -> None:
     """Events received before the break are delivered first."""
-    answer = Answer(ProtocolError("Response ended prematurely"))
-    watch = iter(WatchStream(answer))
+    response = FakeResponse(ProtocolError("Response ended prematurely"))
+    watch = iter(WatchStream(response))
     assert next(watch).type == "ADDED"
     with pytest.raises(Unreachable):
         next(watch)
-    assert answer.closed
+    assert response.closed

@@ -49,14 +49,14 @@ def refusal(path: str) -> str:
     """Return the error message for a kubeconfig."""
     with pytest.raises(ConfigurationFault) as caught:
         connect(path)
-    said = str(caught.value)
-    assert said.startswith("the kubeconfig ")
-    assert TOKEN not in said + caught.value.detail
-    return said
+    message = str(caught.value)
+    assert message.startswith("the kubeconfig ")
+    assert TOKEN not in message + caught.value.detail
+    return message
 
 
 @pytest.mark.parametrize(
-    ("make", "said"),
+    ("make", "message"),
     [
         (lambda path: None, "does not exist"),
         (lambda path: path.mkdir(), "is a folder"),
@@ -70,18 +70,18 @@ def refusal(path: str) -> str:
     ],
 )
 def test_an_unreadable_file_is_named(
-    make: Callable[[Path], object], said: str, tmp_path: Path
+    make: Callable[[Path], object], message: str, tmp_path: Path
 ) -> None:
     """The message has the path and the cause."""
     path = tmp_path / "\N{GREEK SMALL LETTER KAPPA}ube config"
     make(path)
     found = refusal(str(path))
     assert str(path) in found
-    assert said in found
+    assert message in found
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
         ({"current-context": "other"}, "no entry 'other' among its `contexts`"),
         ({"clusters": []}, "no entry 'c' among its `clusters`"),
@@ -100,12 +100,12 @@ def test_an_unreadable_file_is_named(
     ],
 )
 def test_a_wrong_entry_is_named(
-    changes: dict[str, object], said: str, good: dict[str, Any], tmp_path: Path
+    changes: dict[str, object], message: str, good: dict[str, Any], tmp_path: Path
 ) -> None:
     """The message names the field."""
     path = tmp_path / "config"
     path.write_text(yaml.safe_dump(good | changes))
-    assert said in refusal(str(path))
+    assert message in refusal(str(path))
 
 
 def test_any_wrong_value_anywhere_is_used_or_refused(good: dict[str, Any], tmp_path: Path) -> None:
@@ -186,10 +186,10 @@ def test_a_missing_credential_plugin_is_named(
     """The message has the install hint, and there is no anonymous fallback."""
     plugin = {"apiVersion": "client.authentication.k8s.io/v1", "command": "no-such-authenticator"}
     path = tmp_path / "config"
-    said = refusal(with_user(good, path, {"exec": plugin}))
-    assert "needs the credential plugin 'no-such-authenticator', which is not installed" in said
+    message = refusal(with_user(good, path, {"exec": plugin}))
+    assert "needs the credential plugin 'no-such-authenticator', which is not installed" in message
     hinted = plugin | {"installHint": "Get it\nfrom example.com"}
-    assert said.rpartition(":")[0] in (found := refusal(with_user(good, path, {"exec": hinted})))
+    assert message.rpartition(":")[0] in (found := refusal(with_user(good, path, {"exec": hinted})))
     assert found.endswith("Get it from example.com")
     assert not caplog.records
 
@@ -200,9 +200,9 @@ def test_a_credential_plugins_error_is_reported(good: dict[str, Any], tmp_path: 
     program.write_text("#!/bin/sh\necho log in first >&2\nexit 3\n")
     program.chmod(0o755)
     plugin = {"apiVersion": "client.authentication.k8s.io/v1", "command": "./login"}
-    said = refusal(with_user(good, tmp_path / "config", {"exec": plugin}))
-    assert "'./login', which gave no credential: " in said
-    assert said.endswith("log in first")
+    message = refusal(with_user(good, tmp_path / "config", {"exec": plugin}))
+    assert "'./login', which gave no credential: " in message
+    assert message.endswith("log in first")
 
 
 def test_a_context_can_be_chosen(good: dict[str, Any], tmp_path: Path) -> None:

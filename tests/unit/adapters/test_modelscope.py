@@ -123,7 +123,7 @@ def test_disagreement_names_both_commits(hub: Hub, web: responses.RequestsMock) 
 
 
 @pytest.mark.parametrize(
-    ("answer", "expected"),
+    ("response", "expected"),
     [
         (commits(), ResolutionReason.REVISION_NOT_FOUND),
         (envelope({"Commit": None}), ResolutionReason.REVISION_NOT_FOUND),
@@ -135,10 +135,10 @@ def test_disagreement_names_both_commits(hub: Hub, web: responses.RequestsMock) 
     ],
 )
 def test_malformed_commits(
-    hub: Hub, web: responses.RequestsMock, answer: object, expected: ResolutionReason
+    hub: Hub, web: responses.RequestsMock, response: object, expected: ResolutionReason
 ) -> None:
     """An empty list is RevisionNotFound; a malformed one is SourceUnavailable."""
-    web.get(f"{MODELS}/commits", json=answer)
+    web.get(f"{MODELS}/commits", json=response)
     assert reason_of(lambda: hub.resolve("org/model", "dev", None)) is expected
 
 
@@ -255,8 +255,8 @@ def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.Req
     levels = {"": [blob("top"), tree("a")], "a": [tree("a/b")], "a/b": [blob("a/b/1")]}
     for root, entries in levels.items():
         query = {"Revision": COMMIT, "Recursive": "true"} | ({"Root": root} if root else {})
-        answer = envelope({"Files": entries})
-        web.get(f"{MODELS}/repo/files", json=answer, match=[query_param_matcher(query)])
+        response = envelope({"Files": entries})
+        web.get(f"{MODELS}/repo/files", json=response, match=[query_param_matcher(query)])
     assert {entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)} == {"top", "a/b/1"}
 
 

@@ -64,7 +64,7 @@ def test_no_proxy_list(no_proxy: str, url: str, *, direct: bool) -> None:
     assert rule.proxy_for(url) == ("" if direct else PROXY)
 
 
-def test_configured_proxy_is_for_https_alone() -> None:
+def test_configured_proxy_is_only_for_https() -> None:
     """A target in plain http goes directly, whatever the configured proxy."""
     assert ProxyRule.configured(PROXY, "").proxy_for("http://hub.example/x") == ""
 
@@ -111,7 +111,7 @@ def test_environment_decides_without_a_configured_proxy() -> None:
     assert ProxyRule.of_environment({}).proxy_for("https://hub.example/") == ""
 
 
-def test_cgi_header_is_not_taken_for_a_variable() -> None:
+def test_http_proxy_is_ignored_under_cgi() -> None:
     """HTTP_PROXY of a CGI program came from its client and is not obeyed."""
     rule = ProxyRule.of_environment({"HTTP_PROXY": "http://evil", "REQUEST_METHOD": "GET"})
     assert rule.proxy_for("http://hub.example/") == ""

@@ -76,7 +76,7 @@ ISSUING = sign("issuing", ROOT)
 HERE = "127.0.0.1"
 
 
-def ask_hub(url: str, bundle: str, _tmp: Path) -> None:
+def request_hub(url: str, bundle: str, _tmp: Path) -> None:
     """Send a request with the hub client."""
     http = Http(ca_pem=bundle, environment={})
     try:
@@ -85,7 +85,7 @@ def ask_hub(url: str, bundle: str, _tmp: Path) -> None:
         http.close()
 
 
-def ask_cluster(url: str, bundle: str, tmp: Path) -> None:
+def request_cluster(url: str, bundle: str, tmp: Path) -> None:
     """Send a request with the Kubernetes client."""
     (tmp / "ca.crt").write_text(bundle)
     config = {
@@ -101,16 +101,16 @@ def ask_cluster(url: str, bundle: str, tmp: Path) -> None:
         kube.close()
 
 
-@pytest.fixture(params=[ask_hub, ask_cluster], ids=["hub", "cluster"])
-def ask(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Signed, str], None]:
+@pytest.fixture(params=[request_hub, request_cluster], ids=["hub", "cluster"])
+def send_request(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Signed, str], None]:
     """Return a function that requests a server with a certificate, trusting a bundle."""
 
-    def asked(shown: Signed, bundle: str) -> None:
-        tls = server_context(shown.pair)
+    def send(certificate: Signed, bundle: str) -> None:
+        tls = server_context(certificate.pair)
         with Origin(lambda _, wire: wire.respond(200, b"{}"), tls=tls) as origin:
             request.param(origin.url, bundle, tmp_path)
 
-    return asked
+    return send
 
 
 @pytest.fixture
@@ -135,14 +135,14 @@ def newest(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("newest")
 @pytest.mark.parametrize(("issuer", "bundle"), [(ROOT, ROOT), (ISSUING, ISSUING)])
 def test_nonconforming_and_intermediate_cas_are_accepted(
-    ask: Callable[[Signed, str], None], issuer: Signed, bundle: Signed
+    send_request: Callable[[Signed, str], None], issuer: Signed, bundle: Signed
 ) -> None:
     """A CA needs no key identifier, no key usage and no root in the bundle."""
-    ask(sign("server", issuer, address=HERE), bundle.pem)
+    send_request(sign("server", issuer, address=HERE), bundle.pem)
 
 
 @pytest.mark.parametrize(
-    ("shown", "words"),
+    ("certificate", "words"),
     [
         (sign("s", ROOT, address=HERE, years=(2020, 2021)), "a certificate that has expired"),
         (sign("s", ROOT, address=HERE, years=(2090, 2099)), "a certificate that is not valid yet"),
@@ -154,8 +154,8 @@ def test_nonconforming_and_intermediate_cas_are_accepted(
     ids=["expired", "not yet", "another", "unknown", "same name", "its own"],
 )
 def test_each_rejection_has_its_own_message(
-    ask: Callable[[Signed, str], None], shown: Signed, words: str
+    send_request: Callable[[Signed, str], None], certificate: Signed, words: str
 ) -> None:
     """It tells whether to renew the certificate, set a clock or add a CA."""
     with pytest.raises((TransportFault, Unreachable), match=words):
-        ask(shown, ROOT.pem)
+        send_request(certificate, ROOT.pem)

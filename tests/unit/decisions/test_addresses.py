@@ -64,8 +64,8 @@ def test_pasted_repositories(pasted: str, repository: str, revision: str) -> Non
     source = {"huggingFace": {"repository": pasted, "revision": "main"}}
     (denial,) = validate_artifact({"source": source}, image_volumes=True)
     assert denial.field == "spec.source.huggingFace.repository"
-    said = f"; write {repository}" + (f" and the revision {revision}" if revision else "")
-    assert denial.message.endswith(said if repository else "a letter, a digit or '_'")
+    expected = f"; write {repository}" + (f" and the revision {revision}" if revision else "")
+    assert denial.message.endswith(expected if repository else "a letter, a digit or '_'")
 
 
 @pytest.mark.parametrize(

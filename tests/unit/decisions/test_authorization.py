@@ -115,7 +115,7 @@ def test_a_whole_request_is_well_formed() -> None:
         ({"manifest_digest": ""}, "manifestDigest attribute: the volume has none"),
     ],
 )
-def test_each_rule_of_the_volume_refuses_alone(change: dict[str, object], rule: str) -> None:
+def test_each_volume_rule_is_enforced(change: dict[str, object], rule: str) -> None:
     """The message names the one violated rule."""
     with pytest.raises(Refused, match=rule):
         authorize(replace(REQUEST, **change), KUBELET, artifact())  # type: ignore[arg-type]
@@ -135,7 +135,7 @@ def test_each_rule_of_the_volume_refuses_alone(change: dict[str, object], rule: 
         (artifact(digest=""), "manifestDigest"),
     ],
 )
-def test_each_rule_of_the_artifact_refuses_alone(found: ModelArtifact | None, rule: str) -> None:
+def test_each_artifact_rule_is_enforced(found: ModelArtifact | None, rule: str) -> None:
     """The artifact is checked as stored in the API server."""
     with pytest.raises(Refused, match=rule):
         authorize(REQUEST, KUBELET, found)

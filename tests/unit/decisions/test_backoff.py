@@ -33,7 +33,7 @@ def test_a_record_with_an_absurd_count_still_means_an_hour() -> None:
         FailureReason.INSUFFICIENT_CAPACITY,
     ],
 )
-def test_a_failure_counts_and_holds_back(reason: FailureReason) -> None:
+def test_a_failure_increases_the_backoff(reason: FailureReason) -> None:
     """The second failure in a row waits two minutes, and holds until exactly then."""
     decided = backoff_after(reason, 1, now=1000.0)
     assert (decided.failures, decided.retry_at) == (2, 1120.0)
@@ -58,6 +58,6 @@ def test_a_clock_that_was_set_back_makes_no_backoff_longer(earlier: int, back: f
     assert not is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - back)
 
 
-def test_a_digest_without_a_failure_is_free() -> None:
+def test_no_backoff_without_a_failure() -> None:
     """Without a recorded failure there is no backoff."""
     assert not is_backing_off(None, Backoff(9, 5000.0), 4990.0)

@@ -59,13 +59,13 @@ def test_an_expected_digest_takes_its_size_from_the_nodes() -> None:
 
 def test_the_projection_takes_the_most_nodes_per_digest() -> None:
     """Unresolved artifacts count as zero."""
-    asks = [
+    demands = [
         PrefetchDemand(DIGEST, 10, 2),
         PrefetchDemand(DIGEST, 10, 5),
         PrefetchDemand(OTHER, 3, 1),
         PrefetchDemand("", 0, 100),
     ]
-    assert project(asks) == 53
+    assert project(demands) == 53
     assert project([]) == 0
 
 

@@ -73,15 +73,15 @@ def test_the_cap_stays_below_kubelets_lowest_threshold(
 
 
 @pytest.mark.parametrize(
-    ("configured", "in_force"),
+    ("configured", "expected"),
     [((95, 90), (80, 79)), ((90, 85), (80, 79)), ((75, 60), (75, 60)), ((85, 60), (80, 60))],
 )
 def test_the_low_watermark_is_lowered_with_the_high_one(
-    configured: tuple[int, int], in_force: tuple[int, int]
+    configured: tuple[int, int], expected: tuple[int, int]
 ) -> None:
     """It stays below the high one, and where it was if it can."""
     result = effective(Watermarks(*configured), KubeletThresholds("10%", "15%", 85), 1000 * GIB)
-    assert result.watermarks == Watermarks(*in_force)
+    assert result.watermarks == Watermarks(*expected)
 
 
 def test_watermarks_below_a_cap_that_was_read_need_no_note() -> None:
@@ -90,7 +90,7 @@ def test_watermarks_below_a_cap_that_was_read_need_no_note() -> None:
 
 
 @pytest.mark.parametrize(
-    ("thresholds", "said"),
+    ("thresholds", "expected"),
     [
         (None, "never read"),
         (KubeletThresholds("nonsense"), "nodefs.available"),
@@ -99,10 +99,10 @@ def test_watermarks_below_a_cap_that_was_read_need_no_note() -> None:
     ],
 )
 def test_assumptions_are_reported_even_without_a_cap(
-    thresholds: KubeletThresholds | None, said: str
+    thresholds: KubeletThresholds | None, expected: str
 ) -> None:
     """The note says which threshold was assumed."""
-    assert said in effective(Watermarks(2, 1), thresholds, 1000 * GIB).note
+    assert expected in effective(Watermarks(2, 1), thresholds, 1000 * GIB).note
 
 
 def test_a_quantity_needs_a_filesystem_size_to_become_a_share() -> None:

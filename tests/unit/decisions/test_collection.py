@@ -39,13 +39,13 @@ def test_a_tree_has_ten_minutes_of_grace() -> None:
     assert chosen(young, ripe) == ["ripe"]
 
 
-def test_a_partial_goes_a_day_after_the_last_mount_that_asked() -> None:
+def test_a_partial_expires_a_day_after_the_last_mount_request() -> None:
     """Unless an attempt is writing it."""
     partials = [Partial("old", NOW - DAY), Partial("busy", 0.0), Partial("fresh", NOW - DAY + 1)]
     assert choose_partials(partials, downloading={"busy"}, now=NOW) == ("old",)
 
 
-def test_a_failure_record_goes_a_day_after_the_last_failure() -> None:
+def test_a_failure_record_expires_after_a_day() -> None:
     """Unless its digest is on the node in any form."""
     records = [
         FailureRecord("old", NOW - DAY),

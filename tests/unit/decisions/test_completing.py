@@ -12,8 +12,8 @@ from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.resources import Json
 
 DIGEST = "sha256:" + "12" * 32
-ALONE = {"artifact": "tiny"}
-WHOLE = {"artifact": "tiny", "artifactUID": "u-1", "manifestDigest": DIGEST}
+NAME_ONLY = {"artifact": "tiny"}
+COMPLETE = {"artifact": "tiny", "artifactUID": "u-1", "manifestDigest": DIGEST}
 HUB = {"huggingFace": {"repository": "acme/tiny"}}
 PRIVATE = {"huggingFace": {"repository": "acme/tiny", "secretRef": {"name": "hub"}}}
 
@@ -54,12 +54,12 @@ def patched(body: Json, found: ModelArtifact | None = None) -> Any:
         {"spec": {}},
         {"spec": {"volumes": None}},
         pod(),
-        pod(WHOLE),
-        pod(WHOLE | {"artifactUID": "another", "manifestDigest": "another"}),
-        pod(WHOLE | {"artifactUID": "", "manifestDigest": ""}),
+        pod(COMPLETE),
+        pod(COMPLETE | {"artifactUID": "another", "manifestDigest": "another"}),
+        pod(COMPLETE | {"artifactUID": "", "manifestDigest": ""}),
         pod({}),
         pod({"artifactUID": "u-1"}),
-        pod(ALONE, driver="another.example.io"),
+        pod(NAME_ONLY, driver="another.example.io"),
         {"spec": {"volumes": [{"name": "v", "csi": {"driver": "model.csi.gpustack.ai"}}]}},
     ],
 )
@@ -71,25 +71,28 @@ def test_other_volumes_are_left_alone(body: Json) -> None:
 def test_a_volume_that_names_its_artifact_is_completed() -> None:
     """UID and digest are the artifact's; the path counts the volumes of every kind."""
     base = "/spec/volumes/1/csi"
-    assert patched(pod(ALONE)) == [
+    assert patched(pod(NAME_ONLY)) == [
         {"op": "add", "path": f"{base}/volumeAttributes/artifactUID", "value": "u-1"},
         {"op": "add", "path": f"{base}/volumeAttributes/manifestDigest", "value": DIGEST},
     ]
-    assert [volume.index for volume in incomplete_volumes(pod(WHOLE, ALONE, ALONE))] == [2, 3]
+    assert [volume.index for volume in incomplete_volumes(pod(COMPLETE, NAME_ONLY, NAME_ONLY))] == [
+        2,
+        3,
+    ]
 
 
 @pytest.mark.parametrize("missing", ["artifactUID", "manifestDigest"])
 def test_only_the_missing_attribute_is_added(missing: str) -> None:
     """A correct existing attribute is kept."""
-    half = {key: value for key, value in WHOLE.items() if key != missing}
+    half = {key: value for key, value in COMPLETE.items() if key != missing}
     (step,) = patched(pod(half))
-    assert (step["path"].rpartition("/")[2], step["value"]) == (missing, WHOLE[missing])
+    assert (step["path"].rpartition("/")[2], step["value"]) == (missing, COMPLETE[missing])
 
 
 @pytest.mark.parametrize("given", ["artifactUID", "manifestDigest"])
 def test_a_wrong_attribute_is_denied(given: str) -> None:
     """The denial names its field."""
-    denial = patched(pod(ALONE | {given: "another"}))
+    denial = patched(pod(NAME_ONLY | {given: "another"}))
     assert isinstance(denial, Denial)
     assert denial.field == f"spec.volumes[1].csi.volumeAttributes.{given}"
 
@@ -101,13 +104,13 @@ def test_a_private_artifact_brings_its_secret_unless_one_is_named() -> None:
         "path": "/spec/volumes/1/csi/nodePublishSecretRef",
         "value": {"name": "hub"},
     }
-    assert secret in patched(pod(ALONE), artifact(PRIVATE))
-    named = pod(ALONE, nodePublishSecretRef={"name": "mine"})
+    assert secret in patched(pod(NAME_ONLY), artifact(PRIVATE))
+    named = pod(NAME_ONLY, nodePublishSecretRef={"name": "mine"})
     assert len(patched(named, artifact(PRIVATE))) == 2
 
 
 @pytest.mark.parametrize(
-    ("found", "said"),
+    ("found", "expected"),
     [
         (artifact(status="False", reason="AccessDenied"), "not resolved yet (AccessDenied)"),
         (artifact(status="Unknown", reason=""), "not resolved yet (Resolving)"),
@@ -116,19 +119,19 @@ def test_a_private_artifact_brings_its_secret_unless_one_is_named() -> None:
     ],
 )
 def test_an_artifact_that_cannot_be_mounted_is_refused_in_one_line(
-    found: ModelArtifact, said: str
+    found: ModelArtifact, expected: str
 ) -> None:
     """The line names the artifact, what it is, and what to do."""
-    denial = patched(pod(ALONE), found)
+    denial = patched(pod(NAME_ONLY), found)
     assert isinstance(denial, Denial)
-    assert said in denial.message
+    assert expected in denial.message
     assert "\n" not in denial.message
     assert denial.field == "spec.volumes[1].csi.volumeAttributes.artifact"
 
 
 def test_a_missing_artifact_is_refused_with_the_namespace_it_was_looked_for_in() -> None:
     """Nothing is said about other namespaces."""
-    (volume,) = incomplete_volumes(pod(ALONE))
+    (volume,) = incomplete_volumes(pod(NAME_ONLY))
     denial = complete(volume, None, "team-b")
     assert isinstance(denial, Denial)
     assert denial.message.startswith("there is no ModelArtifact tiny in the Pod's namespace team-b")
@@ -141,4 +144,4 @@ def test_an_invalid_name_is_never_looked_up(name: str) -> None:
     fault = name_fault(volume)
     assert fault is not None
     assert "without the namespace" in fault.message
-    assert name_fault(incomplete_volumes(pod(ALONE))[0]) is None
+    assert name_fault(incomplete_volumes(pod(NAME_ONLY))[0]) is None

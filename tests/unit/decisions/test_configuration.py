@@ -42,7 +42,7 @@ def store(name: str, selector: dict[str, object], **spec: object) -> ModelStore:
     )
 
 
-def test_settings_alone() -> None:
+def test_settings_without_stores() -> None:
     """Without stores the Settings are the spec, the kubelet's thresholds beside them."""
     thresholds = KubeletThresholds("10%")
     merged = merge(DEFAULTS, [], GPU, thresholds, None)
@@ -76,7 +76,7 @@ def test_store_overrides_what_it_states() -> None:
 
 
 @pytest.mark.parametrize(
-    ("setting", "bad", "said"),
+    ("setting", "bad", "expected"),
     [
         (settings.HIGH_WATERMARK, "200", "high-watermark"),
         (settings.LOW_WATERMARK, "x", "low-watermark"),
@@ -93,7 +93,7 @@ def test_store_overrides_what_it_states() -> None:
     ids=lambda value: value.name if isinstance(value, settings.Setting) else "",
 )
 def test_bad_setting_keeps_the_last_valid_value(
-    setting: settings.Setting, bad: str, said: str
+    setting: settings.Setting, bad: str, expected: str
 ) -> None:
     """Only the invalid field keeps its old value; a new node gets no spec."""
     values = DEFAULTS | {setting.name: bad}
@@ -107,7 +107,7 @@ def test_bad_setting_keeps_the_last_valid_value(
     assert merged.spec is not None
     assert check(merged.spec) == ()
     (fault,) = merged.faults
-    assert said in fault
+    assert expected in fault
     assert "the last valid value stays" in fault
     assert "secret" not in fault
     fresh = merge(DEFAULTS, [], GPU, None, stored).spec
@@ -139,7 +139,7 @@ def test_broken_selector_freezes_only_its_own_nodes() -> None:
 
 
 @pytest.mark.parametrize(
-    ("spec", "said"),
+    ("spec", "expected"),
     [
         (replace(DEFAULT_SPEC, watermarks=Watermarks(70, 70)), "watermarks"),
         (replace(DEFAULT_SPEC, watermarks=Watermarks(96, 70)), "watermarks"),
@@ -157,10 +157,10 @@ def test_broken_selector_freezes_only_its_own_nodes() -> None:
         (replace(DEFAULT_SPEC, kubelet=KubeletThresholds("", "", 101)), "imageGCHigh"),
     ],
 )
-def test_check_names_the_field(spec: NodeStoreSpec, said: str) -> None:
+def test_check_names_the_field(spec: NodeStoreSpec, expected: str) -> None:
     """Each fault names its field."""
     (fault,) = check(spec)
-    assert said in fault
+    assert expected in fault
 
 
 def test_check_reports_everything() -> None:
@@ -196,11 +196,11 @@ def test_unusable_thresholds_are_left_out(configuration: dict[str, object]) -> N
     assert read_thresholds({"kubeletconfig": configuration}) == KubeletThresholds()
 
 
-@pytest.mark.parametrize("answer", [None, [], "x", {}, {"kubeletconfig": []}])
-def test_a_malformed_configz_is_an_error(answer: object) -> None:
+@pytest.mark.parametrize("response", [None, [], "x", {}, {"kubeletconfig": []}])
+def test_a_malformed_configz_is_an_error(response: object) -> None:
     """The response must have a kubeletconfig object."""
     with pytest.raises(ValueError, match="kubeletconfig"):
-        read_thresholds(answer)
+        read_thresholds(response)
 
 
 def test_worker_reaches_the_hubs_by_the_same_settings() -> None:

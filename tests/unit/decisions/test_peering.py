@@ -24,7 +24,7 @@ DIGEST = "sha256:" + "ab" * 32
 NODES = tuple(f"node-{number}" for number in range(40))
 
 
-def around(**entries: ModelEntry) -> PeerStates:
+def peer_states(**entries: ModelEntry) -> PeerStates:
     """Return peer states in which every node serves."""
     named = {name.replace("_", "-"): entry for name, entry in entries.items()}
     return PeerStates({name: Peer(name, f"https://{name}") for name in named}, named)
@@ -73,62 +73,62 @@ def test_a_pod_is_read_from_what_kubelet_writes() -> None:
     assert PluginPod.from_wire({"metadata": {}}) == PluginPod("", "", 0, ready=False)
 
 
-def test_holders_are_those_that_have_it_whole() -> None:
+def test_holders_have_the_complete_tree() -> None:
     """Neither a download nor a failure nor a node that does not serve."""
-    found = around(a=READY, b=RUNNING, c=FAILED, d=READY)
+    found = peer_states(a=READY, b=RUNNING, c=FAILED, d=READY)
     found = PeerStates({n: p for n, p in found.peers.items() if n != "d"}, found.entries)
     assert [peer.node for peer in holders("own", found)] == ["a"]
 
 
 def test_cold_nodes_spread_over_the_holders() -> None:
     """Every holder is some node's first choice, and a node's order never changes."""
-    found = around(a=READY, b=READY, c=READY)
+    found = peer_states(a=READY, b=READY, c=READY)
     firsts = {holders(node, found)[0].node for node in NODES}
     assert firsts == {"a", "b", "c"}
-    assert holders("node-1", found) == holders("node-1", around(c=READY, b=READY, a=READY))
+    assert holders("node-1", found) == holders("node-1", peer_states(c=READY, b=READY, a=READY))
 
 
-def test_of_nodes_that_begin_together_one_asks_the_hub() -> None:
+def test_only_one_of_concurrent_nodes_uses_the_hub() -> None:
     """Each sees the others waiting, and all of them name the same one."""
     for number in range(2, len(NODES)):
         names = NODES[:number]
-        asking = [
+        at_hub = [
             own
             for own in names
             if not awaited(
                 DIGEST,
                 own,
-                around(**{n.replace("-", "_"): WAITING for n in names if n != own}),
+                peer_states(**{n.replace("-", "_"): WAITING for n in names if n != own}),
                 begun=False,
                 stuck=(),
             )
         ]
-        assert len(asking) == 1
+        assert len(at_hub) == 1
 
 
 def test_a_download_that_runs_is_waited_for_whatever_its_rank() -> None:
     """A late node does not download from the hub while another one does."""
     for other in NODES:
-        found = around(**{other.replace("-", "_"): RUNNING, "late": WAITING})
+        found = peer_states(**{other.replace("-", "_"): RUNNING, "late": WAITING})
         assert awaited(DIGEST, "own", found, begun=False, stuck=()) == other
 
 
 def test_nodes_that_lost_their_peer_half_way_agree_too() -> None:
     """Two downloads that have both begun do not wait for each other."""
-    named = awaited(DIGEST, "one", around(two=RUNNING), begun=True, stuck=())
-    other = awaited(DIGEST, "two", around(one=RUNNING), begun=True, stuck=())
+    named = awaited(DIGEST, "one", peer_states(two=RUNNING), begun=True, stuck=())
+    other = awaited(DIGEST, "two", peer_states(one=RUNNING), begun=True, stuck=())
     assert sorted([named, other]) in (["", "one"], ["", "two"])
 
 
 def test_nobody_waits_for_the_stuck_the_failed_or_the_unreachable() -> None:
     """Then this node downloads from the hub itself."""
-    assert awaited(DIGEST, "own", around(a=RUNNING), begun=False, stuck={"a"}) == ""
-    assert awaited(DIGEST, "own", around(a=FAILED), begun=False, stuck=()) == ""
+    assert awaited(DIGEST, "own", peer_states(a=RUNNING), begun=False, stuck={"a"}) == ""
+    assert awaited(DIGEST, "own", peer_states(a=FAILED), begun=False, stuck=()) == ""
     alone = PeerStates({}, {"a": RUNNING})
     assert awaited(DIGEST, "own", alone, begun=False, stuck=()) == ""
 
 
-def test_a_large_download_may_stand_still_for_one_step_of_its_status() -> None:
+def test_the_stall_timeout_covers_one_progress_step() -> None:
     """The stall timeout grows with the size, to cover one progress step."""
     for size in (0, 1, 10**9, 10**11, 10**12):
         step_seconds = size * 0.05 / SLOWEST_BYTES_PER_SECOND
@@ -153,7 +153,7 @@ def test_nodes_that_begin_together_form_a_chain() -> None:
         assert not source or nearest[0] == source
 
 
-def test_a_late_node_reads_where_fewest_do() -> None:
+def test_a_late_node_picks_the_peer_with_fewest_readers() -> None:
     """Whatever its place in the hash order, and never from one that has less than itself."""
     for late in NODES:
         others = {name: DownloadState(10, requests=4) for name in NODES if name != late}

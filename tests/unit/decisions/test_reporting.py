@@ -75,14 +75,14 @@ def test_a_failing_cache_is_not_ready() -> None:
     failing = facts(
         cache_error="the disk is gone", skipped="the filesystem failed", cap_note="capped"
     )
-    said = "nothing new is mounted or downloaded: the disk is gone"
+    expected = "nothing new is mounted or downloaded: the disk is gone"
     skip = "collection skipped: the filesystem failed"
     assert find(content(failing, (), now=NOW).conditions, "Ready") == Condition(
-        "Ready", "False", "InvalidConfiguration", f"{said}; {skip}", 1_800_000_000.0
+        "Ready", "False", "InvalidConfiguration", f"{expected}; {skip}", 1_800_000_000.0
     )
     wrong = "no download starts until the configuration is corrected: bad"
     assert message(content(replace(failing, invalid="bad"), (), now=NOW)) == (
-        f"{said}; {wrong}; {skip}"
+        f"{expected}; {wrong}; {skip}"
     )
 
 

@@ -90,7 +90,7 @@ def test_checks(setting: settings.Setting, good: list[str], bad: list[str]) -> N
 
 
 @pytest.mark.parametrize(
-    ("setting", "wrong", "said"),
+    ("setting", "wrong", "expected"),
     [
         (settings.DOWNLOAD_BANDWIDTH, ["100"], "would be 100 bytes per second: write 100Mi"),
         (settings.DOWNLOAD_BANDWIDTH, ["1e2", "1000", "1000m", "10k"], "bytes per second: write"),
@@ -125,13 +125,13 @@ def test_checks(setting: settings.Setting, good: list[str], bad: list[str]) -> N
         (settings.HTTPS_PROXY, ["http://wpad/proxy.pac", "http://proxy:1?a"], "the proxy alone"),
     ],
 )
-def test_implausible_values(setting: settings.Setting, wrong: list[str], said: str) -> None:
+def test_implausible_values(setting: settings.Setting, wrong: list[str], expected: str) -> None:
     """They are rejected in an edit; stored ones still apply and are reported."""
     for value in wrong:
         values = effective({setting.name: value}, {})
         assert check(values) == {}, value
-        assert said in implausible_values(values)[setting.name]
-        assert said in edit_fault({}, {}, setting.name, value)
+        assert expected in implausible_values(values)[setting.name]
+        assert expected in edit_fault({}, {}, setting.name, value)
         assert edit_fault({setting.name: value}, {}, setting.name, None) == ""
         assert edit_fault({setting.name: value}, {}, settings.PEER_SYNC.name, "false") == ""
     assert implausible_values(effective({}, {})) == {}

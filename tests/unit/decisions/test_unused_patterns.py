@@ -51,15 +51,15 @@ def test_pattern_without_a_file(pattern: str, cure: str) -> None:
         ("allowPatterns", Patterns(allow=("*.safetensors", pattern))),
         ("ignorePatterns", Patterns(ignore=("*.safetensors", pattern))),
     ):
-        said = describe_unused(patterns, FILES)
-        assert f" in {listed} matches no file" in said
-        assert said.endswith(f": {cure}" if cure else "matches no file")
+        expected = describe_unused(patterns, FILES)
+        assert f" in {listed} matches no file" in expected
+        assert expected.endswith(f": {cure}" if cure else "matches no file")
 
 
 def test_double_star_misses_files_at_the_root() -> None:
     """This is reported unless another pattern matches them."""
-    said = describe_unused(Patterns(allow=("**/*.json",)), FILES)
-    assert said.endswith('misses "config.json", which is in no folder: write "*.json"')
+    expected = describe_unused(Patterns(allow=("**/*.json",)), FILES)
+    assert expected.endswith('misses "config.json", which is in no folder: write "*.json"')
     assert describe_unused(Patterns(allow=("**/*.json", "*.json")), FILES) == ""
 
 
@@ -72,12 +72,12 @@ def test_matching_patterns_are_not_reported() -> None:
 
 def test_ignored_altogether() -> None:
     """An allow pattern whose every file is ignored keeps nothing."""
-    said = describe_unused(Patterns(("*.md", "*.txt"), ("README*",)), FILES)
-    assert said == '"*.md" in allowPatterns matches only files that ignorePatterns leave out'
+    expected = describe_unused(Patterns(("*.md", "*.txt"), ("README*",)), FILES)
+    assert expected == '"*.md" in allowPatterns matches only files that ignorePatterns leave out'
 
 
 def test_at_most_eight_patterns_are_reported() -> None:
     """The rest is summarized."""
-    said = describe_unused(Patterns(ignore=tuple(f"no{i}" for i in range(32))), FILES)
-    assert said.count("matches no file") == 8
-    assert said.endswith("; and more")
+    expected = describe_unused(Patterns(ignore=tuple(f"no{i}" for i in range(32))), FILES)
+    assert expected.count("matches no file") == 8
+    assert expected.endswith("; and more")

@@ -52,12 +52,12 @@ class DoctorOnNode:
         }
         self.installation.set_settings(settings)
 
-        def in_force() -> bool:
+        def applied() -> bool:
             found = client.get(API, "NodeModelStore", self.node.name)["spec"]["hub"]
             named = found["huggingFaceEndpoint"], found.get("caBundleConfigMap", "")
             return named == (endpoint, ca_bundle)
 
-        self.installation.until(in_force, "the new hub Settings")
+        self.installation.until(applied, "the new hub Settings")
 
 
 @pytest.fixture(scope="module")

@@ -31,7 +31,7 @@ class LiveBody:
     def __init__(self) -> None:
         self._condition = threading.Condition()
         self._events: list[bytes] = []
-        self.asked = threading.Event()
+        self.reading = threading.Event()
         self.closed = threading.Event()
 
     def put(self, event: bytes) -> None:
@@ -44,7 +44,7 @@ class LiveBody:
         return self
 
     def __next__(self) -> bytes:
-        self.asked.set()
+        self.reading.set()
         with self._condition:
             self._condition.wait_for(lambda: self._events or self.closed.is_set())
             if self._events:

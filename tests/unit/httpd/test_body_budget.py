@@ -28,19 +28,19 @@ LONG_WAIT = ServerLimits(
 ANNOUNCED = b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n"
 CHUNKED = b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
 LARGE = ANNOUNCED % BODY + b"x" * BODY
-ASKING = (ANNOUNCED % BODY).replace(b"Host", b"Expect: 100-continue\r\nHost")
+EXPECT_CONTINUE = (ANNOUNCED % BODY).replace(b"Host", b"Expect: 100-continue\r\nHost")
 
 
 class BlockingHandler:
     """A handler that blocks on large bodies until it is released."""
 
     def __init__(self) -> None:
-        self.asked = threading.Semaphore(0)
+        self.entered = threading.Semaphore(0)
         self.go = threading.Event()
 
     def __call__(self, request: Request) -> Response:
         if request.body:
-            self.asked.release()
+            self.entered.release()
             self.go.wait(TIMEOUT_SECONDS)
         return Response(200, [], b"whole")
 
@@ -63,7 +63,7 @@ def test_an_exhausted_budget_is_a_503(
     server = serve(busy, limits=TIGHT)
     clients = [connect(server, LARGE) for _ in range(2)]
     for _ in clients:
-        assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
+        assert busy.entered.acquire(timeout=TIMEOUT_SECONDS)
     refusal = exchange(server, sent)
     assert refusal.startswith(b"HTTP/1.1 503 ")
     assert b"\r\nRetry-After: 1\r\n" in refusal
@@ -77,10 +77,10 @@ def test_small_bodies_need_no_budget(serve: Serve, connect: Connect, busy: Block
     server = serve(busy, limits=LONG_WAIT)
     for _ in range(2):
         connect(server, LARGE)
-        assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
+        assert busy.entered.acquire(timeout=TIMEOUT_SECONDS)
     assert exchange(server, GET).endswith(b"whole")
     connect(server, ANNOUNCED % HEAD + b"x" * HEAD)
-    assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
+    assert busy.entered.acquire(timeout=TIMEOUT_SECONDS)
 
 
 def test_a_request_waits_for_budget(serve: Serve, connect: Connect, busy: BlockingHandler) -> None:
@@ -88,7 +88,7 @@ def test_a_request_waits_for_budget(serve: Serve, connect: Connect, busy: Blocki
     server = serve(busy, limits=LONG_WAIT)
     clients = [connect(server, LARGE) for _ in range(2)]
     for _ in clients:
-        assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
+        assert busy.entered.acquire(timeout=TIMEOUT_SECONDS)
     clients.append(connect(server, LARGE))
     busy.go.set()
     for client in clients:
@@ -100,7 +100,7 @@ def test_a_slow_upload_is_evicted(serve: Serve, connect: Connect) -> None:
     server = serve(limits=TIGHT)
     slow = []
     for _ in range(2):
-        slow.append(connect(server, ASKING))
+        slow.append(connect(server, EXPECT_CONTINUE))
         assert slow[-1].recv(1000).startswith(b"HTTP/1.1 100 ")
     assert exchange(server, LARGE).startswith(b"HTTP/1.1 200 ")
     assert read_all(slow[0]) == b""
@@ -133,7 +133,7 @@ def test_no_100_continue_without_budget(
     server = serve(busy, limits=TIGHT)
     for _ in range(2):
         connect(server, LARGE)
-        assert busy.asked.acquire(timeout=TIMEOUT_SECONDS)
-    asking = connect(server, ASKING)
-    asking.shutdown(socket.SHUT_WR)
-    assert read_all(asking).startswith(b"HTTP/1.1 503 ")
+        assert busy.entered.acquire(timeout=TIMEOUT_SECONDS)
+    client = connect(server, EXPECT_CONTINUE)
+    client.shutdown(socket.SHUT_WR)
+    assert read_all(client).startswith(b"HTTP/1.1 503 ")

@@ -52,7 +52,7 @@ def test_live_body_is_closed_when_the_client_resets(serve: Serve) -> None:
     sock = open_socket(server)
     with sock:
         sock.sendall(GET)
-        assert feed.asked.wait(TIMEOUT_SECONDS)
+        assert feed.reading.wait(TIMEOUT_SECONDS)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     assert feed.closed.wait(TIMEOUT_SECONDS)
 
@@ -123,10 +123,10 @@ def test_stop_lets_a_busy_request_finish(serve: Serve) -> None:
         stopping.start()
         until_refused(server)
         go.set()
-        answer = read_all(sock)
+        response = read_all(sock)
         stopping.join(TIMEOUT_SECONDS)
-    assert answer.endswith(b"finished")
-    assert b"Connection: close\r\n" in answer
+    assert response.endswith(b"finished")
+    assert b"Connection: close\r\n" in response
     assert not stopping.is_alive()
 
 
@@ -148,7 +148,7 @@ def test_stop_ends_idle_silent_and_live_connections_at_once(serve: Serve) -> Non
         idle.sendall(GET)
         assert idle.recv(1000)
         watching.sendall(b"GET /watch HTTP/1.1\r\nHost: a\r\n\r\n")
-        assert feed.asked.wait(TIMEOUT_SECONDS)
+        assert feed.reading.wait(TIMEOUT_SECONDS)
         server.stop(drain_seconds=TIMEOUT_SECONDS * 100)  # hangs if any of them delays it
         assert read_all(idle) == read_all(silent) == b""
         assert read_all(watching).endswith(b"0\r\n\r\n")

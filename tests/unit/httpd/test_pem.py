@@ -80,7 +80,7 @@ def test_pkcs7_is_read(encoding: Encoding) -> None:
 
 
 @pytest.mark.parametrize(
-    ("source", "said"),
+    ("source", "expected"),
     [
         ("", "holds no certificate"),
         ("not a certificate", "holds no certificate"),
@@ -94,9 +94,9 @@ def test_pkcs7_is_read(encoding: Encoding) -> None:
         (b"\xfe\xed\xfe\xed" + DER, "holds no certificate"),
     ],
 )
-def test_invalid_bundles_are_explained(source: str | bytes, said: str) -> None:
+def test_invalid_bundles_are_explained(source: str | bytes, expected: str) -> None:
     """A damaged certificate is a ValueError and is never skipped."""
-    with pytest.raises(ValueError, match=said):
+    with pytest.raises(ValueError, match=expected):
         read_certificates(source)
 
 

@@ -26,16 +26,16 @@ from tests.unit.httpd.conftest import (
 STATUS = re.compile(rb"HTTP/1\.1 (\d{3}) ")
 
 
-def statuses(answer: bytes) -> list[int]:
+def statuses(response: bytes) -> list[int]:
     """Return the status of every response in a byte stream."""
-    return [int(status) for status in STATUS.findall(answer)]
+    return [int(status) for status in STATUS.findall(response)]
 
 
 def test_get_is_served(serve: Serve) -> None:
     """A plain GET reaches the handler with path and query apart and still encoded."""
-    answer = exchange(serve(), b"GET /a%20b?x=%31&y HTTP/1.1\r\nHost: h\r\n\r\n")
-    assert answer.endswith(b"\r\n\r\nGET /a%20b x=%31&y ")
-    assert b"Content-Length: 19\r\n" in answer
+    response = exchange(serve(), b"GET /a%20b?x=%31&y HTTP/1.1\r\nHost: h\r\n\r\n")
+    assert response.endswith(b"\r\n\r\nGET /a%20b x=%31&y ")
+    assert b"Content-Length: 19\r\n" in response
 
 
 @pytest.mark.parametrize(
@@ -70,9 +70,9 @@ def test_get_is_served(serve: Serve) -> None:
 def test_malformed_is_refused(serve: Serve, request_bytes: bytes, status: int) -> None:
     """A malformed or oversized request gets its status, once, and the connection ends."""
     server = serve()
-    answer = exchange(server, request_bytes + b"GET /second HTTP/1.1\r\nHost: a\r\n\r\n")
-    assert statuses(answer) == [status]
-    assert b"Connection: close\r\n" in answer
+    response = exchange(server, request_bytes + b"GET /second HTTP/1.1\r\nHost: a\r\n\r\n")
+    assert statuses(response) == [status]
+    assert b"Connection: close\r\n" in response
     assert statuses(exchange(server, GET)) == [200]
 
 
@@ -119,9 +119,9 @@ def test_transfer_encoding_needs_http_1_1(serve: Serve) -> None:
 def test_chunked_body_is_joined(serve: Serve, chunks: bytes) -> None:
     """Chunks become one body; extensions and trailers are read and dropped."""
     head = b"PUT /c HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
-    answer = exchange(serve(), head + chunks + b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n")
-    assert statuses(answer) == [200, 200]
-    assert b"PUT /c  abc" in answer
+    response = exchange(serve(), head + chunks + b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n")
+    assert statuses(response) == [200, 200]
+    assert b"PUT /c  abc" in response
 
 
 @pytest.mark.parametrize(
@@ -148,8 +148,8 @@ def test_malformed_chunks_are_refused(serve: Serve, chunks: bytes, status: int) 
 def test_pipelined_requests_are_answered_in_order(serve: Serve) -> None:
     """Requests sent in one go are answered one after the other."""
     requests = b"".join(b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n" % n for n in range(20))
-    answer = exchange(serve(), requests)
-    assert re.findall(rb"GET /(\d+)", answer) == [b"%d" % n for n in range(20)]
+    response = exchange(serve(), requests)
+    assert re.findall(rb"GET /(\d+)", response) == [b"%d" % n for n in range(20)]
 
 
 def test_bytes_that_arrive_one_by_one(serve: Serve) -> None:
@@ -210,7 +210,7 @@ def test_expect_continue_of_a_body_too_large(serve: Serve) -> None:
     assert statuses(exchange(server, request)) == [413]
 
 
-def test_answer_survives_an_oversized_upload(serve: Serve) -> None:
+def test_response_survives_an_oversized_upload(serve: Serve) -> None:
     """A client still sending a refused body reads the refusal, not a reset."""
     server = serve(limits=ServerLimits(body_bytes=10))
     with closing(
@@ -227,13 +227,13 @@ def test_slow_head_is_answered_408_and_blocks_nobody(serve: Serve) -> None:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n")
         assert statuses(exchange(server, GET)) == [200]
         sock.settimeout(0.02)
-        answer = b""
-        while not answer:
+        response = b""
+        while not response:
             try:
-                answer = sock.recv(1000)
+                response = sock.recv(1000)
             except TimeoutError:
                 sock.sendall(b"X")  # never quiet, never done
-        assert statuses(answer) == [408]
+        assert statuses(response) == [408]
 
 
 def test_slow_body_is_answered_408(serve: Serve) -> None:
@@ -314,13 +314,13 @@ def test_hostile_bytes_never_kill_the_server(serve: Serve, pieces: list[bytes]) 
     hook, threading.excepthook = threading.excepthook, died.append
     try:
         server = serve()
-        answer = exchange(server, b"".join(pieces))
+        response = exchange(server, b"".join(pieces))
         server.stop()
     finally:
         threading.excepthook = hook
     assert not died
-    assert not answer or answer.startswith(b"HTTP/1.1 ")
-    assert set(statuses(answer)) <= {100, 200, 400, 408, 413, 417, 431, 501, 505}
+    assert not response or response.startswith(b"HTTP/1.1 ")
+    assert set(statuses(response)) <= {100, 200, 400, 408, 413, 417, 431, 501, 505}
 
 
 @pytest.mark.needs("ipv6")

@@ -132,8 +132,8 @@ class UnclosableBody:
 
 def test_body_that_fails_to_close(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
     """The response is complete, the failure is logged, and the connection stays open."""
-    answer = exchange(serve(lambda _: Response(200, [], UnclosableBody())), GET + GET)
-    assert answer.count(b"5\r\npiece\r\n0\r\n\r\n") == 2
+    response = exchange(serve(lambda _: Response(200, [], UnclosableBody())), GET + GET)
+    assert response.count(b"5\r\npiece\r\n0\r\n\r\n") == 2
     assert "failed to close" in caplog.text
 
 

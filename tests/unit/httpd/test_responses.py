@@ -49,10 +49,10 @@ def test_head_is_answered_like_get_without_the_body(serve: Serve, tmp_path: Path
         (b"/feed", b"Transfer-Encoding: chunked\r\n"),
         (b"/declared", b"Content-Length: 64424509440\r\n"),
     ]:
-        answer = exchange(server, b"HEAD " + target + b" HTTP/1.1\r\nHost: a\r\n\r\n")
-        assert field in answer
-        assert answer.endswith(b"\r\n\r\n")
-        assert answer.count(b"Content-Length") <= 1
+        received = exchange(server, b"HEAD " + target + b" HTTP/1.1\r\nHost: a\r\n\r\n")
+        assert field in received
+        assert received.endswith(b"\r\n\r\n")
+        assert received.count(b"Content-Length") <= 1
     assert files[0].closed
     assert feed.closed.is_set()
 
@@ -60,9 +60,9 @@ def test_head_is_answered_like_get_without_the_body(serve: Serve, tmp_path: Path
 @pytest.mark.parametrize("status", [204, 304])
 def test_statuses_without_a_body(serve: Serve, status: int) -> None:
     """204 and 304 have neither body nor length, and the connection stays open."""
-    answer = exchange(serve(lambda _: Response(status)), GET + GET)
-    assert answer.count(b"HTTP/1.1 %d " % status) == 2
-    assert b"Content-Length" not in answer
+    received = exchange(serve(lambda _: Response(status)), GET + GET)
+    assert received.count(b"HTTP/1.1 %d " % status) == 2
+    assert b"Content-Length" not in received
 
 
 def test_large_bytes_arrive_whole(serve: Serve) -> None:
@@ -109,16 +109,18 @@ def test_file_that_shrank_ends_short(
 
 def test_iterator_is_sent_in_chunks(serve: Serve) -> None:
     """Each non-empty piece is a chunk, and the connection stays open."""
-    answer = exchange(serve(lambda _: Response(200, [], iter([b"ab", b"", b"c" * 20]))), GET + GET)
-    assert answer.count(b"\r\n\r\n2\r\nab\r\n14\r\n" + b"c" * 20 + b"\r\n0\r\n\r\n") == 2
+    received = exchange(
+        serve(lambda _: Response(200, [], iter([b"ab", b"", b"c" * 20]))), GET + GET
+    )
+    assert received.count(b"\r\n\r\n2\r\nab\r\n14\r\n" + b"c" * 20 + b"\r\n0\r\n\r\n") == 2
 
 
 def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve) -> None:
     """A client that knows no chunks gets the bare pieces."""
     server = serve(lambda _: Response(200, [], iter([b"ab", b"c"])))
-    answer = exchange(server, b"GET / HTTP/1.0\r\n\r\n")
-    assert answer.endswith(b"\r\n\r\nabc")
-    assert b"Transfer-Encoding" not in answer
+    received = exchange(server, b"GET / HTTP/1.0\r\n\r\n")
+    assert received.endswith(b"\r\n\r\nabc")
+    assert b"Transfer-Encoding" not in received
 
 
 @pytest.mark.parametrize("pieces", [[b"ab"], [b"ab", b"cd"]])
@@ -127,9 +129,9 @@ def test_iterator_that_does_not_match_its_length(
 ) -> None:
     """An iterator with a declared length that yields less or more never overruns it."""
     server = serve(lambda _: Response(200, [("Content-Length", "3")], iter(pieces)))
-    answer = exchange(server, GET + GET)
-    assert answer.count(b"HTTP/1.1") <= 1
-    assert len(answer.partition(b"\r\n\r\n")[2]) < 3
+    received = exchange(server, GET + GET)
+    assert received.count(b"HTTP/1.1") <= 1
+    assert len(received.partition(b"\r\n\r\n")[2]) < 3
     server.stop()
     assert "the declared 3 bytes" in caplog.text
 
@@ -137,8 +139,8 @@ def test_iterator_that_does_not_match_its_length(
 def test_iterator_with_a_length(serve: Serve) -> None:
     """An iterator that keeps its declared length is sent without chunks."""
     server = serve(lambda _: Response(200, [("Content-Length", "3")], iter([b"ab", b"c"])))
-    answer = exchange(server, GET + GET)
-    assert answer.count(b"Content-Length: 3\r\n\r\nabc") == 2
+    received = exchange(server, GET + GET)
+    assert received.count(b"Content-Length: 3\r\n\r\nabc") == 2
 
 
 def test_iterator_that_fails_is_cut_and_closed(
@@ -172,10 +174,10 @@ def test_handler_failure_is_500_and_the_connection_lives_on(
         return Response(200, [], b"fine")
 
     server = serve(handler)
-    answer = exchange(server, b"GET /fail?signature=x HTTP/1.1\r\nHost: a\r\n\r\n" + GET)
-    assert answer.startswith(b"HTTP/1.1 500 ")
-    assert answer.endswith(b"fine")
-    assert b"secret reason" not in answer
+    received = exchange(server, b"GET /fail?signature=x HTTP/1.1\r\nHost: a\r\n\r\n" + GET)
+    assert received.startswith(b"HTTP/1.1 500 ")
+    assert received.endswith(b"fine")
+    assert b"secret reason" not in received
     assert "GET /fail failed" in caplog.text
     assert "signature" not in caplog.text
 
@@ -193,19 +195,19 @@ def test_handler_failure_is_500_and_the_connection_lives_on(
 )
 def test_invalid_responses_become_500(serve: Serve, response: Response) -> None:
     """A header that would break the framing never reaches the wire."""
-    answer = exchange(serve(lambda _: response), GET)
-    assert answer.startswith(b"HTTP/1.1 500 ")
-    assert b"Set-Cookie" not in answer
+    received = exchange(serve(lambda _: response), GET)
+    assert received.startswith(b"HTTP/1.1 500 ")
+    assert b"Set-Cookie" not in received
 
 
 def test_close_by_client_or_handler(serve: Serve) -> None:
     """Either side may ask for the connection's end, and the second request is then not served."""
     server = serve(lambda _: Response(200, [("Connection", "close")]))
-    answer = exchange(server, GET + GET)
-    assert answer.count(b"HTTP/1.1 200") == 1
-    assert answer.count(b"Connection: close\r\n") == 1
-    asked = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: x, Close\r\n\r\n"
-    assert exchange(serve(), asked + GET).count(b"HTTP/1.1 200") == 1
+    received = exchange(server, GET + GET)
+    assert received.count(b"HTTP/1.1 200") == 1
+    assert received.count(b"Connection: close\r\n") == 1
+    raw_request = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: x, Close\r\n\r\n"
+    assert exchange(serve(), raw_request + GET).count(b"HTTP/1.1 200") == 1
 
 
 def test_done_is_called_once(serve: Serve, tmp_path: Path) -> None:
@@ -223,6 +225,6 @@ def test_done_is_called_once(serve: Serve, tmp_path: Path) -> None:
         return response
 
     server = serve(handler)
-    for asked in ("GET /bytes", "GET /file", "GET /short", "HEAD /bytes"):
-        exchange(server, f"{asked} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+    for raw_request in ("GET /bytes", "GET /file", "GET /short", "HEAD /bytes"):
+        exchange(server, f"{raw_request} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
     assert over == ["/bytes", "/file", "/short", "/bytes"]

@@ -158,9 +158,9 @@ def test_plain_http_to_a_tls_port_gets_an_explanation(server: Server) -> None:
     """A client that forgot the s in https reads why it fails."""
     with open_socket(server) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-        answer = read_all(sock)
-    assert answer.startswith(b"HTTP/1.1 400 ")
-    assert answer.endswith(b"this port speaks HTTPS\n")
+        response = read_all(sock)
+    assert response.startswith(b"HTTP/1.1 400 ")
+    assert response.endswith(b"this port speaks HTTPS\n")
 
 
 def test_silent_handshakes_block_nobody(server: Server, authority: Authority) -> None:

@@ -140,7 +140,7 @@ def test_many_reviews_at_once_are_all_answered(installation: Installation) -> No
         ("/validate", "worker.gpustack.ai", "modelstorebindings", {"spec": {}}, False),
     ]
 
-    def ask(number: int) -> tuple[str, bool, bool]:
+    def send_review(number: int) -> tuple[str, bool, bool]:
         path, group, resource, body, wanted = kinds[number % len(kinds)]
         request = {
             "uid": str(number),
@@ -157,18 +157,18 @@ def test_many_reviews_at_once_are_all_answered(installation: Installation) -> No
         connection = http.client.HTTPSConnection(host, port, timeout=60, context=tls)
         try:
             connection.request("POST", path, json.dumps(review))
-            answer = json.loads(connection.getresponse().read())["response"]
+            response = json.loads(connection.getresponse().read())["response"]
         finally:
             connection.close()
-        if not answer["allowed"]:
-            assert answer["status"]["code"] == 422, answer
-            assert "\n" not in answer["status"]["message"]
-        return answer["uid"], answer["allowed"], wanted
+        if not response["allowed"]:
+            assert response["status"]["code"] == 422, response
+            assert "\n" not in response["status"]["message"]
+        return response["uid"], response["allowed"], wanted
 
     with ThreadPoolExecutor(64) as threads:
-        answers = list(threads.map(ask, range(256)))
-    assert [uid for uid, _, _ in answers] == [str(number) for number in range(256)]
-    assert [allowed for _, allowed, _ in answers] == [wanted for _, _, wanted in answers]
+        responses = list(threads.map(send_review, range(256)))
+    assert [uid for uid, _, _ in responses] == [str(number) for number in range(256)]
+    assert [allowed for _, allowed, _ in responses] == [wanted for _, _, wanted in responses]
 
 
 def test_the_webhook_is_off_by_default() -> None:

@@ -243,7 +243,7 @@ def test_expected_digest_pattern_agrees_with_is_digest() -> None:
 
 
 @pytest.mark.parametrize(
-    ("plural", "spec", "said"),
+    ("plural", "spec", "expected"),
     [
         ("modelstorebindings", {"quota": {"bytes": "10GB"}}, "write 10G or 10Gi"),
         ("modelstorebindings", {"quota": {"bytes": "10GiB"}}, "write 10G or 10Gi"),
@@ -254,7 +254,7 @@ def test_expected_digest_pattern_agrees_with_is_digest() -> None:
         ("modelprefetches", {"retention": {"ttlAfterLastUse": "1h30m"}}, ""),
     ],
 )
-def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, said: str) -> None:
+def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, expected: str) -> None:
     """A CEL rule gives a readable message, which the pattern does not."""
     broken = [str(cause) for cause in Rules(schema(plural)).broken({"spec": spec}, None)]
-    assert [said in cause for cause in broken] == ([True] if said else [])
+    assert [expected in cause for cause in broken] == ([True] if expected else [])

@@ -59,7 +59,7 @@ def test_bad_digests_are_refused(digest: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("entries", "said"),
+    ("entries", "expected"),
     [
         ([ManifestEntry("a", 1, GIT), ManifestEntry("a", 1, GIT)], "listed twice"),
         ([ManifestEntry("a", -1, GIT)], "negative"),
@@ -71,9 +71,9 @@ def test_bad_digests_are_refused(digest: str) -> None:
         ([ManifestEntry("a", 1 << 62, GIT), ManifestEntry("b", 1 << 62, GIT)], "together"),
     ],
 )
-def test_impossible_trees_are_refused(entries: list[ManifestEntry], said: str) -> None:
+def test_impossible_trees_are_refused(entries: list[ManifestEntry], expected: str) -> None:
     """Duplicates, impossible sizes and a file in a directory's place cannot be laid out."""
-    with pytest.raises(HubFault, match=said):
+    with pytest.raises(HubFault, match=expected):
         Manifest.of(entries)
 
 

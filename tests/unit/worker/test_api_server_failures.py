@@ -101,7 +101,7 @@ def test_restarts_lose_no_change_and_leak_nothing(env: RunningCluster) -> None:
     """Each change during an outage is applied exactly once."""
     faults = env.cluster.faults
     open_before, threads_before, sockets_before = faults.open_watches(), threads(), sockets()
-    asked, generation = len(env.hub.requests.entries()), env.store()["metadata"]["generation"]
+    requests, generation = len(env.hub.requests.entries()), env.store()["metadata"]["generation"]
     for number in range(RESTARTS):
         faults.stop_api_server()
         arrived = env.configure() if number % EVERY == 0 else None
@@ -112,7 +112,7 @@ def test_restarts_lose_no_change_and_leak_nothing(env: RunningCluster) -> None:
     env.until(lambda: faults.open_watches() == open_before, "the original watches")
     env.until(lambda: threads() == threads_before, "the original threads")
     env.until(lambda: sockets() < sockets_before + RESTARTS, "no socket for each restart")
-    assert len(env.hub.requests.entries()) == asked
+    assert len(env.hub.requests.entries()) == requests
     assert env.store()["metadata"]["generation"] == generation + RESTARTS // EVERY
 
 

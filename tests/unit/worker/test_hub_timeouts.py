@@ -23,9 +23,9 @@ class SilentHub(FakeHub):
 
     def __init__(self) -> None:
         super().__init__()
-        self.asked = threading.Event()
+        self.requested = threading.Event()
         self.released = threading.Event()
-        self.server = Server(self._answer, name="silent")
+        self.server = Server(self._handle, name="silent")
 
     @contextmanager
     def open(self, kind: HubKind, access: HubAccess, ca_pem: str) -> Iterator[Hub]:
@@ -33,8 +33,8 @@ class SilentHub(FakeHub):
         with open_hub(kind, HubAccess(self.server.url), ca_pem) as hub:
             yield hub
 
-    def _answer(self, request: Request) -> Response:
-        self.asked.set()
+    def _handle(self, request: Request) -> Response:
+        self.requested.set()
         self.released.wait(20)
         return Response(503)
 
@@ -68,14 +68,14 @@ def test_a_call_begun_after_the_end_is_aborted_at_once() -> None:
     timeouts.end()
     with timeouts.hub_call() as call:
         eventually(lambda: call.aborted, "the abort")
-    assert timeouts.over
+    assert timeouts.aborted
 
 
 def test_a_query_times_out_after_five_minutes() -> None:
     """The status reports an outage."""
     with silent_hub() as hub, ArtifactHarness(hub=hub) as run:
         run.create()
-        assert hub.asked.wait(20)
+        assert hub.requested.wait(20)
         run.advance(HUB_CALL_SECONDS - 1)
         assert run.condition_summary == "Unknown/Resolving"
         run.advance(1)
@@ -90,6 +90,6 @@ def test_losing_leadership_cancels_hub_requests() -> None:
     with silent_hub() as hub:
         with ArtifactHarness(hub=hub) as run:
             run.create()
-            assert hub.asked.wait(20)
+            assert hub.requested.wait(20)
         assert not hub.released.is_set()
         assert run.condition_summary == "Unknown/Resolving"

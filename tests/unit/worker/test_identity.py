@@ -10,11 +10,13 @@ from gpustack_delivery.worker.identity import learn_identity
 from tests.unit.emulated_kube import EmulatedKube
 
 
-@pytest.mark.parametrize("answer", [{"status": {}}, {"status": None}, Forbidden("no", code=403)])
-def test_a_missing_username_is_a_configuration_fault(answer: dict[str, object] | Forbidden) -> None:
+@pytest.mark.parametrize("response", [{"status": {}}, {"status": None}, Forbidden("no", code=403)])
+def test_a_missing_username_is_a_configuration_fault(
+    response: dict[str, object] | Forbidden,
+) -> None:
     """The TokenReview is empty or forbidden, or there is no token."""
     kube = EmulatedKube()
-    kube.reviews["tokenreviews"] = answer
+    kube.reviews["tokenreviews"] = response
     for token in (Token("own"), None):
         with pytest.raises(ConfigurationFault, match="who this worker is") as fault:
             learn_identity(kube, lambda token=token: token)  # type: ignore[misc]

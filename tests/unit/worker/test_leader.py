@@ -155,7 +155,7 @@ def test_lease_duration_is_capped_at_an_hour() -> None:
     only.elector.stop()
 
 
-def test_stop_before_the_first_answer() -> None:
+def test_stop_before_the_first_response() -> None:
     """An elector that never led writes no Lease."""
     kube, clock = EmulatedKube(), SteppedClock()
     only = Candidate(kube, clock, "only")

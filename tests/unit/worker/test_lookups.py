@@ -145,9 +145,9 @@ def test_a_lookups_exception_reaches_the_caller(clock: SteppedClock) -> None:
     """The lookup's slot is released too."""
     lookups = Lookups(EmulatedKube(), clock, at_once=1)
     for _ in range(2):
-        answer = lookups.open(8).submit(lambda _: 1 // 0)
+        result = lookups.open(8).submit(lambda _: 1 // 0)
         with pytest.raises(ZeroDivisionError):
-            answer()
+            result()
 
 
 def test_thread_exhaustion_fails_one_lookup(

@@ -128,7 +128,7 @@ def test_an_invalid_token(
     assert capsys.readouterr().err == f"gpustack-delivery manifest: {message}\n"
 
 
-def test_a_hub_that_does_not_answer(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unreachable_hub_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     """The error has the hub's address and the system's reason."""
     with refusing_address() as address:
         endpoint = f"http://{address}"

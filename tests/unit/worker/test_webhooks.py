@@ -65,18 +65,18 @@ def test_images_ask_for_the_clusters_version(
     """An image source passes only where the cluster mounts it; a refusal names the kind."""
     client.kube.raw["/version"] = version
     spec = {"source": {"image": {"reference": "x@sha256:" + "0" * 64}}}
-    answer = client.review("modelartifacts", new={"spec": spec})
-    assert answer["allowed"] is allowed
-    assert allowed or answer["status"]["details"]["kind"] == "ModelArtifact"
+    response = client.review("modelartifacts", new={"spec": spec})
+    assert response["allowed"] is allowed
+    assert allowed or response["status"]["details"]["kind"] == "ModelArtifact"
 
 
 def warnings_of_deletion(client: WebhookClient) -> list[str]:
     """Review the deletion of team/qwen and return the warnings."""
     metadata = {"name": "qwen", "namespace": "team", "finalizers": [FINALIZER]}
     old = {"metadata": metadata}
-    answer = client.review("modelartifacts", namespace="team", operation="DELETE", old=old)
-    assert answer["allowed"]
-    return list(answer["warnings"])
+    response = client.review("modelartifacts", namespace="team", operation="DELETE", old=old)
+    assert response["allowed"]
+    return list(response["warnings"])
 
 
 def put_pod(
@@ -167,9 +167,9 @@ def test_a_review_without_a_rule_is_denied(
 )
 def test_garbage_is_refused(client: WebhookClient, body: bytes) -> None:
     """A body that is not an AdmissionReview gets a 400 with one line."""
-    status, answer = client.send("/validate/modelartifacts", body)
+    status, response = client.send("/validate/modelartifacts", body)
     assert status == 400
-    assert answer.count(b"\n") == 1
+    assert response.count(b"\n") == 1
 
 
 def test_only_post(client: WebhookClient) -> None:

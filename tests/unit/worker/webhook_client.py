@@ -67,8 +67,8 @@ class WebhookClient:
             f"{path}/{target}", json.dumps(review | {"request": request}).encode()
         )
         assert status == 200
-        answer = json.loads(body)
-        assert (answer["kind"], answer["apiVersion"]) == (review["kind"], review["apiVersion"])
-        response: Json = answer["response"]
+        returned = json.loads(body)
+        assert (returned["kind"], returned["apiVersion"]) == (review["kind"], review["apiVersion"])
+        response: Json = returned["response"]
         assert response["uid"] == "review-1"
         return response

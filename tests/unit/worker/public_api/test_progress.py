@@ -15,7 +15,7 @@ from gpustack_delivery.errors import HostFault
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
-from gpustack_delivery.worker.public_api.progress import LIVE_AT_ONCE, LIVE_NODES, ProgressApi
+from gpustack_delivery.worker.public_api.progress import LIVE_CONCURRENCY, LIVE_NODES, ProgressApi
 from gpustack_delivery.worker.public_api.statuses import StatusError
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
@@ -29,12 +29,12 @@ NAMESPACE = "gpustack-system"
 class FakePlugins:
     """Plugins with canned responses, which count concurrent requests."""
 
-    def __init__(self, answers: dict[str, Any]) -> None:
-        self._answers = answers
+    def __init__(self, responses: dict[str, Any]) -> None:
+        self._responses = responses
         self._lock = threading.Lock()
         self._concurrent = 0
         self.max_concurrent = 0
-        self.asked: list[str] = []
+        self.queried: list[str] = []
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
         """Return an address's response, or raise if it has none."""
@@ -42,12 +42,12 @@ class FakePlugins:
         with self._lock:
             self._concurrent += 1
             self.max_concurrent = max(self.max_concurrent, self._concurrent)
-            self.asked.append(address)
+            self.queried.append(address)
         try:
-            if address not in self._answers:
+            if address not in self._responses:
                 raise HostFault("the plugin does not answer")
-            answer = self._answers[address]
-            return answer if isinstance(answer, bytes) else json.dumps(answer).encode()
+            response = self._responses[address]
+            return response if isinstance(response, bytes) else json.dumps(response).encode()
         finally:
             with self._lock:
                 self._concurrent -= 1
@@ -97,19 +97,19 @@ def progress_api(
         found.stop()
 
 
-def test_at_most_64_nodes_are_asked_16_at_once() -> None:
+def test_at_most_64_nodes_are_queried_16_at_once() -> None:
     """Nodes beyond the limit and unresponsive nodes count with their last status."""
     kube = EmulatedKube()
     for number in range(80):
         add_node(kube, number, 10)
     plugins = FakePlugins({f"node-{number:03d}": downloads(20) for number in range(2, 80)})
     with progress_api(kube, plugins) as found:
-        answer = found.progress("team-a", "model")
-    assert len(plugins.asked) == LIVE_NODES
-    assert 0 < plugins.max_concurrent <= LIVE_AT_ONCE
-    assert (answer["downloading"], answer["live"]) == (80, LIVE_NODES - 2)
-    assert answer["downloadingBytes"] == 80 * 10 + (LIVE_NODES - 2) * 10
-    assert answer["downloadingPercent"] == 1
+        response = found.progress("team-a", "model")
+    assert len(plugins.queried) == LIVE_NODES
+    assert 0 < plugins.max_concurrent <= LIVE_CONCURRENCY
+    assert (response["downloading"], response["live"]) == (80, LIVE_NODES - 2)
+    assert response["downloadingBytes"] == 80 * 10 + (LIVE_NODES - 2) * 10
+    assert response["downloadingPercent"] == 1
 
 
 def test_stale_or_invalid_readings_are_ignored() -> None:
@@ -117,18 +117,18 @@ def test_stale_or_invalid_readings_are_ignored() -> None:
     kube = EmulatedKube()
     for number in range(5):
         add_node(kube, number, 500, ready=number != 4)
-    answers = {
+    responses = {
         "node-000": downloads(100),
         "node-001": downloads(900, "sha256:" + "34" * 32),
         "node-002": b"<html>",
         "node-003": {"downloads": [{"downloadedBytes": 900}]},
         "node-004": downloads(900),
     }
-    plugins = FakePlugins(answers)
+    plugins = FakePlugins(responses)
     with progress_api(kube, plugins) as found:
-        answer = found.progress("team-a", "model")
-    assert (answer["live"], answer["downloadingBytes"]) == (1, 5 * 500)
-    assert "node-004" not in plugins.asked
+        response = found.progress("team-a", "model")
+    assert (response["live"], response["downloadingBytes"]) == (1, 5 * 500)
+    assert "node-004" not in plugins.queried
 
 
 def test_a_missing_artifact_is_not_found() -> None:

@@ -53,15 +53,15 @@ class WatchReply(Reply):
 class FakeApiServer:
     """Returns the replies in order; each advances the clock by the read timeout."""
 
-    def __init__(self, *answers: WatchReply) -> None:
+    def __init__(self, *responses: WatchReply) -> None:
         self.clock = ManualClock()
         self.queries: list[dict[str, str]] = []
-        self._answers = list(answers)
+        self._responses = list(responses)
 
     def forward(self, request: ForwardedRequest, *, timeout_seconds: float) -> WatchReply:
         """Record the query and return the next response."""
         self.queries.append(dict(parse_qsl(urlsplit(request.target).query)))
-        answer = self._answers.pop(0)
+        answer = self._responses.pop(0)
         answer.before_the_end = lambda: self.clock.advance(timeout_seconds)
         return answer
 
@@ -108,8 +108,8 @@ def test_a_watch_without_events_repeats_its_request() -> None:
     for begin in ({}, {"resourceVersion": "0"}, {"resourceVersion": "400"}):
         server = FakeApiServer(timing_out(), WatchReply(event("ADDED", "a", "500")))
         assert received(server.watch(urlencode(begin))) == ["ADDED a"]
-        asked = {name: server.queries[1].get(name) for name in begin}
-        assert asked == begin
+        requested = {name: server.queries[1].get(name) for name in begin}
+        assert requested == begin
 
 
 def test_filtered_bookmarks_advance_the_version() -> None:
@@ -120,11 +120,11 @@ def test_filtered_bookmarks_advance_the_version() -> None:
     assert server.queries[1]["resourceVersion"] == "700"
 
 
-@pytest.mark.parametrize(("asked", "seconds"), [("300", 300), ("", 1800), ("x", 1800)])
-def test_a_watch_ends_at_its_timeout(asked: str, seconds: int) -> None:
+@pytest.mark.parametrize(("requested", "seconds"), [("300", 300), ("", 1800), ("x", 1800)])
+def test_a_watch_ends_at_its_timeout(requested: str, seconds: int) -> None:
     """It lasts for timeoutSeconds, by default 30 minutes; the next one is authorized again."""
     server = FakeApiServer(*(timing_out() for _ in range(seconds)))
-    assert received(server.watch(f"timeoutSeconds={asked}")) == []
+    assert received(server.watch(f"timeoutSeconds={requested}")) == []
     assert (server.clock.monotonic(), len(server.queries)) == (seconds, seconds / 150)
 
 
