@@ -75,7 +75,7 @@ class PeerSearch:
         self._hub_switch = HubSwitch(clock)
         self._ready = ReadyPeers(clock)
         self._chain = DownloadChain(directory.own_node, peers, clock, digest, cancellation, own)
-        self._left_for_trial = ""
+        self._previous = ""
         self._begun = False
         self._gathered = False
         self._reads_ready = False
@@ -116,7 +116,7 @@ class PeerSearch:
                 self._gathered = True
                 self._cancellation.sleep(self._clock, GATHER_SECONDS)
                 continue
-            ahead, unreadable = self._ahead(states, self._left_for_trial)
+            ahead, unreadable = self._ahead(states, self._previous)
             if ahead or ready:
                 return ahead or ready
             skipped = states.entries.keys() - (unreadable - self._stuck)
@@ -288,8 +288,9 @@ class PeerSearch:
             fault,
             fault.detail,
         )
+        if isinstance(fault, HubTrial | StartedOver):
+            self._previous = peer.node  # after a restart, the node furthest ahead is the faulty one
         if isinstance(fault, HubTrial):
-            self._left_for_trial = peer.node
             return
         if isinstance(fault, StartedOver | CircularSource) and peer.url not in self._retried:
             self._retried.add(peer.url)

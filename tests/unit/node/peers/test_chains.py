@@ -163,7 +163,7 @@ def test_nodes_that_outnumber_the_ready_peers_form_a_chain(cluster: FakeCluster)
 
 @pytest.mark.parametrize(("ready", "size_bytes"), [("abc", 1 << 30), ("a", 1 << 20)])
 def test_enough_ready_peers_or_a_small_tree_need_no_chain(
-    cluster: FakeCluster, ready, size_bytes
+    cluster: FakeCluster, ready: str, size_bytes: int
 ) -> None:
     """Every node reads from a ready peer at once."""
     cluster.ready, cluster.size_bytes = list(ready), size_bytes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
@@ -157,9 +157,8 @@ class Node:
     def _fetched_from_peers(self, search: PeerSearch) -> bool:
         while (peer := search.next_peer(wait=True)) is not None:
             count = partial(self._count, "peer")
-            fetch = partial(search.fetch, peer, MANIFEST, self.workspace, count)
             try:
-                _retry_per_file(fetch)
+                search.fetch(peer, MANIFEST, self.workspace, count)
             except AttemptFault as fault:
                 search.failed(peer, fault)
             else:
@@ -168,27 +167,16 @@ class Node:
 
     def _fetch_from_hub(self, search: PeerSearch) -> None:
         with search.monitor_hub(lambda: sum(self.received.values())) as cancellation:
-            _retry_per_file(
-                partial(
-                    self._hub.fetch,
-                    self._targets,
-                    self.workspace,
-                    credential=lambda: None,
-                    cancellation=cancellation,
-                    received=partial(self._count, "hub"),
-                )
+            self._hub.fetch(
+                self._targets,
+                self.workspace,
+                credential=lambda: None,
+                cancellation=cancellation,
+                received=partial(self._count, "hub"),
             )
 
     def _count(self, source: str, size_bytes: int) -> None:
         self.received[source] += size_bytes
-
-
-def _retry_per_file(fetch: Callable[[], None]) -> None:
-    """Fetch again for each file that may hold wrong bytes of an earlier source, as `delivery`."""
-    for _ in CONTENTS:
-        with suppress(AttemptFault):
-            return fetch()
-    return fetch()
 
 
 class PeerCluster:
