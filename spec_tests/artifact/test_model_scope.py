@@ -207,7 +207,7 @@ def coded(status: int, code: int) -> Status:
     return Status(status, f'{{"Code": {code}, "Message": "no", "Data": null}}')
 
 
-ANSWERS: Final[dict[str, tuple[Fault, str]]] = {
+HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
     "10990101004": (envelope(10990101004), "RevisionNotFound"),
     "404 10990101004": (coded(404, 10990101004), "RevisionNotFound"),
     "500 10990101004": (coded(500, 10990101004), "RevisionNotFound"),
@@ -219,22 +219,22 @@ ANSWERS: Final[dict[str, tuple[Fault, str]]] = {
     "404": (Status(404), "AccessDenied"),
     "404 another code": (coded(404, 10010299999), "AccessDenied"),
     "another code": (envelope(10010299999), "SourceUnavailable"),
-    "429": (Status(429, retry_after=1), "SourceUnavailable"),
     "500": (Status(500), "SourceUnavailable"),
     "a closed connection": (Hangup(), "SourceUnavailable"),
     "a sign-in page": (HtmlPage(), "SourceUnavailable"),
+    "429": (Status(429, retry_after=1), "SourceUnavailable"),  # last: clients may pause
 }
 
 
 @pytest.mark.rule("AR-MS-03")
 @pytest.mark.parametrize("place", ["info", "tree"])
-@pytest.mark.parametrize("name", ANSWERS)
-def test_hub_errors_map_to_reasons(scope: ModelScopeWorld, name: str, place: str) -> None:
+def test_hub_errors_map_to_reasons(scope: ModelScopeWorld, place: str) -> None:
     """The envelope's code counts first, then the status, and all else is SourceUnavailable."""
-    fault, reason = ANSWERS[name]
-    scope.hub.faults.add(fault, at=place)
-    artifact = scope.unresolved("a", scope.repository())
-    assert decided(scope.world, artifact) == ("False", reason)
+    for number, (name, (fault, reason)) in enumerate(HUB_ERRORS.items()):
+        scope.hub.faults.clear()
+        scope.hub.faults.add(fault, at=place)
+        artifact = scope.unresolved(f"a{number}", scope.repository(f"acme/r{number}"))
+        assert decided(scope.world, artifact) == ("False", reason), f"after {name}"
 
 
 @pytest.mark.rule("AR-MS-03")

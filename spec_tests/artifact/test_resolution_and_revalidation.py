@@ -97,7 +97,7 @@ def test_an_unreadable_repository_is_access_denied(world: World, kind: str) -> N
     assert decided(world, artifact) == ("False", "AccessDenied")
 
 
-ANSWERS: Final[dict[str, tuple[Fault, str]]] = {
+HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
     "401": (Status(401), "AccessDenied"),
     "403": (Status(403), "AccessDenied"),
     "404 without a code": (Status(404), "AccessDenied"),
@@ -107,26 +107,26 @@ ANSWERS: Final[dict[str, tuple[Fault, str]]] = {
         Status(404, headers=(("X-Error-Code", "RevisionNotFound"),)),
         "RevisionNotFound",
     ),
-    "429": (Status(429, retry_after=1), "SourceUnavailable"),
     "500": (Status(500), "SourceUnavailable"),
     "502": (Status(502), "SourceUnavailable"),
     "503": (Status(503), "SourceUnavailable"),
     "a closed connection": (Hangup(), "SourceUnavailable"),
     "a sign-in page": (HtmlPage(), "SourceUnavailable"),
+    "429": (Status(429, retry_after=1), "SourceUnavailable"),  # last: clients may pause
 }
 
 
 @pytest.mark.rule("AR-HF-02")
 @pytest.mark.parametrize("place", ["info", "tree"])
-@pytest.mark.parametrize("name", ANSWERS)
-def test_hub_errors_map_to_reasons(world: World, name: str, place: str) -> None:
+def test_hub_errors_map_to_reasons(world: World, place: str) -> None:
     """Refusals are AccessDenied, a missing revision is itself, all else is SourceUnavailable."""
-    fault, reason = ANSWERS[name]
-    world.hub.faults.add(fault, at=place)
-    if place == "tree":  # nor does the hub answer otherwise from then on
-        world.hub.faults.add(fault, at="info", skip=1)
-    artifact = world.unresolved("a", world.default_repository())
-    assert decided(world, artifact) == ("False", reason)
+    for number, (name, (fault, reason)) in enumerate(HUB_ERRORS.items()):
+        world.hub.faults.clear()
+        world.hub.faults.add(fault, at=place)
+        if place == "tree":  # a fallback to the revision's file list fails too
+            world.hub.faults.add(fault, at="info", skip=1)
+        artifact = world.unresolved(f"a{number}", world.repository(f"acme/r{number}"))
+        assert decided(world, artifact) == ("False", reason), f"after {name}"
 
 
 @pytest.mark.rule("AR-HF-02")
