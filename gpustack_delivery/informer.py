@@ -156,7 +156,8 @@ class Informer(Generic[Record]):
                 backoff = INITIAL_BACKOFF_SECONDS
                 continue
             # Also back off after an empty watch, in case the server closes each one at once.
-            self._back_off(max(backoff, retry_after))
+            jittered = backoff * random.uniform(0.5, 1.0)  # noqa: S311 - not cryptography
+            self._wait(max(jittered, retry_after), lambda: self._stopping)
             backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
     def _log_fault(self, fault: ApiFault) -> None:
@@ -239,10 +240,6 @@ class Informer(Generic[Record]):
     def _notify(self, key: Key, old: Record | None, new: Record | None) -> None:
         for listener in tuple(self._listeners):
             listener(key, old, new)
-
-    def _back_off(self, seconds: float) -> None:
-        wait = seconds * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography
-        self._wait(wait, lambda: self._stopping)
 
     def _wait(self, seconds: float, ready: Callable[[], bool]) -> None:
         deadline = self._clock.monotonic() + seconds

@@ -43,6 +43,7 @@ class ListSelection:
     namespace: str = ""
     label_selector: str = ""
     field_selector: str = ""
+    timeout_seconds: int = 0  # when the server ends a watch; 0 for its default
 
 
 @dataclass(frozen=True, slots=True)

@@ -148,6 +148,7 @@ class KubeClient:
             watch="true",
             allowWatchBookmarks="true",
             resourceVersion=resource_version,
+            timeoutSeconds=str(selection.timeout_seconds or ""),
             labelSelector=selection.label_selector,
             fieldSelector=selection.field_selector,
         )

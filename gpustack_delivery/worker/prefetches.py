@@ -200,6 +200,8 @@ class Prefetches:
         """Return each target's Pod template; none while the artifact is not mountable."""
         if artifact is None or not artifact.status.is_resolved or artifact.metadata.terminating:
             return {}
+        if not artifact.status.digest:  # a claim or an image
+            return {}
         image = self._settings.values()[WARMUP_IMAGE.name]
         nodes = {name: self._informers.nodes.get(name) for name in targets}
         return {
@@ -222,7 +224,7 @@ class Prefetches:
         self, prefetch: ModelPrefetch, attempt: WarmUpAttempt, templates: dict[str, WarmUpTemplate]
     ) -> float | None:
         template = templates.get(attempt.node)
-        if template is None or not template.digest:
+        if template is None:
             return _STALE_CACHE_SECONDS  # it changed since the plan was made
         body = warm_up(prefetch, attempt.node, attempt.number, template)
         try:

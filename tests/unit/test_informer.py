@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from unittest.mock import patch
 
 import pytest
 
@@ -203,3 +204,11 @@ def test_a_cache_miss_restarts_the_watch(harness: InformerHarness) -> None:
     eventually(seen, "the object")
     harness.informer.restart_watch()
     assert not harness.kube.watches[-1].closed
+
+
+def test_jitter_never_shortens_retry_after(harness: InformerHarness) -> None:
+    """An overloaded API server gets the whole pause that it asks for."""
+    harness.kube.next_errors = [Unreachable("busy", code=429, retry_after_seconds=60)]
+    with patch.object(harness.clock, "wait", wraps=harness.clock.wait) as wait:
+        harness.informer.start()
+        assert eventually(lambda: wait.call_args).args[1] == 60

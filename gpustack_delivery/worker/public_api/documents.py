@@ -276,7 +276,7 @@ _PROGRESS_PROPERTIES: Final[Json] = {
     "manifestDigest": _text("The digest that is counted; empty when there is none."),
     "sizeBytes": _number("The size of the whole content, 0 while unknown."),
     "ready": _number("Nodes on which the model is ready."),
-    "downloading": _number("Nodes that are downloading them."),
+    "downloading": _number("Nodes that are downloading the model."),
     "failed": _number("Nodes whose last attempt failed."),
     "downloadingBytes": _number("What the downloading nodes have received together."),
     "downloadingPercent": _number("Their mean progress; absent when none downloads."),

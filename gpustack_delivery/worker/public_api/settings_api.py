@@ -8,6 +8,7 @@ Rule: OP-SET-01.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Final
 
 import msgspec
@@ -125,7 +126,8 @@ class SettingsApi:
             raise StatusError(422, "Invalid", message)
         current = self._store.read()
         self._selected(target, current)  # rejects a bad selector before streaming starts
-        watch = self._kube.watch(self._store.selection, current.version)
+        selection = replace(self._store.selection, timeout_seconds=target.timeout_seconds)
+        watch = self._kube.watch(selection, current.version)
 
         def show(one: Json) -> Json:
             return self._formatted(target, [one], one["metadata"], wanted) or one

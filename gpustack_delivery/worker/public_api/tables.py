@@ -183,7 +183,7 @@ LAYOUTS: Final[Mapping[str, TableLayout]] = {
             TableColumn("Revision", "string", "The first 12 characters of the resolved commit."),
             TableColumn("Size", "string", "The size of all files together."),
             TableColumn("Ready", "integer", "Nodes on which the model is ready."),
-            TableColumn("Downloading", "integer", "Nodes that are downloading them."),
+            TableColumn("Downloading", "integer", "Nodes that are downloading the model."),
             TableColumn("Resolved", "string", "Whether the artifact may be mounted."),
         ),
         _artifact,

@@ -6,6 +6,7 @@ the forwarded request is the one that was authorized.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
@@ -96,6 +97,12 @@ class RequestTarget:
         key, _, name = self.parameter("fieldSelector").partition("=")
         plain = key == "metadata.name" and not object_name_fault(name)
         return name if plain else ""
+
+    @property
+    def timeout_seconds(self) -> int:
+        """Return the `timeoutSeconds` parameter; 0 if it is missing or malformed."""
+        text = self.parameter("timeoutSeconds")
+        return int(text) if re.fullmatch(r"[0-9]{1,9}", text) else 0
 
     def parameter(self, name: str) -> str:
         """Return a query parameter, empty when absent."""

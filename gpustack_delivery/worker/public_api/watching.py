@@ -51,9 +51,7 @@ class UpstreamWatch:
         self._forwarded = forwarded
         self._target = target
         self._hidden = ("allowWatchBookmarks", *hidden)
-        requested = target.parameter("timeoutSeconds")
-        seconds = float(requested) if requested.isascii() and requested.isdigit() else 0.0
-        self._until = clock.monotonic() + (seconds or _DEFAULT_TIMEOUT_SECONDS)
+        self._until = clock.monotonic() + (target.timeout_seconds or _DEFAULT_TIMEOUT_SECONDS)
 
     def open(self) -> ForwardedReply:
         """Send the client's watch request. Raises ApiFault if there is no response."""

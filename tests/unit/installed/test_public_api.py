@@ -8,6 +8,7 @@ import os
 import ssl
 import subprocess
 from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -256,3 +257,14 @@ def test_settings_follow_the_api_conventions(installation: Installation) -> None
     query = f"watch=1&resourceVersion={version}&fieldSelector=metadata.name%3D{name}"
     (event,) = admin.watched(f"{settings}?{query}", 1)
     assert (event["type"], event["object"]["status"]["value"]) == ("MODIFIED", "http://127.0.0.1:1")
+
+
+def test_a_watch_of_settings_ends_after_timeout_seconds(installation: Installation) -> None:
+    """Clients that pass it wait for the server to close the response."""
+    admin = UserClient(installation.cluster.kubeconfig(), "", {})
+    path = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings?watch=1&timeoutSeconds=1"
+    selector = "&fieldSelector=metadata.name%3Dmodel-store-peer-sync"
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(admin.read, path + selector)
+        installation.until(response.done, "the watch ends", 0.01)
+    assert response.result()["type"] == "ADDED"

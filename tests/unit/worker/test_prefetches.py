@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from gpustack_delivery.errors import Forbidden
-from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_PREFETCHES, PODS
+from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_ARTIFACTS, MODEL_PREFETCHES, PODS
 from tests.unit.decisions.builders import DIGEST
 from tests.unit.worker.prefetch_harness import (
     add_prefetch,
@@ -92,3 +92,19 @@ def test_an_invalid_placement_is_reported_and_warms_nothing() -> None:
             lambda: reason(kube, MODEL_PREFETCHES, "warm", "Progressing") == "PlacementInvalid"
         )
         assert pods(kube) == []
+
+
+def test_a_prefetch_of_a_claim_is_not_requeued() -> None:
+    """It is resolved but has no digest, so no Pod will ever be created."""
+    kube = cluster("node-a")
+    (artifact,) = kube.all(MODEL_ARTIFACTS)
+    artifact["spec"] = {"source": {"persistentVolumeClaim": {"claimName": "weights"}}}
+    artifact["status"]["resolved"] = {"resolvedTime": "2026-01-01T00:00:00Z"}
+    kube.put(MODEL_ARTIFACTS, artifact)
+    with running(kube) as run:
+        add_prefetch(kube)
+        run.until(lambda: reason(kube, MODEL_PREFETCHES, "warm", "Progressing"))
+        run.advance(60)
+        run.reconciles.clear()
+        run.advance(5)
+        assert not run.reconciles
