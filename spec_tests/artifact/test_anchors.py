@@ -54,7 +54,7 @@ def test_another_digest_than_expected_is_a_mismatch(world: World) -> None:
 @pytest.mark.rule("AR-ANC-01")
 @pytest.mark.feature("modelscope")
 def test_another_digest_on_model_scope_is_a_mismatch(world: World) -> None:
-    """A digest of the other hub's listing is another one, and both are named."""
+    """On ModelScope too, a mismatch names both digests."""
     scope = ModelScopeWorld(world)
     repository = scope.repository()
     artifact = scope.unresolved("a", repository, spec={"expectedDigest": TINY.digest})
@@ -75,7 +75,7 @@ def test_a_matching_digest_resolves_from_the_hub(world: World) -> None:
 
 @pytest.mark.rule("AR-ANC-02")
 def test_two_outages_a_minute_apart_make_the_anchor_the_resolution(world: World) -> None:
-    """Not resolved for a minute, then Expected: a digest and a time, and nothing else."""
+    """After a minute of outage it resolves with digestSource Expected, and without a commit."""
     world.hub.faults.add(DOWN, at="any")
     artifact = anchored(world)
     assert decided(world, artifact) == ("False", "SourceUnavailable")
@@ -92,7 +92,7 @@ def test_two_outages_a_minute_apart_make_the_anchor_the_resolution(world: World)
 
 @pytest.mark.rule("AR-ANC-02")
 def test_an_early_retry_does_not_confirm_an_outage(world: World) -> None:
-    """A pass that comes early, because the Secret changed, does not make the minute shorter."""
+    """A reconcile caused by a Secret change does not shorten the minute."""
     repository = world.repository("acme/private", private=True)
     rule = world.hub.faults.add(DOWN, at="info")
     artifact = anchored(world, repository=repository)
@@ -119,7 +119,7 @@ def test_an_outage_alone_resolves_nothing(world: World) -> None:
 
 @pytest.mark.rule("AR-ANC-02")
 def test_a_short_outage_resolves_from_the_hub(world: World) -> None:
-    """The second pass that reaches the hub resolves from it, and no anchor is needed."""
+    """If the hub is back at the second try, the expected digest is not used as the resolution."""
     rule = world.hub.faults.add(DOWN, at="any")
     artifact = anchored(world)
     assert decided(world, artifact) == ("False", "SourceUnavailable")
@@ -142,7 +142,7 @@ def test_a_refusal_never_falls_back_to_the_anchor(world: World) -> None:
 
 @pytest.mark.rule("AR-ANC-02")
 def test_a_refusal_between_two_outages_begins_the_minute_again(world: World) -> None:
-    """An outage, a refusal, an outage: that is one outage, and not yet two in a row."""
+    """Two outages with a refusal between them do not count as consecutive."""
     world.hub.faults.add(DOWN, at="info", times=1)
     refusal = world.hub.faults.add(REFUSED, at="info", times=1)
     artifact = anchored(world)
@@ -172,7 +172,7 @@ def test_a_mismatch_never_falls_back_to_the_anchor(world: World) -> None:
 
 @pytest.mark.rule("AR-ANC-02")
 def test_an_expected_resolution_asks_the_hub_no_more(world: World) -> None:
-    """There is no commit to ask about, and the digest is its own proof."""
+    """An artifact that resolved to its expected digest causes no further hub requests."""
     rule = world.hub.faults.add(DOWN, at="any")
     artifact = anchored(world)
     healthy(world, artifact, within_seconds=80)
@@ -192,7 +192,7 @@ def listings(world: World, commit: str) -> list[Any]:
 
 @pytest.mark.rule("AR-ANC-03")
 def test_an_anchored_artifact_is_listed_again(world: World) -> None:
-    """Its whole tree, at the resolved commit, also when the branch moved; nothing is probed."""
+    """Revalidation lists the tree at the resolved commit, even if the branch has moved."""
     repository = world.default_repository()
     artifact = anchored(world)
     healthy(world, artifact)
@@ -234,7 +234,7 @@ def test_a_listing_that_changed_revokes_when_it_is_repeated(world: World) -> Non
 @pytest.mark.rule("AR-ANC-03")
 @pytest.mark.feature("modelscope")
 def test_an_anchored_artifact_of_model_scope_is_listed_again(world: World) -> None:
-    """On ModelScope likewise: a listing at the commit, and no ref is asked for."""
+    """On ModelScope too, revalidation lists the resolved commit and looks up no ref."""
     scope = ModelScopeWorld(world)
     repository = scope.repository()
     artifact = scope.unresolved("a", repository, spec={"expectedDigest": repository.tree.digest})

@@ -52,7 +52,7 @@ def test_a_claim_that_exists_resolves(world: World) -> None:
 
 @pytest.mark.rule("AR-CLM-01")
 def test_a_claim_that_does_not_exist_is_not_found(world: World) -> None:
-    """Another name, or another namespace, does not count; the claim itself resolves at once."""
+    """Only a claim of that name in the artifact's namespace resolves it."""
     make_claim(world, "other")
     make_claim(world, namespace="team-b")
     artifact = claimed(world)

@@ -129,7 +129,7 @@ BAD_PATHS: Final = {
 @pytest.mark.rule("AR-DIG-02")
 @pytest.mark.parametrize("name", BAD_PATHS)
 def test_one_bad_path_fails_the_whole(world: World, name: str) -> None:
-    """A path that no tree may hold makes the artifact InvalidManifest, good files or not."""
+    """One invalid path makes the artifact InvalidManifest."""
     bad = {"type": "file", "path": BAD_PATHS[name], "size": 1, "oid": "0" * 40}
     assert resolution(world, lambda entries: [*entries, bad]) == ("False", "InvalidManifest")
 
@@ -211,7 +211,7 @@ def test_one_byte_makes_another_digest(world: World) -> None:
 
 @pytest.mark.rule("AR-DIG-01")
 def test_many_files_on_many_pages_make_one_manifest(world: World) -> None:
-    """A listing that the hub cuts into pages is put together again, whatever the cut."""
+    """The digest does not depend on the page size of the listing."""
     files = tuple(
         ExpectedFile(f"shard-{number:04}.txt", pseudo_random(9, number), lfs=False)
         for number in range(1500)

@@ -34,7 +34,7 @@ def scope(world: World) -> ModelScopeWorld:
 def test_a_branch_or_tag_becomes_the_commit_that_hub_and_git_name(
     scope: ModelScopeWorld, revision: str
 ) -> None:
-    """Both are asked, and the tree is listed at their commit; of a tag object its commit counts."""
+    """Both the API and git are queried; an annotated tag resolves to its commit."""
     repository = scope.repository()
     commit = repository.hub.commit({"config.json": b"dev"}, branch="dev")
     repository.hub.point("refs/tags/v1", commit)
@@ -88,7 +88,7 @@ def test_a_disagreement_is_an_outage(scope: ModelScopeWorld) -> None:
 
 @pytest.mark.rule("AR-MS-01")
 def test_an_unknown_ref_is_not_the_default_branch(world: World) -> None:
-    """A hub that answers for its default branch is found out by git, which lacks the ref."""
+    """If the API falls back to the default branch, the cross-check with git detects it."""
     scope = ModelScopeWorld(world, ModelScopeQuirks(unknown_ref_is_default=True))
     artifact = scope.unresolved("a", scope.repository(), revision="no-such-branch")
     assert decided(world, artifact) == ("False", "SourceUnavailable")
@@ -126,7 +126,7 @@ def wide(directories: int, files: int) -> ExpectedTree:
 
 @pytest.mark.rule("AR-MS-02")
 def test_a_listing_that_was_cut_is_taken_by_directories(scope: ModelScopeWorld) -> None:
-    """Of 3,600 files none is missing, and each directory was asked for by itself."""
+    """A truncated listing of 3,600 files is completed directory by directory."""
     tree = wide(3, 1200)
     repository = scope.repository(tree=tree)
     artifact = scope.unresolved("a", repository)
@@ -144,7 +144,7 @@ def test_a_listing_that_was_cut_is_taken_by_directories(scope: ModelScopeWorld) 
 def test_a_listing_of_3000_entries_counts_as_cut(
     scope: ModelScopeWorld, entries: int, listings: int
 ) -> None:
-    """The directory counts as an entry: one fewer than 3000 is whole, 3000 are not."""
+    """A listing is truncated at 3000 entries, directories included."""
     tree = wide(1, entries - 2)  # the root's file and the directory are entries too
     artifact = scope.unresolved("a", scope.repository(tree=tree))
     assert decided(scope.world, artifact) == ("True", "Resolved")
@@ -179,7 +179,7 @@ def without_digest(value: Any) -> Callable[[Any], Any]:
 @pytest.mark.rule("AR-MS-02", "AR-DIG-02")
 @pytest.mark.parametrize("value", ["", None, "A" * 64, "a" * 40], ids=str)
 def test_every_file_must_carry_its_sha256(scope: ModelScopeWorld, value: object) -> None:
-    """One file without it fails the whole, LFS or not."""
+    """One file without a SHA-256 makes the artifact InvalidManifest."""
     scope.hub.faults.add(Rewrite(without_digest(value)), at="tree")
     artifact = scope.unresolved("a", scope.repository())
     assert decided(scope.world, artifact) == ("False", "InvalidManifest")

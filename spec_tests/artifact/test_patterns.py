@@ -62,7 +62,7 @@ def test_patterns_select_files(world: World) -> None:
 def test_a_filter_that_keeps_nothing_is_no_artifact(
     world: World, allow: list[str], ignore: list[str]
 ) -> None:
-    """It is EmptyManifest, and there is no digest of nothing."""
+    """Patterns that keep no file give EmptyManifest and no digest."""
     spec = {"allowPatterns": allow, "ignorePatterns": ignore}
     artifact = world.unresolved("a", world.repository("acme/filtered", TREE), spec=spec)
     assert decided(world, artifact) == ("False", "EmptyManifest")

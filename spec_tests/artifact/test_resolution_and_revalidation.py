@@ -139,7 +139,7 @@ def test_masked_digests_are_a_refusal(world: World) -> None:
 
 @pytest.mark.rule("AR-HF-02")
 def test_a_hub_that_comes_back_resolves(world: World) -> None:
-    """An outage is asked again within minutes, and then all is well."""
+    """After an outage the artifact resolves within minutes."""
     rule = world.hub.faults.add(Status(503), at="info")
     artifact = world.unresolved("a", world.default_repository())
     assert decided(world, artifact) == ("False", "SourceUnavailable")
@@ -154,7 +154,7 @@ def test_a_hub_that_comes_back_resolves(world: World) -> None:
 @pytest.mark.rule("AR-HF-03")
 @pytest.mark.parametrize("user", ["", "{host}@"], ids=["plain", "behind a user name"])
 def test_a_next_page_elsewhere_is_not_followed(world: World, user: str) -> None:
-    """A link to another host is refused: nothing is asked there, and the token stays here."""
+    """A next-page link to another host gets neither a request nor the token."""
     repository = world.repository("acme/private", private=True)
     before = user.format(host=urlsplit(world.hub.url).netloc)
     with HuggingFaceHub(clock=world.backend.clock, host=OTHER_HOST) as elsewhere:

@@ -78,7 +78,7 @@ SOURCES: Final[dict[str, Json]] = {
 
 @pytest.mark.rule("AR-RES-01")
 def test_a_source_has_exactly_one_member(world: World) -> None:
-    """None, and any two, are refused; each alone is taken."""
+    """A source with no member or two is refused; each single member is accepted."""
     for name, source in SOURCES.items():
         assert "spec.source" in refused(world, {"source": source}), name
     create(world, {"source": HUB})
@@ -204,7 +204,7 @@ def test_good_syntax_is_taken(world: World) -> None:
 
 @pytest.mark.rule("AR-RES-04")
 def test_secret_and_claim_may_come_later(world: World) -> None:
-    """Neither is read at admission: an artifact that names what is not there is stored."""
+    """An artifact is admitted before its Secret or claim exists."""
     create(world, of_hub(secretRef={"name": "not-there"}), "of-hub")
     create(world, {"source": CLAIM}, "of-claim")
     assert len(world.api.list(contract.API, "ModelArtifact", namespace="team-a")) == 2

@@ -97,7 +97,7 @@ def resolve_private(world: World) -> PrivateArtifact:
 
 @pytest.mark.rule("AR-REV-01")
 def test_access_is_checked_again_by_one_head(resolved: PrivateArtifact) -> None:
-    """Nothing before the time; then one HEAD at the commit, whose redirect is not followed."""
+    """After the interval, and not before, one HEAD at the commit checks access."""
     world, before = resolved.world, resolved.world.resolved(resolved.artifact)
     asked = resolved.asked()
     world.advance(PERIOD - 30)
@@ -121,7 +121,7 @@ def test_access_is_checked_again_by_one_head(resolved: PrivateArtifact) -> None:
 
 @pytest.mark.rule("AR-REV-01")
 def test_the_interval_is_a_day_unless_set(worlds: Worlds) -> None:
-    """A last check of a day ago, less two minutes, is not repeated before these have passed.
+    """The default revalidation interval is 24 hours.
 
     The check is dated back instead of letting a day pass, which takes minutes even here.
     """
@@ -141,7 +141,7 @@ def test_the_interval_is_a_day_unless_set(worlds: Worlds) -> None:
 
 @pytest.mark.rule("AR-REV-01")
 def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
-    """The new token is asked with, without waiting for the day's end."""
+    """A new token is checked against the hub immediately."""
     world = resolved.world
     resolved.hub.add_token("another_token", user=resolved.repository.name)
     world.secret("a-token", "another_token", namespace="team-a")
@@ -152,7 +152,7 @@ def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
 
 @pytest.mark.rule("AR-REV-01")
 def test_other_changes_ask_nothing(resolved: PrivateArtifact) -> None:
-    """Another Secret, labels and the worker's own writes are no reason to ask a hub."""
+    """Other Secrets, labels and status writes cause no hub request."""
     world, asked = resolved.world, resolved.asked()
     world.secret("unrelated", "a_token", namespace="team-a")
     labels = {"metadata": {"labels": {"team": "a"}}}
@@ -168,7 +168,7 @@ def pass_next_check(resolved: PrivateArtifact) -> None:
 
 @pytest.mark.rule("AR-REV-02")
 def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(resolved: PrivateArtifact) -> None:
-    """First Degraded alone, a minute later Resolved=False, and access given back restores all."""
+    """A refusal degrades, a second one a minute later revokes, and restored access resolves."""
     world, before = resolved.world, resolved.world.resolved(resolved.artifact)
     resolved.revoke_access()
     world.advance(PERIOD - 15)
@@ -193,7 +193,7 @@ def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(resolved: PrivateA
 
 @pytest.mark.rule("AR-REV-02")
 def test_a_refusal_that_is_taken_back_revokes_nothing(world: World) -> None:
-    """Access that is there again a minute later was never lost."""
+    """A single refusal revokes nothing if access is back a minute later."""
     resolved = resolve_private(world)
     rule = resolved.hub.faults.add(Status(403), at="resolve", times=1)
     world.advance(PERIOD - 15)
@@ -222,7 +222,7 @@ def test_another_refusal_begins_a_minute_of_its_own(world: World) -> None:
 
 @pytest.mark.rule("AR-REV-03")
 def test_an_outage_never_revokes(resolved: PrivateArtifact) -> None:
-    """Only Degraded says so, the hub is asked every minute, and then all is well."""
+    """An outage sets only Degraded, and is retried every minute until it ends."""
     world = resolved.world
     rule = resolved.hub.faults.add(Status(503), at="any")
     pass_next_check(resolved)
@@ -320,7 +320,7 @@ def replace_secret(world: World, data: Json | None) -> None:
 @pytest.mark.rule("AR-REV-04")
 @pytest.mark.parametrize("how", WITHOUT_TOKEN)
 def test_a_secret_that_is_gone_revokes_at_once(world: World, how: str) -> None:
-    """Without a minute's grace and without asking the hub; its return restores everything."""
+    """A missing Secret revokes at once, without a hub request; recreating it resolves again."""
     resolved = resolve_private(world)
     before, asked = world.resolved(resolved.artifact), resolved.asked()
     replace_secret(world, WITHOUT_TOKEN[how])
@@ -338,7 +338,7 @@ def test_a_secret_that_is_gone_revokes_at_once(world: World, how: str) -> None:
 
 @pytest.mark.rule("AR-REV-04")
 def test_a_secret_that_comes_later_resolves(world: World) -> None:
-    """An artifact may be there before its Secret; it says what it lacks."""
+    """An artifact reports its missing Secret, and resolves once that exists."""
     repository = world.repository("acme/weights", WEIGHTS, private=True)
     source = {"huggingFace": {"repository": repository.name, "secretRef": {"name": "later"}}}
     artifact = world.unresolved("a", repository, spec={"source": source})

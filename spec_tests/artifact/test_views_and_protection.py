@@ -62,7 +62,7 @@ def test_the_percentage_is_the_downloads_mean_in_steps_of_five(warming: Prefetch
 
 @pytest.mark.rule("AR-RES-07")
 def test_only_numbers_cross_namespaces(warming: PrefetchWorld) -> None:
-    """Everybody's artifact of the digest counts the nodes, and names neither nodes nor tenants."""
+    """Artifacts of one digest in any namespace count its nodes, and name no node or tenant."""
     world = warming.world
     mine = world.artifact("mine", namespace="team-a")
     theirs = world.artifact("theirs", namespace="team-b")
@@ -106,7 +106,7 @@ def test_a_referenced_artifact_is_held(warming: PrefetchWorld, kind: str) -> Non
 
 @pytest.mark.rule("AR-RES-08")
 def test_others_do_not_hold_an_artifact(warming: PrefetchWorld) -> None:
-    """A consumer of another artifact, one elsewhere, and a prefetch are no reason to wait."""
+    """Unrelated consumers and prefetches do not block the deletion."""
     world = warming.world
     artifact = world.artifact()
     other = world.artifact("other")

@@ -95,7 +95,7 @@ def test_a_success_resets_the_backoff(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-26", "NS-FR-07")
 def test_a_mount_in_backoff_answers_at_once_and_asks_nothing(world: World) -> None:
-    """Until retryTime the answer is Unavailable with the reason, and the hub hears nothing."""
+    """Until retryTime a mount gets Unavailable with the reason, and causes no hub request."""
     artifact = world.artifact()
     unavailable(world)
     call = world.node.call(artifact)
@@ -206,7 +206,7 @@ def test_a_silent_range_is_retried_from_its_last_byte(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-18")
 def test_a_resumed_file_asks_only_for_the_rest(world: World) -> None:
-    """A plugin that stopped in the middle of a file continues where its hash stood."""
+    """After a restart in mid-file, the plugin does not download the whole file again."""
     size = 200 * 2**20
     tree = one_file(MODEL, large(200, seed=5))
     artifact = world.artifact(repository=world.repository("acme/large", tree))

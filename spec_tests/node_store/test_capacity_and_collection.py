@@ -71,7 +71,7 @@ def test_an_oversized_model_is_refused(small: World) -> None:
     ids=["at their beginning", "near their end", "in the last one"],
 )
 def test_two_that_fit_singly_are_not_both_admitted(small: World, path: str, offset: int) -> None:
-    """However far a download of five megabytes is, one of four is refused; later it is not."""
+    """While a 5 MB download runs, a 4 MB one that does not fit beside it is refused."""
     tree = ExpectedTree(
         tuple(ExpectedFile(f"{n}.bin", pseudo_random(1_700_000, n), lfs=True) for n in range(3))
     )

@@ -35,7 +35,7 @@ def emulated_node(world: World) -> Any:
 
 @pytest.mark.rule("NS-OWN-04", "OP-CAP-02")
 def test_a_setting_reaches_the_node_within_a_minute(world: World) -> None:
-    """Each Setting that a node follows stands in its spec a minute later."""
+    """Each node Setting appears in the NodeModelStore's spec within a minute."""
     before = world.node.store()["metadata"]["generation"]
     wanted = {
         "model-store-high-watermark": "90",
@@ -104,7 +104,7 @@ def test_a_value_that_fails_its_check_is_never_written(world: World, name: str, 
 
 @pytest.mark.rule("NS-OWN-06", "OP-CAP-02")
 def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
-    """They come from configz, and a change of them arrives without anybody asking."""
+    """Thresholds are read from configz periodically."""
     assert spec(world)["kubelet"]["imageGCHighThresholdPercent"] == 85
     emulated_node(world).configuration["imageGCHighThresholdPercent"] = 70
     emulated_node(world).configuration["evictionHard"] = {"nodefs.available": "20%"}
@@ -182,7 +182,7 @@ def test_the_plugin_may_not_reach_kubelets(world: World) -> None:
 
 @pytest.mark.rule("NS-OWN-04")
 def test_a_node_at_rest_is_not_written(world: World) -> None:
-    """An hour without a change leaves the object as it is."""
+    """The NodeModelStore is not written during an hour without changes."""
     world.advance(120)
     before = world.node.store()["metadata"]["resourceVersion"]
     world.advance(2 * HALF_AN_HOUR)
@@ -192,13 +192,13 @@ def test_a_node_at_rest_is_not_written(world: World) -> None:
 @pytest.mark.rule("NS-OWN-19")
 @pytest.mark.parametrize("unserved", [(), ("selfsubjectreviews",), ("tokenreviews",)])
 def test_the_worker_learns_who_it_is(worlds: Worlds, unserved: tuple[str, ...]) -> None:
-    """By either review: an artifact resolves, so its own writes pass its own guard."""
+    """With either kind of review, the worker's status writes pass its own webhook."""
     world = worlds(worker=True, plugins=False, unserved=unserved)
     assert world.resolved(world.artifact())
 
 
 @pytest.mark.rule("NS-OWN-19")
 def test_a_worker_that_cannot_learn_who_it_is_does_not_start(worlds: Worlds) -> None:
-    """With neither review it exits."""
+    """The worker exits if neither SelfSubjectReview nor TokenReview works."""
     with pytest.raises(ProgramExited):
         worlds(worker=True, plugins=False, unserved=("selfsubjectreviews", "tokenreviews"))

@@ -104,7 +104,7 @@ def test_the_spec_is_the_effective_configuration(world: World) -> None:
 
 @pytest.mark.rule("NS-RES-03")
 def test_the_spec_has_kubelets_thresholds(world: World) -> None:
-    """The node has those of a kubelet that is set to nothing else than its defaults."""
+    """spec.kubelet has the thresholds of a kubelet with default settings."""
     assert not any(node.configuration for node in world.backend.cluster.nodes)
     stored(world)
     thresholds = world.until(

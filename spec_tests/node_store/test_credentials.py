@@ -125,7 +125,7 @@ def test_a_credential_is_used_for_its_own_repository_only(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-22")
 def test_an_artifact_without_a_credential_borrows_none(world: World) -> None:
-    """A public repository is asked without a token, though the digest's neighbour brought one."""
+    """A public repository gets no token, though another artifact of the digest has one."""
     private, public = world.repository("acme/first", private=True), world.repository("other/open")
     mine = world.artifact("mine", repository=private, namespace="team-a")
     theirs = world.artifact("theirs", repository=public, namespace="team-b")

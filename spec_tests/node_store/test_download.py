@@ -57,7 +57,7 @@ def test_the_first_call_after_publication_mounts(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-02")
 def test_a_published_tree_mounts_at_once(world: World) -> None:
-    """A second Pod on the node mounts with its first call, and the hub hears nothing of it."""
+    """A second Pod on the node mounts with its first call, and causes no hub request."""
     artifact = world.artifact()
     world.node.mount(artifact)
     asked = len(world.hub_requests())
@@ -146,7 +146,7 @@ def test_redirects_are_followed(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-14")
 def test_a_large_file_comes_as_parallel_ranges(world: World) -> None:
-    """Several ranges of one file are under way at once, and together they are the file once."""
+    """Ranges of one file are requested concurrently, and do not overlap."""
     size = LARGE * 2**20
     tree = one_file(MODEL, large(LARGE, seed=3))
     artifact = world.artifact(repository=world.repository("acme/large", tree))

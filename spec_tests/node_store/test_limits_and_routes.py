@@ -212,7 +212,7 @@ CAPS: Final = (
 
 @pytest.mark.rule("NS-GC-10", "OP-CAP-02", "NS-RES-21")
 def test_the_high_watermark_stays_below_kubelets_thresholds(world: World) -> None:
-    """On kubelet's own filesystem the watermarks give way to its thresholds, without a restart."""
+    """On kubelet's filesystem the watermarks are capped by its thresholds, without a restart."""
     world.node.share_with_kubelet()
     world.node.disk.resize(1000 * GIBIBYTE)
     for kubelet, cap in CAPS:
@@ -254,7 +254,7 @@ def test_without_a_reading_kubelets_defaults_are_assumed(world: World) -> None:
 
 @pytest.mark.rule("OP-CAP-01")
 def test_usage_counts_everything_on_the_filesystem(world: World) -> None:
-    """What others wrote fills the disk as the cache does, and is what the watermarks read."""
+    """The watermarks apply to the whole filesystem's usage, other files included."""
     artifact = world.artifact()
     world.node.disk.fill(42)
     world.advance(301)

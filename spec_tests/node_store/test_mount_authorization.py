@@ -44,7 +44,7 @@ def test_a_volume_that_is_not_ephemeral_is_refused(world: World, name: str) -> N
 @pytest.mark.rule("NS-AUT-02")
 @pytest.mark.parametrize("capability", ["block", "unstated", ""])
 def test_a_request_without_a_mount_capability_is_refused(world: World, capability: str) -> None:
-    """A block device, nothing in particular and no capability are refused; a mount is not."""
+    """A block, empty or missing capability is refused; a mount capability is accepted."""
     call = world.node.call(world.artifact())
     assert_refused(world.node.publish(replace(call, capability=capability)))
     assert world.node.publish(call).code == "ABORTED"
@@ -108,7 +108,7 @@ def test_the_uid_must_match(world: World, uid: str) -> None:
 
 @pytest.mark.rule("NS-AUT-05")
 def test_a_recreated_artifact_is_another_one(world: World) -> None:
-    """The UID of a deleted artifact opens nothing after one of the same name took its place."""
+    """The UID of a deleted artifact is refused after it is recreated under the same name."""
     old = world.artifact()
     world.delete(old)
     new = world.artifact(old.name)
@@ -152,7 +152,7 @@ def test_the_digest_must_match(world: World, digest: str) -> None:
 
 @pytest.mark.rule("NS-AUT-08", "NS-AUT-10")
 def test_another_artifacts_digest_is_refused(world: World) -> None:
-    """A digest that the node holds for somebody else's artifact is refused under one's own name."""
+    """A cached digest of another artifact is refused."""
     held = world.artifact("held")
     world.node.mount(held)
     other = world.artifact(
@@ -213,7 +213,7 @@ def test_held_content_is_no_permission(world: World) -> None:
 
 @pytest.mark.rule("NS-AUT-10")
 def test_an_unresolved_namesake_is_no_permission(world: World) -> None:
-    """An artifact of one's own for the same repository opens nothing until it is resolved."""
+    """An unresolved artifact of the same repository does not authorize a mount."""
     world.node.mount(world.artifact(namespace="team-a"))
     own = world.artifact(namespace="team-b")
     world.set_resolved(own, "False")
@@ -311,7 +311,7 @@ def test_mounts_wait_until_the_artifacts_are_read(world: World) -> None:
 
 @pytest.mark.rule("NS-AUT-10")
 def test_a_refusal_does_not_tell_who_has_it(world: World) -> None:
-    """The message to a stranger does not name the namespace that may mount the content."""
+    """A refusal does not name the namespace that may mount the content."""
     artifact = world.artifact(namespace="team-a")
     world.node.mount(artifact)
     answer = world.node.publish(world.node.call(artifact, namespace="team-b"))

@@ -104,7 +104,7 @@ def test_a_recovered_hub_delivers_after_the_backoff(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-17")
 def test_nothing_is_read_back_to_verify(world: World) -> None:
-    """A byte that changes on disk after it arrived goes unnoticed, so nobody looked at it again.
+    """A byte that changes on disk after it arrived does not affect verification.
 
     This is no promise of the contract. It is the one way to see from outside that the hash was
     taken of what arrived, and not of what was read back.
@@ -189,7 +189,7 @@ def test_a_killed_plugin_leaves_nothing_mountable(world: World, offset: int) -> 
 
 @pytest.mark.rule("NS-DL-20")
 def test_a_tree_without_its_marker_is_not_mounted(world: World) -> None:
-    """Take the marker from a published tree, and the node no longer holds it."""
+    """A published tree whose marker is removed is not mounted."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
     found = world.node.markers(call, artifact)

@@ -77,7 +77,7 @@ def test_unmounting_what_was_never_mounted_succeeds(world: World) -> None:
 
 @pytest.mark.rule("NS-REF-04")
 def test_unmounting_needs_the_target_alone(world: World) -> None:
-    """A volume id that was never published unmounts the target all the same, and repeatedly."""
+    """Unpublishing succeeds with an unknown volume id, and is idempotent."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
     stranger = replace(call, volume_id="csi-" + "0" * 64)
@@ -89,7 +89,7 @@ def test_unmounting_needs_the_target_alone(world: World) -> None:
 
 @pytest.mark.rule("NS-REF-04")
 def test_unmounting_survives_a_removed_artifact_and_a_restart(world: World) -> None:
-    """Nothing but the path is asked for: not the artifact, and not the process that mounted it."""
+    """Unpublishing succeeds after the artifact is deleted and the plugin restarted."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
     world.delete(artifact)
@@ -100,7 +100,7 @@ def test_unmounting_survives_a_removed_artifact_and_a_restart(world: World) -> N
 
 @pytest.mark.rule("NS-REF-05", "NS-RES-15")
 def test_references_are_rebuilt_from_the_mounts(world: World) -> None:
-    """A new plugin finds what is mounted, and what is not, and rewrites a status that lies."""
+    """A restarted plugin corrects `referenced` from the mount table."""
     kept, dropped = world.artifact("kept"), world.artifact("dropped", namespace="team-b")
     held = world.node.mount(kept)
     world.node.unpublish(world.node.mount(dropped, pod="gone"))

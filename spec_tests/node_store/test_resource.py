@@ -113,7 +113,7 @@ def test_a_download_is_listed_with_its_size_and_bytes(world: World) -> None:
 
 @pytest.mark.rule("NS-RES-05", "NS-RES-09")
 def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
-    """A partial download is part of storedBytes, and of downloadedBytes as soon as it goes on."""
+    """A partial download counts in storedBytes, and in downloadedBytes once it resumes."""
     tree = ExpectedTree(
         tuple(ExpectedFile(f"{n}.bin", pseudo_random(300_000, seed=n), lfs=True) for n in range(2))
     )

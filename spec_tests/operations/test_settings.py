@@ -33,7 +33,7 @@ def test_a_wrong_seed_stops_the_worker_and_is_named(
 
 @pytest.mark.rule("OP-SET-02")
 def test_a_seed_counts_only_where_nothing_is_set(worlds: Worlds) -> None:
-    """It is the default in place of the built-in one; a stored value wins over it."""
+    """A seed replaces the built-in default, and a stored value overrides both."""
     world = worlds(worker=True, plugins=False, seeds={CONCURRENCY: "5"})
     PrefetchWorld(world).register("node-a")
 

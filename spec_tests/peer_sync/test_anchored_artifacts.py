@@ -32,7 +32,7 @@ def anchored(world: World) -> Artifact:
 
 @pytest.mark.rule("NS-DL-05")
 def test_an_anchored_tree_comes_from_a_peer_alone(worlds: Worlds) -> None:
-    """Listing and files are the peer's, and the hub hears nothing of it."""
+    """The listing and the files come from the peer, without any hub request."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     first, second = world.nodes.values()
     first.mount(world.artifact("resolved", namespace="team-b"))

@@ -51,7 +51,7 @@ def test_a_cold_node_takes_the_tree_from_a_peer(worlds: Worlds) -> None:
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
 def test_peers_replace_an_unavailable_hub_but_not_a_refusing_one(worlds: Worlds) -> None:
-    """A peer's listing stands in for a hub that cannot answer, never for one that says no."""
+    """A peer's listing is used if the hub is unavailable, but not if it denies access."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
     with FakePeer(world, "honest", TINY) as peer:
@@ -78,7 +78,7 @@ def test_peers_replace_an_unavailable_hub_but_not_a_refusing_one(worlds: Worlds)
     ids=["one-by-one", "together"],
 )
 def test_many_nodes_cost_the_hub_one_copy(worlds: Worlds, start: str, nodes: Sequence[str]) -> None:
-    """However many nodes want a digest, one after another or all at once."""
+    """The hub sends one copy, whether nodes start one by one or together."""
     world = worlds(nodes=nodes, peer_port=free_port())
     artifact, slow = world.artifact(), {"bytesPerSecond": 1 << 17}
     if start == "together":
@@ -123,7 +123,7 @@ PEER_FAULTS: Final[dict[str, dict[str, Any]]] = {
 @pytest.mark.rule("PS-CLI-01")
 @pytest.mark.parametrize("lie", PEER_FAULTS)
 def test_a_lying_peer_is_refused_and_the_next_one_takes_over(worlds: Worlds, lie: str) -> None:
-    """Two liars and an honest peer: the tree is right, and it costs the hub nothing more."""
+    """With two faulty peers and a good one, the tree is correct and the hub sends nothing more."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     artifact, (first, second) = world.artifact(), world.nodes.values()
     first.mount(artifact)
@@ -139,7 +139,7 @@ def test_a_lying_peer_is_refused_and_the_next_one_takes_over(worlds: Worlds, lie
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
 def test_the_hub_is_used_when_every_peer_lies(worlds: Worlds) -> None:
-    """Nothing of a liar reaches a mount, and each is asked for its listing only once."""
+    """No faulty peer's data is mounted, and each is asked for its listing only once."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
     with FakePeer(world, "liar", TINY, listing=forged) as liar:
@@ -151,7 +151,7 @@ def test_the_hub_is_used_when_every_peer_lies(worlds: Worlds) -> None:
 
 @pytest.mark.rule("PS-CLI-01")
 def test_a_peer_that_failed_is_left_alone_for_a_minute(worlds: Worlds) -> None:
-    """Another tree is not asked of it meanwhile, and is afterwards."""
+    """A failed peer gets no request for another tree for a minute."""
     world = worlds(peer_port=free_port())
     other = one_file("other.bin", pseudo_random(1000, seed=9))
     with FakePeer(world, "liar", TINY, listing=forged) as liar:

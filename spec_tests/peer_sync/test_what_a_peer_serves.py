@@ -187,7 +187,7 @@ def test_file_answers_beyond_the_limit_wait_for_their_turn(worlds: Worlds) -> No
 
 @pytest.mark.rule("PS-SRV-01")
 def test_a_client_that_leaves_gives_its_stream_back(worlds: Worlds) -> None:
-    """Streams that are broken off do not count for ever."""
+    """An aborted response releases its stream."""
     world = worlds(peer_port=free_port(), peer_streams=1)
     tree = one_file("big.safetensors", pseudo_random(16 << 20, seed=3))
     world.node.mount(world.artifact(repository=world.repository("acme/big", tree)))

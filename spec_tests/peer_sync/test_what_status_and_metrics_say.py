@@ -52,7 +52,7 @@ def test_the_majority_names_the_source(worlds: Worlds, peer_mib: int, majority: 
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11")
 def test_corrupt_peer_bytes_do_not_decide_the_source(worlds: Worlds) -> None:
-    """Its bytes were received, and the tree is nevertheless the hub's."""
+    """Discarded peer bytes count as received, but the tree's source is Hub."""
     world = worlds(peer_port=free_port())
     with FakePeer(world, "liar", TINY, content=lambda content: b"x" + content[1:]):
         artifact = world.artifact()

@@ -54,7 +54,7 @@ def test_only_the_bearer_scheme_is_accepted(world: World) -> None:
 
 @pytest.mark.rule("PS-SRV-02")
 def test_a_token_review_is_cached_briefly(world: World) -> None:
-    """A token that has become void is still good for a moment, and refused two minutes later."""
+    """A revoked token is refused after two minutes."""
     client = PeerClient(world, "node-a")
     # Bound to a Pod of its own, so that the plugin's own identity stays good when that Pod goes.
     world.api.create(
@@ -79,7 +79,7 @@ def test_a_token_review_is_cached_briefly(world: World) -> None:
 
 @pytest.mark.rule("PS-SRV-02")
 def test_a_token_review_is_not_cached_past_expiry(world: World) -> None:
-    """A token that expires in a minute is refused after it, though it was asked about just now."""
+    """A cached token is refused once it has expired."""
     client = PeerClient(world, "node-a")
     token = client.token(seconds=600)
     world.advance(550)

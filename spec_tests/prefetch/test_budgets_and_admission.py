@@ -72,7 +72,7 @@ def test_every_distinct_digest_counts_once_for_every_node_that_holds_it(
 
 @pytest.mark.rule("MP-BUD-01")
 def test_an_entry_counts_in_full_in_any_state(warming: PrefetchWorld) -> None:
-    """A copy that is still downloading weighs as much as one that is there."""
+    """A copy that is still downloading counts with its full size."""
     warming.binding()
     artifact = artifact_10k(warming)
     warming.world.hub.faults.add(Stall(offset=100))
@@ -98,7 +98,7 @@ def test_a_holder_counts_that_no_prefetch_aims_at(warming: PrefetchWorld) -> Non
 
 @pytest.mark.rule("MP-BUD-02")
 def test_a_shared_tree_counts_fully_against_both(warming: PrefetchWorld) -> None:
-    """The second namespace gains nothing from what the first has warmed."""
+    """A tree that two namespaces prefetch counts in full for each."""
     warming.binding()
     warming.binding(namespace="team-b")
     warming.prefetch(artifact_10k(warming))
@@ -138,7 +138,7 @@ def test_a_late_resolution_can_exceed_the_quota(warming: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-BUD-04")
 def test_an_exactly_used_quota_is_within_budget(warming: PrefetchWorld) -> None:
-    """The last granted byte is within the grant."""
+    """Usage equal to the quota is not OverQuota."""
     warming.binding(quota=20_000)
     warming.prefetch(artifact_10k(warming))
     until_used(warming, 20_000)
@@ -147,7 +147,7 @@ def test_an_exactly_used_quota_is_within_budget(warming: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-BUD-05")
 def test_a_missing_artifact_is_refused(granted: PrefetchWorld) -> None:
-    """Naming what does not exist is refused, on creation and on update."""
+    """A prefetch of a missing artifact is refused, on creation and on update."""
     granted.refused(granted.prefetch, "nothing")
     granted.prefetch(artifact_10k(granted))
     granted.refused(granted.change, "ModelPrefetch", "warm", artifactRef={"name": "nothing"})
@@ -155,7 +155,7 @@ def test_a_missing_artifact_is_refused(granted: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-BUD-06")
 def test_a_missing_grant_is_refused(granted: PrefetchWorld) -> None:
-    """A binding that does not exist grants nothing, on creation and on update."""
+    """A prefetch with a missing binding is refused, on creation and on update."""
     artifact = artifact_10k(granted)
     absent = {"name": "absent"}
     granted.refused(granted.prefetch, artifact, bindingRef=absent)
@@ -165,7 +165,7 @@ def test_a_missing_grant_is_refused(granted: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-BUD-07")
 def test_targets_outside_the_grant_are_refused(granted: PrefetchWorld) -> None:
-    """Every target must be selected by a store that the grant names."""
+    """Every target must be selected by a store of the binding."""
     artifact = artifact_10k(granted)
     granted.store("small", {"pool": "a"})
     granted.binding("narrow", stores=("small",))
@@ -205,7 +205,7 @@ def test_a_projection_past_the_budget_is_refused(granted: PrefetchWorld) -> None
 
 @pytest.mark.rule("MP-BUD-10")
 def test_an_unresolved_artifact_weighs_nothing_in_the_projection(granted: PrefetchWorld) -> None:
-    """It is admitted however large it turns out, and the others fill the budget as without it."""
+    """An unresolved artifact is admitted, and counts as zero against the budget."""
     huge = one_file("model.bin", pseudo_random(100_000, seed=6))
     repository = granted.world.repository("acme/huge", huge)
     granted.world.hub.remove_repository("acme/huge")

@@ -44,7 +44,7 @@ def wait_for_spec(
 
 @pytest.mark.rule("MP-RES-01", "MP-RES-02")
 def test_a_store_overrides_what_it_states_on_its_pool(warming: PrefetchWorld) -> None:
-    """Watermarks come from the store, the limits it leaves out from the Settings, elsewhere all."""
+    """A store overrides only the fields that it sets, and only on its nodes."""
     warming.store(labels=GPU, watermarks={"highPercent": 60, "lowPercent": 50})
     wait_for_spec(warming, "gpu-1", lambda found: found["watermarks"]["highPercent"] == 60)
     wait_for_spec(warming, "gpu-2", lambda found: found["watermarks"]["lowPercent"] == 50)
@@ -65,7 +65,7 @@ def test_fields_are_overridden_one_by_one(warming: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-RES-01")
 def test_an_explicit_zero_is_unlimited(warming: PrefetchWorld) -> None:
-    """Where the cluster limits downloads, 0 frees a pool, and leaving it out does not."""
+    """An explicit 0 lifts the cluster's bandwidth limit; an omitted field does not."""
     warming.world.set_setting("model-store-download-bandwidth", "1Mi")
     wait_for_spec(warming, "gpu-1", lambda found: found["download"]["bytesPerSecond"] == 1 << 20)
     warming.store(labels=GPU, download={"bytesPerSecond": 0})
@@ -132,7 +132,7 @@ def test_a_store_reports_its_pool(worlds: Worlds) -> None:
 
 @pytest.mark.rule("MP-RES-04")
 def test_without_a_grant_nothing_is_warmed(warming: PrefetchWorld) -> None:
-    """A namespace has no default grant, and another namespace's binding is not its own."""
+    """A prefetch needs a binding in its own namespace."""
     warming.store()
     artifact = warming.world.artifact()
     warming.binding(namespace="team-b")
@@ -143,13 +143,13 @@ def test_without_a_grant_nothing_is_warmed(warming: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-RES-04")
 def test_a_grant_of_a_store_that_does_not_exist_is_refused(warming: PrefetchWorld) -> None:
-    """The stores are named by the grant, and must be there."""
+    """A binding that names a missing store is refused."""
     warming.refused(warming.binding, stores=("nowhere",))
 
 
 @pytest.mark.rule("MP-RES-05")
 def test_the_stores_of_a_grant_stay(warming: PrefetchWorld) -> None:
-    """Another list is refused, also one that only grows or changes its order."""
+    """Any change of storeRefs is refused, additions and reordering included."""
     for name in ("pool", "second", "third"):
         warming.store(name)
     warming.binding(stores=("pool", "second"))
@@ -172,7 +172,7 @@ def test_the_budget_only_grows_and_is_compared_by_value(warming: PrefetchWorld) 
 @pytest.mark.rule("MP-RES-07")
 @pytest.mark.parametrize("off", [False, None])
 def test_the_right_to_pin_only_turns_on(warming: PrefetchWorld, *, off: bool | None) -> None:
-    """It can be turned on later, and neither turned off nor left out again."""
+    """allowPinned can be turned on, but neither turned off nor removed."""
     warming.store()
     warming.binding()
     warming.change("ModelStoreBinding", "grant", allowPinned=True)
@@ -181,7 +181,7 @@ def test_the_right_to_pin_only_turns_on(warming: PrefetchWorld, *, off: bool | N
 
 @pytest.mark.rule("MP-RES-08")
 def test_a_prefetch_names_objects_of_its_own_namespace(warming: PrefetchWorld) -> None:
-    """An artifact or a grant of another namespace is none of its own."""
+    """References to another namespace's artifact or binding are refused."""
     warming.store()
     warming.world.artifact(namespace="team-b")
     warming.binding()

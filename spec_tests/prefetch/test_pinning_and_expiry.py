@@ -69,7 +69,7 @@ def test_every_target_is_pinned(warming: PrefetchWorld) -> None:
 
 @pytest.mark.rule("MP-PIN-02")
 def test_two_namespaces_keep_both_digests(warming: PrefetchWorld) -> None:
-    """The list is the union; it shrinks only by what nobody asks for any longer."""
+    """spec.pinned is the union of all prefetches' pins."""
     world = warming.world
     warming.binding(namespace="team-b", allowPinned=True)
     tree = one_file("model.bin", pseudo_random(1_000, seed=9))
@@ -113,7 +113,7 @@ def concurrency(warming: PrefetchWorld, node: str = "node-a") -> int:
 
 @pytest.mark.rule("MP-PIN-03")
 def test_a_copy_that_nothing_mounted_for_long_is_unpinned(warming: PrefetchWorld) -> None:
-    """Only on the node where it is stale; one in use or used lately keeps its pin."""
+    """A copy is unpinned only on nodes where it was unused for the TTL."""
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "48h"})
     warming.report("node-a", warming.entry(artifact, unused_hours=50))
@@ -126,7 +126,7 @@ def test_a_copy_that_nothing_mounted_for_long_is_unpinned(warming: PrefetchWorld
 
 @pytest.mark.rule("MP-PIN-03")
 def test_a_copy_lapses_when_its_time_has_come(warming: PrefetchWorld) -> None:
-    """Nothing else has to happen: the hour passes, and the pin goes."""
+    """A pin is removed when its TTL expires, without any other event."""
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "1h"})
     for node in NODES:

@@ -54,7 +54,7 @@ def targets(warming: PrefetchWorld, count: int, name: str = "warm") -> list[str]
 def test_an_instance_type_means_the_nodes_with_its_flavor(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
-    """The accelerated type means the GPU nodes; a name nobody knows adds none."""
+    """An accelerated InstanceType selects the GPU nodes; an unknown one selects none."""
     warming.instance_type("a100", acceleratable=True, acceleratorGroup="nvidia")
     warming.prefetch(artifact, placement={"instanceTypes": ["a100", "unknown"]})
     assert targets(warming, 2) == ["gpu-1", "gpu-2"]

@@ -71,7 +71,7 @@ def test_the_counts_follow_the_nodes_reports(warming: PrefetchWorld, artifact: A
 def test_available_when_enough_nodes_are_ready(
     warming: PrefetchWorld, artifact: Artifact, min_ready: int, needed: int
 ) -> None:
-    """The bar is minReady, and all targets for 0."""
+    """Available needs minReady nodes, or all targets if that is 0."""
     warming.prefetch(artifact, minReady=min_ready)
     for ready, node in enumerate(NODES[:needed], 1):
         warming.wait("Available", "False")
@@ -86,7 +86,7 @@ def test_available_when_enough_nodes_are_ready(
 def test_progressing_until_every_target_is_delivered(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
-    """It is True while a target waits, whatever the bar, and False when none does."""
+    """Progressing is True while any target is pending, regardless of minReady."""
     warming.prefetch(artifact, minReady=1)
     warming.wait("Progressing", "True")
     for node in NODES[:2]:
@@ -193,7 +193,7 @@ def test_lapsed_is_false_while_anything_else_is_the_cause(
     spec: dict[str, int],
     last: str,
 ) -> None:
-    """No lapse, a lapse that costs nothing, and a lapse beside a warm-up or a failure."""
+    """Lapsed is False unless expired copies are the only cause of a shortfall."""
     expiring(warming, artifact, stale, **spec)
     if last != "Ready":
         warming.report("node-c", {"digest": artifact.digest, "state": last})

@@ -39,7 +39,7 @@ def artifact(warming: PrefetchWorld) -> Artifact:
 def test_every_target_has_one_pod_of_the_prefetchs_own(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
-    """One Pod a node, controlled by the prefetch; as time passes it stays, and alone."""
+    """Each target has exactly one warm-up Pod, which the prefetch controls."""
     created = warming.prefetch(artifact)
     pods = warming.rendered(3)
     for pod in pods:
@@ -107,7 +107,7 @@ def test_the_pod_satisfies_the_restricted_standard(
 def test_its_command_reads_every_file(
     warming: PrefetchWorld, artifact: Artifact, tmp_path: Path
 ) -> None:
-    """Run for real, with nothing on PATH but a shell, find and sha256sum."""
+    """The Pod's command reads every file, with only a shell, find and sha256sum on PATH."""
     warming.prefetch(artifact)
     container = only(warming.rendered(3)[0]["spec"]["containers"], "container")
     weights = tmp_path / "weights"

@@ -42,7 +42,7 @@ def test_nodes_rank_by_reference_then_last_use(world: World, artifact: Artifact)
 
 @pytest.mark.rule("SC-PRF-01")
 def test_no_holder_no_term(world: World, artifact: Artifact) -> None:
-    """A Pod of a model that nobody holds prefers nothing."""
+    """A Pod gets no node preference if no node holds its model."""
     assert preferred(rendered(world, instance(world, artifact.name))) == []
 
 
@@ -79,7 +79,7 @@ def report_downloading(world: World, node: str, artifact: Artifact) -> None:
 def test_a_node_counts_while_it_can_serve(
     world: World, artifact: Artifact, change: Callable[[World, str, Artifact], None]
 ) -> None:
-    """Without the driver, without Ready=True or before it is whole, a node is not preferred."""
+    """A node is preferred only with the driver, Ready=True and a complete copy."""
     for node in ("node-a", "node-b"):
         report_model(world, node, artifact)
     change(world, "node-a", artifact)
@@ -88,7 +88,7 @@ def test_a_node_counts_while_it_can_serve(
 
 @pytest.mark.rule("NS-REQ-04")
 def test_it_is_a_preference_beside_the_templates_own(world: World, artifact: Artifact) -> None:
-    """What the template prefers stays, and nothing becomes a requirement."""
+    """The template's own preferences are kept, and no requirement is added."""
     own: dict[str, Any] = {
         "weight": 7,
         "preference": {

@@ -66,7 +66,7 @@ def report(world: World, artifact: Artifact) -> int:
 
 @pytest.mark.rule("VW-PRG-01", "VW-PRG-02", "VW-PRG-03")
 def test_it_counts_what_the_nodes_report(world: World) -> None:
-    """Every field, from the nodes' own reports; nodes without a plugin to ask are not live."""
+    """Progress sums the nodes' statuses; nodes without a reachable plugin are not live."""
     artifact = world.artifact()
     assert counts(progress(world, artifact)) == (0, 0, 0, 0), "counts before any node reported"
     size = report(world, artifact)
@@ -127,7 +127,7 @@ def test_nothing_to_count_is_zeros_and_a_reason(world: World) -> None:
 
 @pytest.mark.rule("VW-AUT-01")
 def test_it_needs_a_right_of_its_own(world: World) -> None:
-    """Reading artifacts does not grant it; get on modelartifacts/progress does, alone."""
+    """Progress needs `get` on modelartifacts/progress; access to artifacts is not enough."""
     artifact = world.artifact()
     reader = world.as_user("reader", {})
     world.allow("reader", "modelartifacts", "get")
@@ -143,7 +143,7 @@ def test_it_needs_a_right_of_its_own(world: World) -> None:
 
 @pytest.mark.rule("VW-PRG-02", "NS-MET-09")
 def test_live_bytes_come_from_the_plugin_itself(worlds: Worlds) -> None:
-    """Between two reports the answer moves on with the node's own port, as long as that answers."""
+    """Between status writes, progress is read from the plugin while that is reachable."""
     world = served(worlds(worker=True), ROOT)
     artifact = world.artifact()
     world.hub.faults.add(Stall(offset=200_000), path=MODEL)

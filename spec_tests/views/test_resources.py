@@ -143,7 +143,7 @@ def test_a_watch_goes_on_from_a_list(world: World) -> None:
 
 @pytest.mark.rule("VW-RES-01")
 def test_controllers_written_in_go_get_metadata_in_json(world: World) -> None:
-    """Kubernetes' own controllers name protobuf first; a stored kind's metadata exists in it."""
+    """A metadata request that prefers protobuf, as Kubernetes' controllers send, gets JSON."""
     artifact = world.artifact()
     admin, path = world.admin, f"{ARTIFACTS}/{artifact.name}"
     one, many = (
@@ -216,7 +216,7 @@ def test_a_right_is_asked_for_every_verb(world: World) -> None:
 
 @pytest.mark.rule("NS-OWN-09")
 def test_a_node_store_can_be_read_and_deleted_and_nothing_else(world: World) -> None:
-    """Reads and deletion are served; creating, updating and patching are no methods of it."""
+    """A NodeModelStore can be read and deleted, but not created, updated or patched."""
     PrefetchWorld(world).register("node-a")
     admin = world.admin
     path = f"{ROOT}/nodemodelstores"
