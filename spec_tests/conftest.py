@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import shlex
 import sys
 from collections.abc import Generator, Iterator
@@ -40,6 +41,7 @@ def pytest_assertrepr_compare(
 @pytest.fixture(scope="session")
 def target(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> Iterator[Target]:
     """Give the target that `--target` selects."""
+    gc.freeze()  # or every full collection visits all modules and tests again
     manifest = pytestconfig.stash.get(MANIFEST, None)
     if manifest is not None:
         with closing(_of_manifest(pytestconfig, manifest)) as found:

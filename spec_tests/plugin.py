@@ -14,7 +14,6 @@ the feature, and so is a test whose condition a target cannot make.
 
 from __future__ import annotations
 
-import gc
 from collections import Counter
 from collections.abc import Generator, Iterator, Mapping
 from pathlib import Path
@@ -197,7 +196,6 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         counts = {rule: of_rules[rule] for rule in _marker_args(item, "rule")}
         item.user_properties.append(("tests-of-rules", counts))
         item.user_properties.append(("proves", expectation(item)))
-    gc.freeze()  # or every full collection visits all modules and tests again
 
 
 def _marker_args(item: pytest.Item, marker: str) -> list[str]:
