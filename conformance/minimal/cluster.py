@@ -67,7 +67,7 @@ def report_forever(api: Api, node: str, cache: Cache, mounted: Callable[[], set[
                 status = current_status(store, cache, mounted())
                 if status != store.get("status"):
                     api.request("PUT", f"nodemodelstores/{node}/status", store | {"status": status})
-        except ApiUnavailable as error:
+        except (ApiUnavailable, FileNotFoundError) as error:  # a download may end during the scan
             print(error)  # noqa: T201 - the log
         cache.clock.wait_for_change(1)
 
