@@ -190,9 +190,9 @@ def start_over(targets: Sequence[TargetFile], state: Path, disk: Disk) -> list[M
     """
     checkpoints = Checkpoints(state)
     finished = checkpoints.finished(targets)
-    active = [target.entry for target in targets if target.entry.path not in finished]
-    checkpoints.withdraw(active, disk)
-    return active
+    incomplete = [target.entry for target in targets if target.entry.path not in finished]
+    checkpoints.withdraw(incomplete, disk)
+    return incomplete
 
 
 def _identity(entry: ManifestEntry) -> list[object]:

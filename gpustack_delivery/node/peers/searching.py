@@ -76,7 +76,6 @@ class PeerSearch:
         self._ready = ReadyPeers(clock)
         self._chain = DownloadChain(directory.own_node, peers, clock, digest, cancellation, own)
         self._previous = ""
-        self._begun = False
         self._gathered = False
         self._reads_ready = False
         self._missing_bytes = 0
@@ -90,7 +89,6 @@ class PeerSearch:
         Args:
             held: how many bytes of each file there are already.
         """
-        self._begun = True
         self._missing_bytes = manifest.size_bytes - sum(held.values())
         self._own.begin(manifest, workspace, held)
 
@@ -120,7 +118,8 @@ class PeerSearch:
             if ahead or ready:
                 return ahead or ready
             skipped = states.entries.keys() - (unreadable - self._stuck)
-            node = awaited(self._digest, own, states, begun=self._begun, stuck=skipped)
+            begun = not self._own.state.preparing
+            node = awaited(self._digest, own, states, begun=begun, stuck=skipped)
             if not node:
                 return None
             if not await_download(

@@ -21,6 +21,7 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
     Resource,
 )
+from tests.unit import emulated_kube
 
 CRDS = Path(__file__).parents[3] / "chart" / "crds"
 KINDS = {
@@ -258,3 +259,17 @@ def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, exp
     """A CEL rule gives a readable message, which the pattern does not."""
     broken = [str(cause) for cause in Rules(schema(plural)).broken({"spec": spec}, None)]
     assert [expected in cause for cause in broken] == ([True] if expected else [])
+
+
+def test_the_columns_of_a_prefetch() -> None:
+    """Scripts read them, although the contract does not fix their names."""
+    specs = {crd["spec"]["names"]["kind"]: crd["spec"] for crd in emulated_kube.definitions()}
+    columns = specs["ModelPrefetch"]["versions"][0]["additionalPrinterColumns"]
+    assert {column["name"]: column["jsonPath"] for column in columns} == {
+        "Artifact": ".spec.artifactRef.name",
+        "Binding": ".spec.bindingRef.name",
+        "Ready": ".status.readyNodes",
+        "Desired": ".status.desiredNodes",
+        "Pinned": ".spec.retention.pinned",
+        "Age": ".metadata.creationTimestamp",
+    }
