@@ -83,7 +83,7 @@ def effective(
 
     Args:
         configured: the watermarks of the spec.
-        thresapplys: kubelet's own, or None if they were never read; then its defaults hold.
+        thresholds: kubelet's own, or None if they were never read; then its defaults hold.
         total_bytes: the filesystem's size, to convert a quantity into a share.
     """
     cap, notes = _cap(thresholds, total_bytes)

@@ -11,6 +11,7 @@ Rules: NS-DL-06, NS-DL-07, NS-DL-08, NS-DL-09, NS-GC-01..09, NS-RES-24, NS-RES-2
 from __future__ import annotations
 
 import logging
+import os
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -28,6 +29,7 @@ from gpustack_delivery.decisions.collection import (
 )
 from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
+from gpustack_delivery.node.cache import hex_of
 from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.digest_records import DigestRecord
 from gpustack_delivery.node.metrics import Metrics
@@ -124,7 +126,7 @@ class Collector:
                 if collection.skipped:
                     message = f"collection skipped: {collection.skipped}"
                     raise AttemptFault(FailureReason.INSUFFICIENT_CAPACITY, message)
-                usage = self._usage()
+                others, usage = self._reserved(), self._usage()  # downloads went on meanwhile
             if not fits(usage, need + others, high):
                 raise AttemptFault(
                     FailureReason.INSUFFICIENT_CAPACITY,
@@ -164,9 +166,8 @@ class Collector:
         effective = self._configuration.watermarks(usage)
         if effective is None:  # the spec was withdrawn meanwhile
             return CollectionResult(skipped=INVALID)
-        wanted = need_bytes + self._reserved()
-        if need_bytes or not fits(usage, wanted, effective.watermarks.high_percent):
-            self._remove_trees(mounted, effective.watermarks, wanted)
+        if need_bytes or not fits(usage, self._reserved(), effective.watermarks.high_percent):
+            self._remove_trees(mounted, effective.watermarks, need_bytes)
         full = not fits(self._usage(), 0, effective.watermarks.high_percent)
         return CollectionResult(nothing_to_remove=full)
 
@@ -195,13 +196,17 @@ class Collector:
 
     def _record_pins(self) -> None:
         """Record which trees are pinned, and when a pin was removed."""
-        spec, records = self._configuration.spec, self._cache.digest_records
+        records = self._cache.digest_records
         for marker in self._cache.trees.markers():
-            pinned = spec is not None and marker.digest in spec.pinned
+            pinned = self._is_pinned(marker.digest)
             if records.get(marker.digest).pinned != pinned:
                 unpinned_at = None if pinned else self._clock.now()
                 with log_host_fault("pin not recorded"):  # it is still kept in memory
                     records.update(marker.digest, pinned=pinned, unpinned_at=unpinned_at)
+
+    def _is_pinned(self, digest: str) -> bool:
+        spec = self._configuration.spec
+        return spec is not None and digest in spec.pinned
 
     def _last_requested(self, digest: str, now: float) -> float:
         """Return the time of a digest's last mount request, which starts its one-day expiry.
@@ -215,8 +220,8 @@ class Collector:
         self._cache.digest_records.update(digest, asked_at=now)
         return now
 
-    def _remove_trees(self, mounted: set[str], watermarks: Watermarks, wanted_bytes: int) -> None:
-        """Remove the least recently used trees until `wanted_bytes` fit under the low watermark."""
+    def _remove_trees(self, mounted: set[str], watermarks: Watermarks, need_bytes: int) -> None:
+        """Remove the least recently used trees until all downloads fit under the low watermark."""
         cache, now = self._cache, self._clock.now()
         referenced = mounted | cache.references.digests()
         records = cache.digest_records.all()
@@ -225,9 +230,9 @@ class Collector:
             return records.get(digest, DigestRecord()).used_at
 
         def in_use(digest: str) -> bool:
-            """Say whether a tree is mounted or was used since it was chosen: removals are slow."""
+            """Say whether a tree was used or pinned since it was chosen: removals are slow."""
             used_since = cache.digest_records.get(digest).used_at != used_at(digest)
-            return used_since or cache.references.is_referenced(digest)
+            return used_since or self._is_pinned(digest) or cache.references.is_referenced(digest)
 
         trees = (
             StoredTree(
@@ -245,14 +250,25 @@ class Collector:
             now=now,
         )
         for tree in chosen:
-            if fits(self._usage(), wanted_bytes, watermarks.low_percent):
+            if fits(self._usage(), need_bytes + self._reserved(), watermarks.low_percent):
                 return
-            freed_bytes = cache.trees.own_bytes(tree.digest)
-            if cache.trees.remove(tree.digest, in_use=in_use):
-                self._metrics.removed(freed_bytes)
-                cache.digest_records.forget(tree.digest)
-                size = format_binary(freed_bytes)
-                _log.info("collected: digest=%s size=%s", tree.digest, size)
+            self._remove_tree(tree.digest, in_use)
+
+    def _remove_tree(self, digest: str, in_use: Callable[[str], bool]) -> None:
+        """Remove a tree; one that cannot be moved must not keep all newer ones on the disk."""
+        cache = self._cache
+        freed_bytes = cache.trees.own_bytes(digest)
+        try:
+            removed = cache.trees.remove(digest, in_use=in_use)
+        except HostFault as fault:
+            if not os.path.lexists(cache.root.published / hex_of(digest)):
+                raise  # the filesystem fails: more trees would be lost, and no space gained
+            _log.error("not collected: digest=%s detail=%s", digest, fault.detail)
+            return
+        if removed:
+            self._metrics.removed(freed_bytes)
+            cache.digest_records.forget(digest)
+            _log.info("collected: digest=%s size=%s", digest, format_binary(freed_bytes))
 
     def _reserved(self) -> int:
         return outstanding_bytes(

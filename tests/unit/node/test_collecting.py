@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -201,3 +202,62 @@ def test_a_model_larger_than_the_disk_removes_nothing(node: NodeHarness) -> None
     node.clock.advance(GRACE)
     eventually(lambda: "InsufficientCapacity" in node.publish(huge, "h", name="huge")[1])
     assert node.tree(old).exists()
+
+
+def unused_models(node: NodeHarness, *names: str) -> list[str]:
+    """Start with removable models, the oldest first; only the test collects from now on."""
+    digests = [add_model(node, name) for name in names]
+    node.start()
+    for digest, name in zip(digests, names, strict=True):
+        mount_and_unmount(node, digest, name)
+        node.clock.advance(GRACE)
+    node.plugin._reporter.stop()
+    return digests
+
+
+def test_bytes_written_during_a_collection_count_once(node: NodeHarness) -> None:
+    """Another download's progress is no longer reserved once it is part of the usage."""
+    (old,) = unused_models(node, "old")
+
+    def written() -> int:
+        return 0 if node.tree(old).exists() else 20 * KIB
+
+    node.disk.measure = lambda: size_of(node.cache) + written()
+    node.plugin._collector.reserve("running", 30 * KIB, written)
+    node.plugin._collector.reserve("new", 30 * KIB, lambda: 0)
+    assert not node.tree(old).exists()
+
+
+def test_a_tree_that_is_pinned_after_it_was_chosen_stays(node: NodeHarness) -> None:
+    """A spec may be applied while a download's thread collects."""
+    first, second = unused_models(node, "a", "b")
+    configuration = node.plugin._collector._configuration
+    assert configuration.spec is not None
+    pinning = replace(configuration.spec, pinned=(second,))
+
+    def measure() -> int:
+        if not node.tree(first).exists():
+            configuration.apply(pinning, lambda _: None)
+        return 90 * KIB
+
+    node.disk.measure = measure
+    node.collect()
+    assert node.tree(second).exists()
+
+
+def test_an_unremovable_tree_does_not_end_the_collection(
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The oldest tree, which every collection tries first, may be immutable or a mount point."""
+    first, second = unused_models(node, "a", "b")
+    rename = Path.rename
+
+    def refuse(path: Path, target: Path) -> Path:
+        if path == node.tree(first).parent:
+            raise PermissionError
+        return rename(path, target)
+
+    monkeypatch.setattr(Path, "rename", refuse)
+    node.disk.used_bytes = 90 * KIB
+    node.collect()
+    assert not node.tree(second).exists()
