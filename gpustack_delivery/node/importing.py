@@ -29,8 +29,8 @@ from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
 from gpustack_delivery.node.directories import subdirectories, try_delete_tree
 from gpustack_delivery.node.inspection import FILE_MODE
-from gpustack_delivery.node.linking import SAMPLE_BYTES
-from gpustack_delivery.node.markers import Marker, manifest_of, read_listing, read_marker
+from gpustack_delivery.node.linking import find_copies, is_linkable
+from gpustack_delivery.node.markers import Marker, manifest_of, read_marker
 from gpustack_delivery.node.media import COPY_BYTES, LISTING, LISTING_BYTES, MediumReader
 from gpustack_delivery.node.sealing import seal
 from gpustack_delivery.node.verifying import compare
@@ -110,7 +110,7 @@ class _TreeImport:
         self._copies = self._find_copies()
         new = (e for e in manifest.entries if e.path in self._missing)
         new = (e for e in new if e.digest not in self._copies)
-        needed = sum({e.digest if _is_linkable(e) else e.path: e.size_bytes for e in new}.values())
+        needed = sum({e.digest if is_linkable(e) else e.path: e.size_bytes for e in new}.values())
         usage = importer.disk.usage(self._part)
         if needed > usage.total_bytes - usage.used_bytes:
             self._problem = f"{needed} bytes more do not fit on the cache's filesystem"
@@ -137,26 +137,24 @@ class _TreeImport:
         temporary.replace(destination)
         destination.chmod(FILE_MODE)
         self._missing.remove(path)
-        if _is_linkable(entry) and not link:
+        if is_linkable(entry) and not link:
             self._copies[entry.digest] = [destination]
 
     def _find_copies(self) -> dict[str, list[Path]]:
         """Return where the cache may have this tree's files, by their digest."""
-        entries = [entry for entry in self._manifest.entries if _is_linkable(entry)]
-        wanted = {entry.digest for entry in entries}
+        entries = [entry for entry in self._manifest.entries if is_linkable(entry)]
+        wanted = {(entry.digest, entry.size_bytes) for entry in entries}
         found: dict[str, list[Path]] = defaultdict(list)
         for entry in entries:
             if entry.path not in self._missing:
                 found[entry.digest].append(self._part / "tree" / entry.path)
         # In this order, because the plugin may publish an imported tree at any moment.
         parents = self._importer.root.imported, self._importer.root.published
-        for directory in (path for parent in parents for path in subdirectories(parent)):
-            digest = digest_of(directory.name)
-            manifest = read_listing(directory, digest) if digest else None
-            for entry in manifest.entries if manifest else ():
-                if entry.digest in wanted:
-                    path = Path(directory.name, "tree", entry.path)
-                    found[entry.digest] += [parent / path for parent in parents]
+        directories = (path for parent in parents for path in subdirectories(parent))
+        for (digest, _), copies in find_copies(wanted, directories).items():
+            for copy in copies:
+                _, *names = copy.path.relative_to(self._importer.root.path).parts
+                found[digest] += [parent.joinpath(*names) for parent in parents]
         return found
 
     def _link(self, entry: ManifestEntry) -> Path | None:
@@ -210,8 +208,3 @@ class _TreeImport:
                 path.chmod(FILE_MODE)  # older versions set it only when they seal
             return not compare(path, entry, self._importer.hashing)
         return False
-
-
-def _is_linkable(entry: ManifestEntry) -> bool:
-    """Say whether a file is large enough to be linked, as in a download."""
-    return entry.size_bytes > SAMPLE_BYTES

@@ -18,7 +18,7 @@ import os
 import secrets
 import threading
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,6 +27,7 @@ from typing import Final
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.adapters.threads import start
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
+from gpustack_delivery.node.cache import digest_of
 from gpustack_delivery.node.configuration import HubClient
 from gpustack_delivery.node.downloading import Cancellation, TargetFile
 from gpustack_delivery.node.links import link_of, linked
@@ -44,8 +45,8 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class _Copy:
-    """A file of a published tree."""
+class Copy:
+    """A file of a sealed tree, with that tree's digest."""
 
     tree: str
     path: Path
@@ -55,19 +56,27 @@ _Content = tuple[str, int]
 """A file's digest and size."""
 
 
-def _find_copies(wanted: Collection[_Content], trees: Trees) -> dict[_Content, list[_Copy]]:
-    """Return the files of published trees that are listed with a wanted content."""
-    found: dict[_Content, list[_Copy]] = defaultdict(list)
-    for marker in trees.markers() if wanted else ():
-        directory = trees.directory(marker.digest)
-        manifest = None if directory is None else read_listing(directory, marker.digest)
-        if directory is None or manifest is None:
-            continue
-        for entry in manifest.entries:
-            if (entry.digest, entry.size_bytes) in wanted:
-                copy = _Copy(marker.digest, directory / "tree" / entry.path)
-                found[entry.digest, entry.size_bytes].append(copy)
+def is_linkable(entry: ManifestEntry) -> bool:
+    """Say whether a file is large enough to be linked."""
+    return entry.size_bytes > SAMPLE_BYTES
+
+
+def find_copies(
+    wanted: Collection[_Content], directories: Iterable[Path]
+) -> dict[_Content, list[Copy]]:
+    """Return the files of sealed trees that are listed with a wanted content."""
+    found: dict[_Content, list[Copy]] = defaultdict(list)
+    for directory in directories if wanted else ():
+        digest = digest_of(directory.name)
+        if digest and (manifest := read_listing(directory, digest)):
+            for entry in manifest.entries:
+                if (content := (entry.digest, entry.size_bytes)) in wanted:
+                    found[content].append(Copy(digest, directory / "tree" / entry.path))
     return found
+
+
+def _published(trees: Trees) -> Iterable[Path]:
+    return filter(None, (trees.directory(marker.digest) for marker in trees.markers()))
 
 
 def drop_damaged_links(
@@ -81,7 +90,7 @@ def drop_damaged_links(
     """
     paths = linked(state, entries)
     entries = [entry for entry in entries if entry.path in paths]
-    copies = _find_copies({(entry.digest, entry.size_bytes) for entry in entries}, trees)
+    copies = find_copies({(entry.digest, entry.size_bytes) for entry in entries}, _published(trees))
     for entry in entries:
         link, intact = link_of(state, entry.path), False
         with suppress(OSError):
@@ -129,16 +138,16 @@ class Linker:
         wanted: dict[_Content, list[TargetFile]] = defaultdict(list)
         for target in targets:
             entry = target.entry
-            if entry.size_bytes > SAMPLE_BYTES and entry.path not in already_linked:
+            if is_linkable(entry) and entry.path not in already_linked:
                 wanted[entry.digest, entry.size_bytes].append(target)
-        copies = _find_copies(wanted, self._trees)
+        copies = find_copies(wanted, _published(self._trees))
         if copies:
             self._run([(wanted[content], found) for content, found in copies.items()])
         if self._cancellation.requested:
             raise AttemptFault(FailureReason.CANCELED)
         return bool(copies)
 
-    def _run(self, jobs: Sequence[tuple[list[TargetFile], list[_Copy]]]) -> None:
+    def _run(self, jobs: Sequence[tuple[list[TargetFile], list[Copy]]]) -> None:
         """Run the jobs on this thread and on as many helper threads as can be started."""
         queue = deque(jobs)
 
@@ -163,7 +172,7 @@ class Linker:
         for helper in helpers:
             helper.join()
 
-    def _link(self, targets: Sequence[TargetFile], copies: Sequence[_Copy]) -> None:
+    def _link(self, targets: Sequence[TargetFile], copies: Sequence[Copy]) -> None:
         """Link the files of one content to the first copy of it that is intact."""
         state, first = self._state, targets[0].entry
         link = link_of(state, first.path)
@@ -175,7 +184,7 @@ class Linker:
         except OSError as error:  # no hard links on this filesystem, or too many
             _log.info("not linked, will be downloaded: path=%a error=%s", first.path, error)
 
-    def _try_link(self, target: TargetFile, copies: Sequence[_Copy], link: Path) -> bool:
+    def _try_link(self, target: TargetFile, copies: Sequence[Copy], link: Path) -> bool:
         """Link one file if the hub would send it and a copy is intact."""
         begin = secrets.randbelow(target.entry.size_bytes - SAMPLE_BYTES)
         try:
@@ -198,7 +207,7 @@ class Linker:
         temporary.unlink(missing_ok=True)
         return False
 
-    def _is_intact(self, copy: _Copy, temporary: Path, target: TargetFile) -> bool:
+    def _is_intact(self, copy: Copy, temporary: Path, target: TargetFile) -> bool:
         """Say whether a copy has its digest; a tree that holds a damaged one is removed."""
         cancellation = self._cancellation
         with self._hashers:
