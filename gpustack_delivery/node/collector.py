@@ -183,8 +183,12 @@ class Collector:
         sizes = cache.partials.sizes() if stale else {}
         for digest in stale:
             _log.info("partial download removed, not requested for a day: digest=%s", digest)
+            before = cache.trees.stored_bytes()
             cache.partials.discard(digest)
-            self._metrics.removed(sizes.get(digest, 0))
+            # The difference is what only its links kept, unless a tree was published meanwhile.
+            linked_bytes = max(before - cache.trees.stored_bytes(), 0)
+            cache.trees.links_changed()
+            self._metrics.removed(sizes.get(digest, 0) + linked_bytes)
         published = {marker.digest for marker in cache.trees.markers()}
         present = published | cache.partials.digests() | self._running
         failures = (

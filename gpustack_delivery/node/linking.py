@@ -100,6 +100,7 @@ def drop_damaged_links(
             raise AttemptFault(FailureReason.CANCELED)
         if not intact:
             link.unlink()
+            trees.links_changed()
 
 
 class Linker:
@@ -143,6 +144,7 @@ class Linker:
         copies = find_copies(wanted, _published(self._trees))
         if copies:
             self._run([(wanted[content], found) for content, found in copies.items()])
+            self._trees.links_changed()
         if self._cancellation.requested:
             raise AttemptFault(FailureReason.CANCELED)
         return bool(copies)

@@ -14,7 +14,6 @@ import errno
 import hashlib
 import os
 import stat
-from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -56,14 +55,14 @@ def linked_bytes(state: Path, entries: Iterable[ManifestEntry]) -> int:
     return sum(entry.size_bytes for entry in entries if entry.path in paths)
 
 
-def retained_bytes(partial: Path) -> int:
-    """Return the size of the files that only links below the `partial` directory still keep."""
-    found: Counter[tuple[int, int, int]] = Counter()
-    with suppress(OSError):  # published meanwhile, which triggers another report
+def linked_files(partial: Path) -> dict[str, set[tuple[int, int]]]:
+    """Return the inode and size of all links below `partial`, by their digest's directory name."""
+    found: dict[str, set[tuple[int, int]]] = {}
+    with suppress(OSError):  # published meanwhile, which triggers another scan
         for link in partial.glob(f"*/*/state/*{_SUFFIX}"):
             info = link.lstat()
-            found[info.st_ino, info.st_nlink, info.st_size] += 1
-    return sum(size for (_, links, size), count in found.items() if count == links)
+            found.setdefault(link.parents[2].name, set()).add((info.st_ino, info.st_size))
+    return found
 
 
 def place_links(workspace: Path, entries: Iterable[ManifestEntry]) -> int:

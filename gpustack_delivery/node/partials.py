@@ -61,8 +61,7 @@ class Partials:
 
     def digests(self) -> frozenset[str]:
         """Return every digest that is partly on disk."""
-        found = (digest_of(path.name) for path in subdirectories(self._root.partial))
-        return frozenset(digest for digest in found if digest)
+        return partial_digests(self._root)
 
     def sizes(self) -> dict[str, int]:
         """Return the bytes of each digest's partial files; each partial is scanned once."""
@@ -94,6 +93,12 @@ class Partials:
                 newest = max(_attempt_numbers(parent), default=0)
                 self._workspaces[digest] = Workspace(parent / str(newest), newest)
             return self._workspaces[digest]
+
+
+def partial_digests(root: CacheRoot) -> frozenset[str]:
+    """Return every digest that is partly in a cache."""
+    found = (digest_of(path.name) for path in subdirectories(root.partial))
+    return frozenset(digest for digest in found if digest)
 
 
 def _remove_non_directory(path: Path) -> None:

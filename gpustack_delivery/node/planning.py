@@ -10,7 +10,7 @@ where it measures the disk again after each removal, the freed bytes are added u
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -79,32 +79,54 @@ def plan(
     stored = DigestRecords(root, disk)
     stored.load()
     records = stored.all()
-    partials = tuple(_partials(root, records, inputs.now))
-    freed_bytes = sum(verdict.freed_bytes for verdict in partials)
-    return (*partials, *_trees(root, records, _referenced(root, mounts), inputs, freed_bytes))
+    content = _Content(root)
+    return (
+        *_partials(content, records, inputs.now),
+        *_trees(content, records, _referenced(root, mounts), inputs),
+    )
+
+
+class _Content:
+    """What is left of a cache as the planned removals go on."""
+
+    def __init__(self, root: CacheRoot) -> None:
+        self.markers = {marker.digest: marker for marker in _markers(root)}
+        self.partials = Partials(root).sizes()
+        self.freed_bytes = 0
+        self._sizes = TreeSizes(root)
+
+    def remove(self, kept: Verdict) -> Verdict:
+        """Turn a verdict into a removal, with the bytes that it frees."""
+        before = self._stored_bytes()
+        (self.markers if kept.kind == TREE else self.partials).pop(kept.digest)
+        freed_bytes = before - self._stored_bytes()
+        self.freed_bytes += freed_bytes
+        return replace(kept, removed=True, freed_bytes=freed_bytes)
+
+    def _stored_bytes(self) -> int:
+        downloaded = sum(self.partials.values())
+        return downloaded + self._sizes.total_bytes(self.markers.values(), self.partials)
 
 
 def _partials(
-    root: CacheRoot, records: Mapping[str, DigestRecord], now: float
+    content: _Content, records: Mapping[str, DigestRecord], now: float
 ) -> Iterator[Verdict]:
-    for digest, size_bytes in sorted(Partials(root).sizes().items()):
+    for digest, size_bytes in sorted(content.partials.items()):
         partial = Partial(digest, records.get(digest, DigestRecord()).asked_at or 0.0)
         if choose_partials([partial], downloading=frozenset(), now=now):
             reason = "no mount has asked for it in 24 hours"
-            yield Verdict(digest, PARTIAL, reason, size_bytes, removed=True, freed_bytes=size_bytes)
+            yield content.remove(Verdict(digest, PARTIAL, reason, size_bytes))
         else:
             reason = "a mount has asked for it in the last 24 hours"
             yield Verdict(digest, PARTIAL, reason, size_bytes)
 
 
 def _trees(
-    root: CacheRoot,
+    content: _Content,
     records: Mapping[str, DigestRecord],
     referenced: Set[str],
     inputs: CollectionInputs,
-    freed_bytes: int,
 ) -> Iterator[Verdict]:
-    markers = {marker.digest: marker for marker in _markers(root)}
     trees = [
         StoredTree(
             marker.digest,
@@ -113,25 +135,20 @@ def _trees(
                 records.get(marker.digest, DigestRecord()).used_at, marker.published_at, inputs.now
             ),
         )
-        for marker in markers.values()
+        for marker in content.markers.values()
     ]
     recently_pinned = {digest for digest, record in records.items() if record.is_pinned(inputs.now)}
     pinned = inputs.pinned | recently_pinned
     protected = {"referenced": referenced, "pinned": pinned, "downloading": frozenset[str]()}
-    usage, sizes, left = inputs.usage, TreeSizes(root.published), dict(markers)
-    collects = not fits(usage, -freed_bytes, inputs.watermarks.high_percent)
+    collects = not fits(inputs.usage, -content.freed_bytes, inputs.watermarks.high_percent)
     for tree in choose_trees(trees, **protected, now=inputs.now):
         if not collects:
             reason = "usage is not above the high watermark"
-        elif fits(usage, -freed_bytes, inputs.watermarks.low_percent):
+        elif fits(inputs.usage, -content.freed_bytes, inputs.watermarks.low_percent):
             reason = "usage is down to the low watermark without it"
         else:
-            own_bytes = sizes.own_bytes(left.pop(tree.digest), left.values())
-            freed_bytes += own_bytes
             reason = "usage is above the watermark, and nothing unused is older"
-            yield Verdict(
-                tree.digest, TREE, reason, tree.size_bytes, removed=True, freed_bytes=own_bytes
-            )
+            yield content.remove(Verdict(tree.digest, TREE, reason, tree.size_bytes))
             continue
         yield Verdict(tree.digest, TREE, reason, tree.size_bytes)
     for tree in sorted(trees, key=lambda tree: tree.digest):

@@ -27,7 +27,6 @@ from gpustack_delivery.node.collector import FAILED, CollectionResult, Collector
 from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.node.digest_records import DigestRecord
 from gpustack_delivery.node.health import CacheHealth
-from gpustack_delivery.node.links import retained_bytes
 from gpustack_delivery.node.markers import Marker
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.node_cache import NodeCache
@@ -228,7 +227,6 @@ class Reporter:
         cache = self._cache
         usage = self._disk.usage(cache.root.path)
         stored_bytes = cache.trees.stored_bytes() + sum(cache.partials.sizes().values())
-        stored_bytes += retained_bytes(cache.root.partial)
         self._capacity = Capacity(usage.total_bytes, stored_bytes, used_percent(usage))
         effective = self._configuration.watermarks(usage)
         watermarks = effective.watermarks if effective else None

@@ -32,6 +32,7 @@ from gpustack_delivery.node.inspection import TreeInspector
 from gpustack_delivery.node.links import place_links
 from gpustack_delivery.node.markers import Marker, read_listing, read_marker
 from gpustack_delivery.node.occupancy import TreeSizes
+from gpustack_delivery.node.partials import partial_digests
 from gpustack_delivery.node.records import raise_if_exhausted
 from gpustack_delivery.node.sealing import seal
 from gpustack_delivery.ports import Clock, Disk
@@ -53,7 +54,7 @@ class Trees:
         self._markers: dict[str, Marker] = {}
         self._inspectors: dict[str, TreeInspector] = {}
         self._serial = count()
-        self._sizes = TreeSizes(root.published)
+        self._sizes = TreeSizes(root)
 
     def load(self) -> None:
         """Read every marker; clean up after interrupted publications and abandoned imports."""
@@ -86,14 +87,19 @@ class Trees:
             return tuple(self._markers.values())
 
     def stored_bytes(self) -> int:
-        """Return the space that the published trees take, shared files counted once."""
-        return self._sizes.total_bytes(self.markers())
+        """Return the space of the trees and of the files that downloads link, each counted once."""
+        return self._sizes.total_bytes(self.markers(), partial_digests(self._root))
 
     def own_bytes(self, digest: str) -> int:
         """Return the bytes that removing a tree would free; 0 if it is not published."""
-        markers = self.markers()
-        found = (marker for marker in markers if marker.digest == digest)
-        return sum(self._sizes.own_bytes(marker, markers) for marker in found)
+        markers, partials = self.markers(), partial_digests(self._root)
+        others = (marker for marker in markers if marker.digest != digest)
+        total_bytes = self._sizes.total_bytes
+        return total_bytes(markers, partials) - total_bytes(others, partials)
+
+    def links_changed(self) -> None:
+        """Note that a partial download has made or lost links."""
+        self._sizes.linked()
 
     def has(self, digest: str) -> bool:
         """Say whether a digest is published, without looking into its tree."""

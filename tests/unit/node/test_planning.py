@@ -18,6 +18,7 @@ from gpustack_delivery.vocabulary.node_store import (
     NodeStoreSpec,
     Watermarks,
 )
+from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
 from tests.unit.node.harness import NodeHarness
 
@@ -127,3 +128,23 @@ def test_a_shared_filesystem_is_recognized_by_its_device(tmp_path: Path) -> None
     assert effective_watermarks(spec, disk, tmp_path, cache) == Watermarks(80, 79)
     disk.devices[cache] = "8:2"
     assert effective_watermarks(spec, disk, tmp_path, cache) == Watermarks(90, 80)
+
+
+def test_files_that_a_partial_links_are_freed_with_it(node: NodeHarness) -> None:
+    """The dry run, the metric and the stored bytes agree."""
+    node.start_with_mount({"weights": WEIGHTS, "name": b"old"})
+    node.wait_for_attempts()
+    node.unpublish()
+    node.disk.used_bytes = node.disk.total_bytes
+    new = node.add_artifact("new", repository="org/new", files={"weights": WEIGHTS, "name": b"n"})
+    eventually(lambda: "InsufficientCapacity" in node.publish(new, name="new")[1])
+    node.plugin._reporter.stop()
+    root, trees = CacheRoot(node.cache, node.disk), node.plugin._cache.trees
+    for seconds, freed, left in ((700, 3, len(WEIGHTS)), (24 * 3600, len(WEIGHTS), 0)):
+        node.clock.advance(seconds)
+        usage = node.disk.usage(node.cache)
+        inputs = CollectionInputs(usage, Watermarks(75, 70), set(), node.clock.now())
+        assert sum(verdict.freed_bytes for verdict in plan(root, node.disk, (), inputs)) == freed
+        node.collect()
+        removed = node.metric("gpustack_model_manager_gc_removed_bytes_total")
+        assert (trees.stored_bytes(), removed) == (left, len(WEIGHTS) + 3 - left)
