@@ -9,7 +9,7 @@ from pathlib import Path
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.decisions.reporting import amount
 from gpustack_delivery.errors import ConfigurationFault, HostFault
-from gpustack_delivery.node.exporting import export_tree
+from gpustack_delivery.node.exporting import TreeRemoved, export_tree
 from gpustack_delivery.node.locations import add_cache_root
 from gpustack_delivery.node.media import write_medium
 from gpustack_delivery.node.verifying import select_digests
@@ -45,8 +45,13 @@ def run(args: argparse.Namespace) -> int:
     try:
         with write_medium(args.target) as medium:
             for digest in digests:
-                manifest = export_tree(root, digest, medium, hashing)
-                sys.stderr.write(f"exported {digest}, {amount(manifest.size_bytes)}\n")
+                try:
+                    manifest = export_tree(root, digest, medium, hashing)
+                    sys.stderr.write(f"exported {digest}, {amount(manifest.size_bytes)}\n")
+                except TreeRemoved as fault:
+                    if args.digest:
+                        raise
+                    sys.stderr.write(f"skipped: {fault}\n")
     except BrokenPipeError:
         raise
     except OSError as error:

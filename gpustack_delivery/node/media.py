@@ -17,7 +17,7 @@ import stat
 import sys
 import tarfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final, Protocol
 
@@ -53,13 +53,23 @@ class _FolderWriter:
         path = self._folder / name
         path.parent.mkdir(parents=True, exist_ok=True)
         # Outside the tree, where a repository may have a file of any name.
-        temporary = self._folder / Path(name).parts[0] / ".unfinished"
-        with temporary.open("wb") as file:
+        with _replacing(path, self._folder / Path(name).parts[0] / ".unfinished") as file:
             while chunk := content.read(COPY_BYTES):
                 file.write(chunk)
+
+
+@contextmanager
+def _replacing(path: Path, temporary: Path) -> Iterator[IO[bytes]]:
+    """Yield a file that replaces `path` when it is complete, and is deleted otherwise."""
+    try:
+        with temporary.open("wb") as file:
+            yield file
             file.flush()
             os.fsync(file.fileno())
         temporary.replace(path)
+    finally:
+        with suppress(OSError):
+            temporary.unlink()
 
 
 class _ArchiveWriter:
@@ -94,13 +104,11 @@ def write_medium(target: str) -> Iterator[MediumWriter]:
             yield _ArchiveWriter(archive)
         sys.stdout.buffer.flush()
     elif target.endswith(".tar"):
-        temporary = Path(f"{target}.unfinished")
-        with temporary.open("wb") as file:
-            with tarfile.open(fileobj=file, mode="w|") as archive:
-                yield _ArchiveWriter(archive)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(target)
+        with (
+            _replacing(Path(target), Path(f"{target}.unfinished")) as file,
+            tarfile.open(fileobj=file, mode="w|") as archive,
+        ):
+            yield _ArchiveWriter(archive)
     else:
         try:
             Path(target).mkdir(parents=True, exist_ok=True)
