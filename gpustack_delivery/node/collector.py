@@ -172,7 +172,7 @@ class Collector:
         return CollectionResult(nothing_to_remove=full)
 
     def _remove_aged(self) -> None:
-        """Remove expired partial downloads and failure records, regardless of disk usage."""
+        """Remove expired partial downloads, imports and failure records, at any disk usage."""
         now = self._clock.now()
         cache, records = self._cache, self._cache.digest_records.all()
         partials = [
@@ -189,6 +189,7 @@ class Collector:
             linked_bytes = max(before - cache.trees.stored_bytes(), 0)
             cache.trees.links_changed()
             self._metrics.removed(sizes.get(digest, 0) + linked_bytes)
+        cache.partials.discard_abandoned_imports()
         published = {marker.digest for marker in cache.trees.markers()}
         present = published | cache.partials.digests() | self._running
         failures = (

@@ -57,19 +57,25 @@ class Importer:
             HostFault, OSError: the cache or the medium failed; what was imported before stays.
         """
         tree: _TreeImport | None = None
+        listed, unlisted = set(), set()
         try:
             for name, size_bytes, content in medium.members():
                 folder, _, path = name.removeprefix("./").partition("/")
                 if path == LISTING:
+                    listed.add(folder)
                     ended, tree = tree, None
                     if ended is not None:
                         report(ended.digest, ended.end())
                     tree = self._begin(folder, content.read(LISTING_BYTES), report)
                 elif tree is not None and folder == hex_of(tree.digest):
                     tree.copy_file(path.removeprefix("tree/"), size_bytes, content)
+                else:
+                    unlisted.add(folder)
         finally:
             if tree is not None:
                 report(tree.digest, tree.end())
+        for digest in filter(None, map(digest_of, sorted(unlisted - listed))):
+            report(digest, "its listing is missing on the medium")
 
     def _begin(self, folder: str, listing: bytes, report: ReportResult) -> _TreeImport | None:
         digest = digest_of(folder)
@@ -106,6 +112,7 @@ class _TreeImport:
         except BlockingIOError:
             self._problem = "another import of it is running"
             return
+        self._remove_temporaries()  # of an import that was killed
         self._missing = {e.path for e in manifest.entries if not self._has(e)}
         self._copies = self._find_copies()
         new = (e for e in manifest.entries if e.path in self._missing)
@@ -120,7 +127,19 @@ class _TreeImport:
         entry = self._manifest.by_path.get(path)
         if self._problem or entry is None or path not in self._missing:
             return
-        link = self._link(entry)
+        try:
+            self._copy(entry, size_bytes, content)
+        except OSError as error:
+            self._problem = f"{path!r} cannot be written to the cache: {error.strerror}"
+        finally:
+            self._remove_temporaries()
+
+    def _remove_temporaries(self) -> None:
+        for temporary in ("file", "link"):
+            (self._part / temporary).unlink(missing_ok=True)
+
+    def _copy(self, entry: ManifestEntry, size_bytes: int, content: IO[bytes]) -> None:
+        path, link = entry.path, self._link(entry)
         temporary = link or self._part / "file"
         hasher = self._importer.hashing.start(entry.algorithm, entry.size_bytes)
         with nullcontext() if link else temporary.open("wb") as file:
@@ -189,8 +208,6 @@ class _TreeImport:
 
     def _finish(self) -> None:
         importer, manifest = self._importer, self._manifest
-        for temporary in ("file", "link"):
-            (self._part / temporary).unlink(missing_ok=True)
         marker = Marker(
             manifest.digest, manifest.size_bytes, manifest.file_count, importer.clock.now()
         )

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import IO, Final, Protocol
 
 from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.node.cache import digest_of
 from gpustack_delivery.node.records import content_of
 
 LISTING: Final = "manifest.json"
@@ -124,16 +125,18 @@ class _FolderReader:
         self._folder = folder
 
     def members(self) -> Iterator[tuple[str, int, IO[bytes]]]:
-        for listing in sorted(self._folder.glob(f"*/{LISTING}")):
-            tree = listing.parent
-            content = content_of(listing)
+        for tree in sorted(path for path in self._folder.iterdir() if digest_of(path.name)):
+            content = b""  # an unreadable listing counts as damaged
+            with suppress(OSError):
+                content = content_of(tree / LISTING)
             yield f"{tree.name}/{LISTING}", len(content), io.BytesIO(content)
             for folder, _, files in os.walk(tree / "tree"):
                 for path in (Path(folder, name) for name in sorted(files)):
-                    info = path.lstat()
-                    if stat.S_ISREG(info.st_mode):  # a symlink or FIFO counts as missing
-                        with path.open("rb", buffering=0) as file:
-                            yield str(path.relative_to(self._folder)), info.st_size, file
+                    with suppress(OSError):  # it counts as missing, like a symlink or FIFO
+                        info = path.lstat()
+                        if stat.S_ISREG(info.st_mode):
+                            with path.open("rb", buffering=0) as file:
+                                yield str(path.relative_to(self._folder)), info.st_size, file
 
 
 class _ArchiveReader:
@@ -141,10 +144,16 @@ class _ArchiveReader:
         self._archive = archive
 
     def members(self) -> Iterator[tuple[str, int, IO[bytes]]]:
-        for member in self._archive:
-            content = self._archive.extractfile(member) if member.isreg() else None
+        # By default, tarfile takes a damaged or missing header for the end of the archive.
+        archive, end = self._archive, None
+        archive.ignore_zeros = True
+        for member in archive:
+            end = archive.offset
+            content = archive.extractfile(member) if member.isreg() else None
             if content is not None:
                 yield member.name, member.size, content
+        if archive.offset == end:
+            raise tarfile.ReadError("its end marker is missing")
 
 
 @contextmanager

@@ -9,15 +9,20 @@ Rules: NS-DL-18, NS-DL-29, NS-REF-06, NS-GC-04, NS-RES-05.
 
 from __future__ import annotations
 
+import fcntl
 import logging
 import os
 import threading
 from collections.abc import Set
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from gpustack_delivery.adapters.host import SystemClock
+from gpustack_delivery.decisions.collection import STALE_SECONDS
 from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
 from gpustack_delivery.node.directories import delete_tree, subdirectories, try_delete_tree
+from gpustack_delivery.node.records import open_nofollow
 from gpustack_delivery.node.workspace import Workspace
 
 _log = logging.getLogger(__name__)
@@ -84,6 +89,18 @@ class Partials:
             for child in subdirectories(path):
                 if child.name != str(numbers[-1]):
                     try_delete_tree(child)
+
+    def discard_abandoned_imports(self) -> None:
+        """Delete the unfinished imports that were not written to for a day and are not running."""
+        now = SystemClock().now()  # the clock that file timestamps come from
+        for path in subdirectories(self._root.imported):
+            with suppress(OSError), ExitStack() as stack:  # finished meanwhile, or locked
+                if path.suffix == ".part" and now - path.stat().st_mtime > STALE_SECONDS:
+                    lock = open_nofollow(path)
+                    stack.callback(os.close, lock)
+                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    _log.info("abandoned import removed: path=%s", path)
+                    try_delete_tree(path)
 
     def _workspace(self, digest: str) -> Workspace:
         """Return the newest attempt's directory of a digest."""

@@ -24,7 +24,6 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.decisions.collection import STALE_SECONDS
 from gpustack_delivery.errors import HostFault, as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
 from gpustack_delivery.node.directories import subdirectories, try_delete_tree
@@ -57,17 +56,13 @@ class Trees:
         self._sizes = TreeSizes(root)
 
     def load(self) -> None:
-        """Read every marker; clean up after interrupted publications and abandoned imports."""
+        """Read every marker; clean up after interrupted publications."""
         found = {}
         for directory in subdirectories(self._root.published):
             digest = digest_of(directory.name)
             if digest is not None and (marker := read_marker(directory, digest)):
                 found[digest] = marker
                 try_delete_tree(directory / "state")
-        for directory in subdirectories(self._root.imported):
-            age = self._clock.now() - directory.stat().st_mtime
-            if directory.suffix == ".part" and age > STALE_SECONDS:
-                try_delete_tree(directory)
         with self._lock:
             self._markers = found
 
