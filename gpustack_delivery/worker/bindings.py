@@ -66,13 +66,9 @@ class Bindings:
     def _binding_changed(
         self, key: Key, old: ModelStoreBinding | None, new: ModelStoreBinding | None
     ) -> None:
-        if (
-            old is None
-            or new is None
-            or old.metadata.uid != new.metadata.uid
-            or old.spec != new.spec
-        ):
-            self._controller.enqueue(key)
+        """Requeue on status changes too: the last reconcile may have seen a stale one."""
+        same_spec = old is not None and new is not None and old.spec == new.spec
+        self._controller.enqueue(key, REPORT_SECONDS if same_spec else 0.0)
 
     def _prefetch_changed(
         self, key: Key, old: ModelPrefetch | None, new: ModelPrefetch | None

@@ -114,9 +114,9 @@ class Prefetches:
     def _prefetch_changed(
         self, key: Key, old: ModelPrefetch | None, new: ModelPrefetch | None
     ) -> None:
-        """Requeue on a change of spec or a deletion, but not on our own status writes."""
-        if old is None or new is None or _spec_version(old) != _spec_version(new):
-            self._controller.enqueue(key)
+        """Requeue on status changes too: the last reconcile may have seen a stale one."""
+        same_spec = old is not None and new is not None and old.spec == new.spec
+        self._controller.enqueue(key, REPORT_SECONDS if same_spec else 0.0)
 
     def _artifact_changed(
         self, key: Key, old: ModelArtifact | None, new: ModelArtifact | None
@@ -239,11 +239,6 @@ class Prefetches:
             )
             return max(_REFUSED_SECONDS, fault.retry_after_seconds)
         return None
-
-
-def _spec_version(prefetch: ModelPrefetch) -> tuple[object, ...]:
-    metadata = prefetch.metadata
-    return metadata.uid, metadata.generation, metadata.terminating
 
 
 def _is_ready(entry: ModelEntry | None) -> bool:

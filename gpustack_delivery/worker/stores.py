@@ -58,15 +58,11 @@ class Stores:
     def _enqueue_all(self) -> None:
         self._controller.enqueue_all(self._informers.stores.items())
 
-    def _store_changed(self, _key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
-        """Requeue all stores, since any of them may overlap with the changed one."""
-        if (
-            old is None
-            or new is None
-            or old.metadata.uid != new.metadata.uid
-            or old.spec != new.spec
-        ):
-            self._enqueue_all()
+    def _store_changed(self, key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
+        if old is None or new is None or old.spec != new.spec:
+            self._enqueue_all()  # any of them may overlap with this one
+        else:  # the last reconcile may have seen a stale status
+            self._controller.enqueue(key, CAPACITY_SECONDS)
 
     def _node_changed(self, key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:
         for node in (old, new):

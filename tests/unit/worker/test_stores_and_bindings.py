@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import pytest
 
+from gpustack_delivery.errors import Unreachable
 from gpustack_delivery.vocabulary.resources import (
+    MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,
     MODEL_STORES,
     NODE_MODEL_STORES,
+    NODES,
+    Json,
     Resource,
 )
 from tests.unit.decisions.builders import OTHER, SIZE
 from tests.unit.emulated_kube import gone
+from tests.unit.worker.harness import add_node
 from tests.unit.worker.prefetch_harness import (
     add,
     add_prefetch,
@@ -98,4 +103,39 @@ def test_an_object_recreated_during_a_watch_outage_gets_its_status(resource: Res
         kube.put(resource, {"metadata": key | {"uid": "recreated"}, "spec": old["spec"]})
         kube.break_watches(gone())
         run.advance(60)
+        run.advance(30)
         assert status(kube, resource, key["name"])
+
+
+@pytest.mark.parametrize(
+    "resource", [MODEL_STORES, MODEL_STORE_BINDINGS, MODEL_PREFETCHES], ids=lambda r: r.kind
+)
+def test_a_status_recovers_from_a_stale_cache(resource: Resource) -> None:
+    """A change is undone before the informer has seen the status that it caused."""
+    kube = cluster("node-a")
+    add_report(kube, "node-a", model_entry())
+    add_prefetch(kube, minReady=1)
+
+    def counts() -> Json:
+        (found,) = kube.all(resource)
+        return dict(found["status"], conditions=None)
+
+    with running(kube) as run:
+        run.advance(60)
+        before = counts()
+        kube.failing[f"watch {resource.plural}"] = Unreachable("down")
+        kube.break_watches()
+        run.advance(60)
+        add_report(kube, "node-b", model_entry())
+        run.settle()
+        add_node(kube, "node-b")
+        run.advance(60)
+        assert counts() != before
+        kube.remove(NODES, "node-b")
+        run.settle()
+        kube.remove(NODE_MODEL_STORES, "node-b")
+        run.advance(60)
+        kube.failing.clear()
+        run.advance(60)
+        run.advance(60)
+        assert counts() == before
