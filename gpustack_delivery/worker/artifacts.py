@@ -3,7 +3,7 @@
 A reconcile gets the next step from `decisions.resolution`, performs it and writes the status.
 Before a hub request the artifact is read from the API server and planned again, so a stale cache
 causes no duplicate request. The schedule is saved after the status, so a failed write repeats the
-request.
+request. A terminating artifact can still be mounted, so it is revalidated like any other.
 
 Rules: AR-RES-05, AR-RES-07, AR-RES-08, AR-HF-01, AR-REV-01..04, AR-ANC-01..03, AR-CLM-01, NS-FR-08.
 """
@@ -169,11 +169,7 @@ class Artifacts:
     def _reconcile(self, key: Key) -> float | None:
         namespace, name = key
         cached = self._informers.artifacts.get(name, namespace)
-        if cached is None:
-            return None
-        if cached.metadata.terminating:
-            return self._release(cached)
-        if self._sync_finalizer(cached):
+        if cached is None or self._sync_finalizer(cached):
             return None
         credential = self._sources.credential(cached)
         step = self._plan(cached, credential)
@@ -188,7 +184,7 @@ class Artifacts:
         """Reconcile the artifact as read from the API server, and write its status."""
         body = self._kube.get(MODEL_ARTIFACTS, cached.metadata.name, cached.metadata.namespace)
         artifact = ModelArtifact.from_wire(body)
-        if artifact.metadata.uid != cached.metadata.uid or artifact.metadata.terminating:
+        if artifact.metadata.uid != cached.metadata.uid:
             return None  # the informer will requeue it
         result = self._advance(artifact, self._plan(artifact, credential), credential)
         if result.status != artifact.status:
@@ -286,26 +282,18 @@ class Artifacts:
         runs. Returns whether anything was written.
         """
         key, finalizers = artifact.metadata.key, artifact.metadata.finalizers
-        referenced = bool(self._deployments.keys(key) or self._instances.keys(key))
-        if referenced and FINALIZER not in finalizers:
+        if self._deployments.keys(key) or self._instances.keys(key):
+            if FINALIZER in finalizers or artifact.metadata.terminating:
+                return False
             self._write_finalizers(artifact, (*finalizers, FINALIZER))
             return True
-        return not referenced and self._remove_finalizer(artifact)
-
-    def _remove_finalizer(self, artifact: ModelArtifact) -> bool:
-        """Remove the finalizer, unless an uncached list shows a consumer of the artifact."""
-        finalizers = artifact.metadata.finalizers
-        if FINALIZER not in finalizers or any(holders(self._kube, *artifact.metadata.key)):
+        if FINALIZER not in finalizers:
+            return False
+        if any(holders(self._kube, *key)):  # a consumer that is not in the cache yet
+            self._controller.enqueue(key, FINALIZER_RETRY_SECONDS)
             return False
         self._write_finalizers(artifact, tuple(name for name in finalizers if name != FINALIZER))
         return True
-
-    def _release(self, artifact: ModelArtifact) -> float | None:
-        """Remove a deleted artifact's finalizer once no consumer references it."""
-        self._records.pop(artifact.metadata.uid, None)
-        if FINALIZER not in artifact.metadata.finalizers or self._remove_finalizer(artifact):
-            return None
-        return FINALIZER_RETRY_SECONDS
 
     def _write_finalizers(self, artifact: ModelArtifact, finalizers: tuple[str, ...]) -> None:
         # The resourceVersion turns a concurrent change of the list into a conflict.

@@ -117,5 +117,5 @@ def counts_every_percent(patch: Patch) -> None:
 
 @breaks("AR-RES-08")
 def releases_referenced_artifacts(patch: Patch) -> None:
-    """Remove the finalizer although consumers exist."""
-    patch.setattr(artifacts, "holders", lambda *_: ())
+    """Hold no artifact although consumers exist."""
+    patch.setattr(artifacts, "_referenced_artifacts", lambda *_: ())

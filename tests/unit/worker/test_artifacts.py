@@ -249,3 +249,18 @@ def test_other_finalizers_are_kept(run: ArtifactHarness) -> None:
     run.kube.put(MODEL_DEPLOYMENTS, DEPLOYMENT)
     run.settle()
     assert run.body["metadata"]["finalizers"] == ["other/one", FINALIZER]
+
+
+def test_a_terminating_artifact_is_revalidated(run: ArtifactHarness) -> None:
+    """New Pods can mount it while a consumer holds it, so lost access must revoke it."""
+    run.kube.put(MODEL_DEPLOYMENTS, DEPLOYMENT)
+    run.create()
+    run.kube.delete(MODEL_ARTIFACTS, "model", "team")
+    run.hub.probe_fault = DENIED
+    lists = run.kube.count("list")
+    run.advance(DAY)
+    run.advance(61)
+    assert run.condition_summary == "False/AccessDenied True/AccessDenied"
+    assert run.kube.count("list") == lists, "consumers are not polled"
+    run.kube.delete(MODEL_DEPLOYMENTS, "chat", "team")
+    run.until(lambda: not run.kube.all(MODEL_ARTIFACTS))
