@@ -171,7 +171,11 @@ class NodeStores:
             "metadata": {"name": name, "ownerReferences": [owner.to_wire()]},
             "spec": spec.to_wire(),
         }
-        self._kube.apply(NODE_MODEL_STORES, body, field_manager=FIELD_MANAGER)
+        applied = self._kube.apply(NODE_MODEL_STORES, body, field_manager=FIELD_MANAGER)
+        # Apply keeps the fields that another manager added, such as `kubectl edit`.
+        actual = _without_pins(NodeStoreSpec.from_wire(applied["spec"]))
+        if patch := _removal_patch(actual.to_wire(), body["spec"]):
+            self._kube.merge_patch(NODE_MODEL_STORES, name, {"spec": patch})
         if stored is not None:
             self._kubelets.read(name)  # the thresholds just written may be stale
 
@@ -181,6 +185,15 @@ class NodeStores:
             self._faults[name] = merged.faults
             for fault in merged.faults:
                 _log.warning("node %s: %s", name, fault)
+
+
+def _removal_patch(actual: Json, wanted: Json) -> Json:
+    """Return a merge patch that removes the fields that `wanted` does not have."""
+    patch: Json = dict.fromkeys(actual.keys() - wanted.keys())
+    for field, value in wanted.items():
+        if isinstance(value, dict) and (nested := _removal_patch(actual.get(field, {}), value)):
+            patch[field] = nested
+    return patch
 
 
 def _without_pins(spec: NodeStoreSpec) -> NodeStoreSpec:

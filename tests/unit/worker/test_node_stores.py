@@ -19,12 +19,14 @@ def owners(kube: EmulatedKube) -> list[str]:
 
 
 def test_a_foreign_edit_is_reverted() -> None:
-    """A changed spec and a removed owner are restored."""
+    """Changed fields and a removed owner are restored, and added fields are removed."""
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))
-        kube.merge_patch(NODE_MODEL_STORES, "node-a", {"spec": {"download": {"concurrency": 64}}})
-        run.until(lambda: spec(kube)["download"]["concurrency"] == 8)
+        before = spec(kube)
+        edit = {"store": "other", "download": {"concurrency": 64, "bytesPerSecond": 5}}
+        kube.merge_patch(NODE_MODEL_STORES, "node-a", {"spec": edit})
+        run.until(lambda: spec(kube) == before)
         kube.merge_patch(NODE_MODEL_STORES, "node-a", {"metadata": {"ownerReferences": []}})
         eventually(lambda: kube.all(NODE_MODEL_STORES)[0]["metadata"].get("ownerReferences"))
 
