@@ -60,12 +60,12 @@ def measure(
     sizes: dict[str, int | None] = {}
     for name, artifact in sorted(artifacts.items()):
         resolved = artifact.status.resolved if artifact else None
-        if resolved is None or not resolved.manifest_digest:
+        if resolved is None:
             return Footprint(None, f"the ModelArtifact {name} has not resolved")
         digest = resolved.manifest_digest
         if resolved.digest_source is DigestSource.HUB:
             sizes[digest] = resolved.size_bytes
-        else:
+        elif digest:  # claims and images have none, and are not cached
             sizes.setdefault(digest, None)
     used = 0
     for digest, known in sizes.items():
@@ -114,7 +114,7 @@ def account(
 def _ready(missing: Sequence[str], footprint: Footprint) -> Condition:
     if missing:
         named = abbreviate(missing)
-        message = f"no ModelStore named {named} exists; nothing can be warmed on its nodes"
+        message = f"no ModelStore named {named} exists; prefetches of its nodes are not admitted"
         return Condition(READY, FALSE, "StoreMissing", message)
     if footprint.used_bytes is None:
         return Condition(READY, FALSE, "Unmeasured", footprint.unmeasured)

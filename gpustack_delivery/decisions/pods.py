@@ -105,7 +105,7 @@ class WarmUpTemplate:
     @property
     def fingerprint(self) -> str:
         """Return a hash of the inputs, to detect outdated Pods."""
-        parts = [self.image, _secret_name(self.artifact), *map(repr, _tolerated(self.taints))]
+        parts = [self.image, self.artifact.metadata.uid, *map(repr, _tolerated(self.taints))]
         if self.additions != NO_ADDITIONS:
             parts.append(repr(self.additions))
         return _short_hash("\n".join(parts))

@@ -43,7 +43,7 @@ from gpustack_delivery.vocabulary.stores import ModelStoreBinding
 from gpustack_delivery.worker.controller import Controller, Observer
 from gpustack_delivery.worker.digest_index import DigestIndex
 from gpustack_delivery.worker.events import WARNING, EventRecorder
-from gpustack_delivery.worker.informers import Informers
+from gpustack_delivery.worker.informers import Informers, NodeFacts
 from gpustack_delivery.worker.objects import apply_status
 from gpustack_delivery.worker.pins import FIELD_MANAGER, Pins
 from gpustack_delivery.worker.settings import Settings
@@ -89,6 +89,7 @@ class Prefetches:
         informers.artifacts.subscribe(self._artifact_changed)
         informers.bindings.subscribe(self._binding_changed)
         informers.warm_ups.subscribe(self._pod_changed)
+        informers.nodes.subscribe(self._node_changed)
         self._targets.subscribe(self._controller.enqueue)
         self._digest_index.subscribe(self._entry_changed)
         self._settings.subscribe(self._enqueue_all)
@@ -140,6 +141,13 @@ class Prefetches:
                 if owner.kind == MODEL_PREFETCHES.kind:
                     self._controller.enqueue((pod.metadata.namespace, owner.name), REPORT_SECONDS)
 
+    def _node_changed(self, key: Key, old: NodeFacts | None, new: NodeFacts | None) -> None:
+        """Requeue the owners of Pods whose tolerations may no longer match their node."""
+        if old is not None and new is not None and old.taints != new.taints:
+            for pod_key, pod in self._informers.warm_ups.items().items():
+                if pod.node == key[1]:
+                    self._pod_changed(pod_key, None, pod)
+
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:
         if old and new and replace(old, downloaded_bytes=0) == replace(new, downloaded_bytes=0):
             return  # download progress matters only when a Pod may have stalled
@@ -160,11 +168,11 @@ class Prefetches:
         planned = plan(facts, self._clock.now())
         self._pod_progress[key] = dict(planned.pod_progress)
         self._pins.set_pins(key, facts.digest, planned.pinned)
-        waits = [planned.requeue_seconds, self._apply_plan(facts, planned)]
+        retry_seconds = self._apply_plan(facts, planned)
         if planned.status != prefetch.status:
             status = planned.status.to_wire()
             apply_status(self._kube, MODEL_PREFETCHES, prefetch.metadata, status, FIELD_MANAGER)
-        return min((wait for wait in waits if wait is not None), default=None)
+        return retry_seconds or planned.requeue_seconds
 
     def _gather(self, prefetch: ModelPrefetch) -> PrefetchFacts:
         informers, namespace = self._informers, prefetch.metadata.namespace
@@ -197,10 +205,8 @@ class Prefetches:
     def _templates(
         self, artifact: ModelArtifact | None, targets: tuple[str, ...]
     ) -> dict[str, WarmUpTemplate]:
-        """Return each target's Pod template; none while the artifact is not mountable."""
-        if artifact is None or not artifact.status.is_resolved or artifact.metadata.terminating:
-            return {}
-        if not artifact.status.digest:  # a claim or an image
+        """Return each target's Pod template; none unless the plugin can mount the artifact."""
+        if artifact is None or not artifact.status.is_resolved or not artifact.status.digest:
             return {}
         image = self._settings.values()[WARMUP_IMAGE.name]
         nodes = {name: self._informers.nodes.get(name) for name in targets}
@@ -211,7 +217,7 @@ class Prefetches:
         }
 
     def _apply_plan(self, facts: PrefetchFacts, planned: PrefetchPlan) -> float | None:
-        """Delete and create Pods; return the requeue delay in seconds."""
+        """Delete and create Pods; if one was not created, return the retry delay in seconds."""
         for pod in planned.remove:
             with suppress(NotFound):
                 namespace = pod.metadata.namespace
@@ -247,11 +253,9 @@ def _is_ready(entry: ModelEntry | None) -> bool:
 
 def _warm_up_inputs(artifact: ModelArtifact) -> tuple[object, ...]:
     """Return the fields of an artifact that warm-up depends on."""
-    resolved = artifact.status.resolved
     return (
         artifact.metadata.uid,
-        artifact.metadata.terminating,
-        resolved and resolved.manifest_digest,
+        artifact.status.digest,
         artifact.status.is_resolved,
         artifact.status.conditions if not artifact.status.is_resolved else (),
     )

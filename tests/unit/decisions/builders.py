@@ -83,6 +83,6 @@ def pod(node: str, phase: str = "Running", *, attempt: int = 1, **facts: Any) ->
     return WarmUpPod(metadata, node, attempt=attempt, phase=phase, **{**usual, **facts})
 
 
-def rendering(image: str = "image", *taints: Taint, secret: str = "") -> WarmUpTemplate:
+def rendering(image: str = "image", *taints: Taint) -> WarmUpTemplate:
     """Return what Pods are rendered from."""
-    return WarmUpTemplate(artifact(secret=secret), image, taints)
+    return WarmUpTemplate(artifact(), image, taints)

@@ -117,11 +117,11 @@ def test_configured_additions_are_applied() -> None:
 
 
 def test_the_fingerprint_changes_with_the_template() -> None:
-    """Image, Secret and tolerated taints; a cordon changes nothing."""
+    """Image, artifact and tolerated taints; a cordon changes nothing."""
     base = rendering()
     others = {
         rendering("other").fingerprint,
-        rendering(secret="token").fingerprint,
+        WarmUpTemplate(artifact("other"), "image").fingerprint,
         rendering("image", DEDICATED).fingerprint,
     }
     assert len(others | {base.fingerprint}) == 4
