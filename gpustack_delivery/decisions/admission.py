@@ -201,7 +201,7 @@ def _validate_hub_only(spec: ArtifactSpec) -> list[Denial]:
         if len(patterns) > _MAX_PATTERNS:
             denials.append(Denial(name, f"must hold at most {_MAX_PATTERNS} patterns"))
         denials += [
-            Denial(f"{name}[{index}]", "must be 1 to 256 characters, none of them a control one")
+            Denial(f"{name}[{index}]", "must be 1 to 256 characters, without control characters")
             for index, pattern in enumerate(patterns)
             if not 1 <= len(pattern) <= _MAX_PATTERN_LENGTH or _has_control(pattern)
         ]

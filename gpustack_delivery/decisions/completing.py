@@ -91,7 +91,7 @@ def complete(
     if artifact is None:
         message = (
             f"there is no ModelArtifact {name} in the Pod's namespace {namespace}: create it "
-            "there, or name one that is"
+            "there, or name an existing one"
         )
         return Denial(here, message)
     source, resolved = artifact.spec.source, artifact.status.resolved

@@ -89,8 +89,8 @@ class PrefetchPlan:
     """What to do now, and when to plan again at the latest (None: when something changes)."""
 
     status: PrefetchStatus
-    make: tuple[WarmUpAttempt, ...] = ()
-    remove: tuple[WarmUpPod, ...] = ()
+    create: tuple[WarmUpAttempt, ...] = ()
+    delete: tuple[WarmUpPod, ...] = ()
     pinned: frozenset[str] = frozenset()
     pod_progress: Mapping[str, PodProgress] = field(default_factory=dict)
     requeue_seconds: float | None = None
@@ -105,8 +105,8 @@ def plan(facts: PrefetchFacts, now: float) -> PrefetchPlan:
     waits = [*pods.waits, *_lapse_waits(facts, summary, now)]
     return PrefetchPlan(
         status,
-        tuple(pods.make),
-        tuple(pods.remove),
+        tuple(pods.create),
+        tuple(pods.delete),
         pinned_nodes(facts, summary.states),
         pods.pod_progress,
         min(waits, default=None),
@@ -173,8 +173,8 @@ class _Pods:
         self._facts = facts
         self._summary = summary
         self._now = now
-        self.make: list[WarmUpAttempt] = []
-        self.remove: list[WarmUpPod] = []
+        self.create: list[WarmUpAttempt] = []
+        self.delete: list[WarmUpPod] = []
         self.pod_progress: dict[str, PodProgress] = {}
         self.waits: list[float] = []
         self._wanted: list[WarmUpAttempt] = []
@@ -186,15 +186,15 @@ class _Pods:
             if pod.node in self._summary.states and pod.digest == self._facts.digest:
                 by_node.setdefault(pod.node, []).append(pod)
             elif not pod.metadata.terminating:
-                self.remove.append(pod)
+                self.delete.append(pod)
         for node, state in self._summary.states.items():
             pods = by_node.get(node, [])
             if state in {TargetState.READY, TargetState.LAPSED}:
                 self._settled(state, pods)
             else:
                 self._waiting(node, pods)
-        self.make = self._wanted[:PODS_PER_RECONCILE]
-        if len(self._wanted) > len(self.make):
+        self.create = self._wanted[:PODS_PER_RECONCILE]
+        if len(self._wanted) > len(self.create):
             self.waits.append(NEXT_BATCH_SECONDS)
 
     def _settled(self, state: TargetState, pods: Sequence[WarmUpPod]) -> None:
@@ -203,12 +203,12 @@ class _Pods:
             if pod.metadata.terminating:
                 continue
             if not pod.is_live or state is TargetState.LAPSED or self._stalled(pod):
-                self.remove.append(pod)
+                self.delete.append(pod)
 
     def _waiting(self, node: str, pods: Sequence[WarmUpPod]) -> None:
         """Ensure that a waiting target has one live Pod, now or after its backoff."""
         live = [pod for pod in pods if pod.is_live]
-        self.remove += live[1:]
+        self.delete += live[1:]
         number = max((pod.attempt for pod in pods), default=0) + 1
         fingerprint = self._facts.fingerprints.get(node, "")
         if live:
@@ -228,7 +228,7 @@ class _Pods:
     def _replace(self, old: Sequence[WarmUpPod], attempt: WarmUpAttempt) -> None:
         """Plan a new Pod; delete the old ones only if the new one is in this batch."""
         if len(self._wanted) < PODS_PER_RECONCILE:
-            self.remove += old
+            self.delete += old
         self._wanted.append(attempt)
 
     def _backoff_left(self, ended: Sequence[WarmUpPod]) -> float:

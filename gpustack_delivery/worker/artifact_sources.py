@@ -178,7 +178,7 @@ class ArtifactSources:
             return SecretLookup(refusal=refusal), None
         token = read_token(secret)
         if token is None:
-            message = f"the key token of the Secret {name} is missing, or no text in UTF-8"
+            message = f"the key token of the Secret {name} is missing, empty or not UTF-8"
             return _no_token(message), None
         return SecretLookup(Metadata.from_wire(secret).resource_version), token
 

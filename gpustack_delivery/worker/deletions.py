@@ -55,7 +55,9 @@ def deletion_warnings(artifact: Metadata, lookups: LookupGroup) -> list[str]:
         warnings.append(f"{name} stays, and new Pods can mount it, {until}")
     if mounting:
         others = "" if held else f", but new Pods cannot mount {name}"
-        warnings.append(f"still mounted by {abbreviate(mounting, limit=5)}: these run on{others}")
+        warnings.append(
+            f"still mounted by {abbreviate(mounting, limit=5)}: they keep running{others}"
+        )
     return warnings
 
 

@@ -43,7 +43,7 @@ _FIELDS: Final = {
     "allowPatterns": "--allow",
     "ignorePatterns": "--ignore",
 }
-_NOT_A_FOLDER: Final = "; {!r} is no folder here, and so it was taken for a repository"
+_NOT_A_FOLDER: Final = "; {!r} is not a local folder, so it was treated as a repository"
 
 EXAMPLES: Final = """\
   gpustack-delivery manifest Qwen/Qwen2.5-0.5B-Instruct@main  # a revision on the hub
@@ -145,7 +145,7 @@ def _exists(source: str) -> bool:
     try:
         return Path(source).exists()
     except OSError as error:
-        raise ConfigurationFault(f"{source!r} cannot be looked at: {error.strerror}") from None
+        raise ConfigurationFault(f"{source!r} cannot be accessed: {error.strerror}") from None
 
 
 def _list_repository(
@@ -155,8 +155,8 @@ def _list_repository(
     if not is_repository(repository):
         if hub_flag and _exists(args.source):
             raise ConfigurationFault(
-                f"{hub_flag} asks a hub, and {args.source!r} is a folder here: leave {hub_flag} "
-                "away to read the folder, or name a repository such as OWNER/NAME"
+                f"{hub_flag} is for hubs, but {args.source!r} is a local folder: omit {hub_flag} "
+                "to read the folder, or name a repository such as OWNER/NAME"
             )
         name, of_revision = guess_repository(args.source)
         is_path = args.source.startswith(("/", ".", "~")) or args.source.endswith("/")

@@ -29,7 +29,7 @@ def add_pod_arguments(parser: argparse.ArgumentParser) -> None:
             default=[],
             type=_pair(value),
             metavar="KEY=VALUE",
-            help=f"{what} of every warm-up Pod; repeat it for more",
+            help=f"{what} of every warm-up Pod; repeatable",
         )
     add(
         "--warm-up-pull-secret",
@@ -37,7 +37,7 @@ def add_pod_arguments(parser: argparse.ArgumentParser) -> None:
         default=[],
         type=_name,
         metavar="NAME",
-        help="pull warm-up Pods' image with this Secret of their namespace; repeat it for more",
+        help="pull warm-up Pods' image with this Secret of their namespace; repeatable",
     )
 
 
@@ -54,7 +54,7 @@ def _pair(values: re.Pattern[str]) -> Callable[[str], tuple[str, str]]:
     def read(text: str) -> tuple[str, str]:
         key, equals, value = text.partition("=")
         if not (equals and KEY.fullmatch(key) and values.fullmatch(value) and value.isprintable()):
-            raise argparse.ArgumentTypeError(f"must be KEY=VALUE as Kubernetes takes it: {text!r}")
+            raise argparse.ArgumentTypeError(f"must be KEY=VALUE in Kubernetes syntax: {text!r}")
         if key.startswith(_RESERVED_PREFIX) or key == _QUEUE:
             raise argparse.ArgumentTypeError(f"a warm-up Pod's {key} cannot be overridden")
         return key, value

@@ -218,12 +218,12 @@ class Prefetches:
 
     def _apply_plan(self, facts: PrefetchFacts, planned: PrefetchPlan) -> float | None:
         """Delete and create Pods; if one was not created, return the retry delay in seconds."""
-        for pod in planned.remove:
+        for pod in planned.delete:
             with suppress(NotFound):
                 namespace = pod.metadata.namespace
                 self._kube.delete(PODS, pod.metadata.name, namespace, uid=pod.metadata.uid)
-        templates = self._templates(facts.artifact, tuple(each.node for each in planned.make))
-        waits = [self._create_pod(facts.prefetch, each, templates) for each in planned.make]
+        templates = self._templates(facts.artifact, tuple(each.node for each in planned.create))
+        waits = [self._create_pod(facts.prefetch, each, templates) for each in planned.create]
         return min((wait for wait in waits if wait is not None), default=None)
 
     def _create_pod(

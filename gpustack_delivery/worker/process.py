@@ -76,12 +76,12 @@ def _options(args: argparse.Namespace) -> WorkerOptions:
 
 
 def _token_file(named: str) -> Path:
-    """Check the token file, if one was named: the default need not be there."""
+    """Check the token file, unless it is the default, which may be missing."""
     path = Path(named)
     if path != TOKEN_FILE and not _read_token(path):
         raise ConfigurationFault(
-            f"--token-file {named!r} cannot be read as a token: name the worker's own, or leave "
-            "the flag away"
+            f"--token-file {named!r} cannot be read as a token: pass the worker's own token file, "
+            "or omit the flag"
         )
     return path
 

@@ -88,9 +88,9 @@ class Settings:
             message = f"the Setting {name} {fault}; its last valid value stays in force"
             self._warn(stored, message)
         for name, problem in implausible_values(values).items():
-            self._warn(stored, f"the Setting {name} {problem}; it is in force as it stands")
+            self._warn(stored, f"the Setting {name} {problem}; it is used anyway")
         for key, name in (stored.misspelled if stored else {}).items():
-            self._warn(stored, f"the key {key} is no Setting and changes nothing; {name} is one")
+            self._warn(stored, f"the key {key} is not a Setting and is ignored; use {name}")
         # Replaced atomically, so that a reader never sees half of a change.
         self._values = values | {name: self._valid.get(name, values[name]) for name in faults}
 

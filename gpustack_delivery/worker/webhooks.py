@@ -124,7 +124,7 @@ class Webhooks:
         try:
             review = Review.from_wire(json.loads(request.body))
         except (ValueError, TypeError, AttributeError, RecursionError) as error:
-            message = str(error) if type(error) is ValueError else "the body is no AdmissionReview"
+            message = str(error) if type(error) is ValueError else "invalid AdmissionReview"
             return _plain(400, message)
         lookups = self._lookups.open(response_timeout_seconds(request.query))
         if request.path.startswith("/mutate"):

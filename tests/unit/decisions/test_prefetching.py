@@ -46,21 +46,21 @@ def facts(
     return PrefetchFacts(targets=targets, entries=entries or {}, warm_ups=pods, **{**usual, **more})
 
 
-def made(plan: PrefetchPlan) -> list[tuple[str, int]]:
-    """Return the Pods to be made: node and number."""
-    return [(attempt.node, attempt.number) for attempt in plan.make]
+def created(plan: PrefetchPlan) -> list[tuple[str, int]]:
+    """Return the Pods to create: node and number."""
+    return [(attempt.node, attempt.number) for attempt in plan.create]
 
 
-def removed(plan: PrefetchPlan) -> list[str]:
-    """Return the names of the Pods to be removed."""
-    return [pod.metadata.name for pod in plan.remove]
+def deleted(plan: PrefetchPlan) -> list[str]:
+    """Return the names of the Pods to delete."""
+    return [pod.metadata.name for pod in plan.delete]
 
 
 def test_every_waiting_target_gets_one_pod() -> None:
     """A node that is already downloading gets one too; a ready node does not."""
     entries = {"node-b": entry(DOWNLOADING), "node-c": entry()}
     planned = plan(facts(entries, targets=("node-a", "node-b", "node-c")), NOW)
-    assert made(planned) == [("node-a", 1), ("node-b", 1)]
+    assert created(planned) == [("node-a", 1), ("node-b", 1)]
     assert planned.requeue_seconds is None
 
 
@@ -68,7 +68,7 @@ def test_many_targets_come_in_batches() -> None:
     """Eight Pods per reconcile, in order, with an early requeue."""
     names = [f"node-{number:02}" for number in range(20)]
     planned = plan(facts(targets=names), NOW)
-    assert made(planned) == [(name, 1) for name in names[:PODS_PER_RECONCILE]]
+    assert created(planned) == [(name, 1) for name in names[:PODS_PER_RECONCILE]]
     assert planned.requeue_seconds == NEXT_BATCH_SECONDS
 
 
@@ -77,15 +77,15 @@ def test_a_replacement_beyond_the_batch_keeps_the_old_pod() -> None:
     names = [f"node-{number}" for number in range(PODS_PER_RECONCILE + 1)]
     old = [pod(name, "Failed", finished_at=NOW - HOUR) for name in names]
     planned = plan(facts(pods=old, targets=names), NOW)
-    assert len(planned.make) == PODS_PER_RECONCILE
-    assert removed(planned) == [each.metadata.name for each in old[:-1]]
+    assert len(planned.create) == PODS_PER_RECONCILE
+    assert deleted(planned) == [each.metadata.name for each in old[:-1]]
 
 
 def test_a_node_has_at_most_one_live_pod() -> None:
     """Of two live Pods, the later is deleted."""
-    assert plan(facts(pods=[pod("node-a", "Pending")]), NOW).make == ()
+    assert plan(facts(pods=[pod("node-a", "Pending")]), NOW).create == ()
     planned = plan(facts(pods=[pod("node-a", attempt=2), pod("node-a")]), NOW)
-    assert (made(planned), removed(planned)) == ([], ["pod-node-a-2"])
+    assert (created(planned), deleted(planned)) == ([], ["pod-node-a-2"])
 
 
 def test_pods_of_other_nodes_or_digests_are_deleted() -> None:
@@ -96,8 +96,8 @@ def test_pods_of_other_nodes_or_digests_are_deleted() -> None:
         pod("gone", terminating=True),
         pod("node-a", attempt=3),
     ]
-    assert removed(plan(facts(pods=pods), NOW)) == ["pod-elsewhere-1", "pod-node-a-2"]
-    assert removed(plan(facts(pods=pods, artifact=None), NOW)) == [
+    assert deleted(plan(facts(pods=pods), NOW)) == ["pod-elsewhere-1", "pod-node-a-2"]
+    assert deleted(plan(facts(pods=pods, artifact=None), NOW)) == [
         "pod-elsewhere-1",
         "pod-node-a-2",
         "pod-node-a-3",
@@ -107,7 +107,7 @@ def test_pods_of_other_nodes_or_digests_are_deleted() -> None:
 def test_a_terminating_attempt_does_not_hold_up_the_next() -> None:
     """The next Pod gets the following attempt number."""
     planned = plan(facts(pods=[pod("node-a", attempt=4, terminating=True)]), NOW)
-    assert (made(planned), removed(planned)) == ([("node-a", 5)], [])
+    assert (created(planned), deleted(planned)) == ([("node-a", 5)], [])
 
 
 @pytest.mark.parametrize("phase", ["Failed", "Succeeded"])
@@ -115,10 +115,10 @@ def test_a_finished_pod_is_replaced_after_its_backoff(phase: str) -> None:
     """This includes a succeeded Pod whose node does not report Ready."""
     ended = pod("node-a", phase, attempt=2, finished_at=NOW - 15.0)
     planned = plan(facts(pods=[ended]), NOW)
-    assert (planned.make, planned.remove) == ((), ())
+    assert (planned.create, planned.delete) == ((), ())
     assert planned.requeue_seconds == 5.0
     later = plan(facts(pods=[ended]), NOW + 5.0)
-    assert (made(later), removed(later)) == ([("node-a", 3)], ["pod-node-a-2"])
+    assert (created(later), deleted(later)) == ([("node-a", 3)], ["pod-node-a-2"])
 
 
 def test_backoff_doubles_up_to_half_an_hour() -> None:
@@ -138,11 +138,11 @@ def test_a_failed_nodes_retry_time_is_respected() -> None:
     """No Pod comes before the node would try again; then one does."""
     entries = {"node-a": entry(FAILED, retry_time=NOW + 60.0)}
     planned = plan(facts(entries), NOW)
-    assert (planned.make, planned.requeue_seconds) == ((), 60.0)
-    assert made(plan(facts(entries), NOW + 60.0)) == [("node-a", 1)]
-    assert made(plan(facts({"node-a": entry(FAILED)}), NOW)) == [("node-a", 1)]
+    assert (planned.create, planned.requeue_seconds) == ((), 60.0)
+    assert created(plan(facts(entries), NOW + 60.0)) == [("node-a", 1)]
+    assert created(plan(facts({"node-a": entry(FAILED)}), NOW)) == [("node-a", 1)]
     of_a_wrong_clock = entry(FAILED, retry_time=NOW + 365 * 86400.0)
-    assert made(plan(facts({"node-a": of_a_wrong_clock}), NOW)) == [("node-a", 1)]
+    assert created(plan(facts({"node-a": of_a_wrong_clock}), NOW)) == [("node-a", 1)]
 
 
 def test_pods_of_ready_and_lapsed_targets_are_deleted() -> None:
@@ -153,27 +153,27 @@ def test_pods_of_ready_and_lapsed_targets_are_deleted() -> None:
         pod("node-a", "Failed", attempt=3, terminating=True),
     ]
     ready = plan(facts({"node-a": entry()}, pods), NOW)
-    assert removed(ready) == ["pod-node-a-1"]
+    assert deleted(ready) == ["pod-node-a-1"]
     old = entry(last_used_time=NOW - 100 * HOUR)
     subject = prefetch(retention={"ttlAfterLastUse": "48h"})
     lapsed = plan(facts({"node-a": old}, pods, prefetch=subject), NOW)
-    assert removed(lapsed) == ["pod-node-a-1", "pod-node-a-2"]
+    assert deleted(lapsed) == ["pod-node-a-1", "pod-node-a-2"]
 
 
 def test_an_outdated_pod_is_replaced_only_while_pending() -> None:
     """A running Pod is left to finish."""
     pending = pod("node-a", "Pending", fingerprint="before")
     planned = plan(facts(pods=[pending]), NOW)
-    assert (made(planned), removed(planned)) == ([("node-a", 2)], ["pod-node-a-1"])
-    assert plan(facts(pods=[pod("node-a", fingerprint="before")]), NOW).make == ()
+    assert (created(planned), deleted(planned)) == ([("node-a", 2)], ["pod-node-a-1"])
+    assert plan(facts(pods=[pod("node-a", fingerprint="before")]), NOW).create == ()
 
 
 def test_no_pods_for_an_unmountable_artifact() -> None:
     """Without a fingerprint, Pods are neither created, replaced nor deleted."""
     nothing: dict[str, Any] = {"fingerprints": {}}
-    assert plan(facts(**nothing), NOW).make == ()
+    assert plan(facts(**nothing), NOW).create == ()
     pending = [pod("node-a", "Pending", fingerprint="before")]
-    assert plan(facts(pods=pending, **nothing), NOW).remove == ()
+    assert plan(facts(pods=pending, **nothing), NOW).delete == ()
     ended = [pod("node-a", "Failed", finished_at=NOW)]
     assert plan(facts(pods=ended, **nothing), NOW).requeue_seconds is None
 
@@ -190,23 +190,23 @@ def test_only_a_stalled_pod_is_replaced() -> None:
     moved = facts(
         {"node-a": entry(DOWNLOADING, downloaded_bytes=2)}, pods, pod_progress=first.pod_progress
     )
-    assert plan(moved, later).make == ()
+    assert plan(moved, later).create == ()
     assert plan(moved, later).pod_progress["uid-pod-node-a-1"].since == later
     still = facts(
         {"node-a": entry(DOWNLOADING, downloaded_bytes=1)}, pods, pod_progress=first.pod_progress
     )
     assert plan(still, later - 1).requeue_seconds == 1.0
     given_up = plan(still, later)
-    assert (made(given_up), removed(given_up)) == ([("node-a", 2)], ["pod-node-a-1"])
+    assert (created(given_up), deleted(given_up)) == ([("node-a", 2)], ["pod-node-a-1"])
 
 
 def test_a_stalled_pod_on_a_ready_node_is_deleted() -> None:
     """The stall timer also limits reading the files."""
     pods = [pod("node-a")]
     first = plan(facts({"node-a": entry()}, pods), NOW)
-    assert removed(first) == []
+    assert deleted(first) == []
     held = facts({"node-a": entry()}, pods, pod_progress=first.pod_progress)
-    assert removed(plan(held, NOW + STALL_SECONDS)) == ["pod-node-a-1"]
+    assert deleted(plan(held, NOW + STALL_SECONDS)) == ["pod-node-a-1"]
 
 
 def test_pins_come_before_the_copy() -> None:
@@ -259,7 +259,7 @@ def test_a_copy_lapses_an_hour_after_its_time(
     assert (planned.pinned == frozenset()) is lapsed
     assert (planned.status.lapsed_nodes == ("node-a",)) is lapsed
     assert planned.status.ready_nodes == (0 if lapsed else 1)
-    assert planned.make == ()
+    assert planned.create == ()
 
 
 def test_the_next_lapse_is_waited_for() -> None:
@@ -282,7 +282,7 @@ def test_a_lapsed_copy_that_was_collected_stays_lapsed() -> None:
     """It is not warmed again until somebody uses the content there."""
     subject = with_lapsed_node(ttlAfterLastUse="48h")
     gone = plan(facts(prefetch=subject), NOW)
-    assert (gone.make, gone.status.lapsed_nodes) == ((), ("node-a",))
+    assert (gone.create, gone.status.lapsed_nodes) == ((), ("node-a",))
     back = plan(facts({"node-a": entry(DOWNLOADING)}, prefetch=subject), NOW)
     assert back.status.lapsed_nodes == ()
 

@@ -176,8 +176,8 @@ def test_the_hub_flag_prefers_a_repository_to_a_folder(
         (["org/model@"], "names no revision after its @"),
         (["org/model@x y"], "the revision of 'org/model@x y' must be a branch"),
         (["org/model", "--allow", ""], "--allow must be 1 to 256 characters"),
-        ([".", "--hub", "modelscope", "--endpoint", "http://mirror"], "leave --endpoint away"),
-        ([".", "--endpoint", "http://mirror"], "leave --endpoint away to read the folder"),
+        ([".", "--hub", "modelscope", "--endpoint", "http://mirror"], "omit --endpoint"),
+        ([".", "--endpoint", "http://mirror"], "omit --endpoint to read the folder"),
         (["a b", "--hub", "modelscope"], "'a b' is not a repository such as"),
     ],
 )
@@ -192,7 +192,7 @@ def test_bad_repositories(
 @pytest.mark.parametrize(
     ("arguments", "added"),
     [
-        (["gpt2"], "; 'gpt2' is no folder here, and so it was taken for a repository"),
+        (["gpt2"], "; 'gpt2' is not a local folder, so it was treated as a repository"),
         (["gpt2", "--hub", "huggingface"], ""),
     ],
 )

@@ -55,8 +55,8 @@ def test_a_misspelled_setting_is_reported() -> None:
         set_setting(kube, replace(settings.HIGH_WATERMARK, name="model_store_high_watermarks"), "9")
         run.until(lambda: kube.all(EVENTS))
         (event,) = kube.all(EVENTS)
-        assert "model_store_high_watermarks is no Setting" in event["message"]
-        assert event["message"].endswith("model-store-high-watermark is one")
+        assert "model_store_high_watermarks is not a Setting" in event["message"]
+        assert event["message"].endswith("use model-store-high-watermark")
 
 
 def test_last_valid_value_outlives_the_worker() -> None:

@@ -123,7 +123,7 @@ def test_a_deletion_names_the_consumers(client: WebhookClient) -> None:
     assert warnings_of_deletion(client) == [
         "qwen stays, and new Pods can mount it, until it is no longer named by "
         "ModelDeployment chat",
-        "still mounted by chat-0: these run on",
+        "still mounted by chat-0: they keep running",
     ]
     client.kube.missing.add("instances")
     assert len(warnings_of_deletion(client)) == 2
