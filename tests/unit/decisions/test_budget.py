@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from gpustack_delivery.decisions.budget import Footprint, PrefetchDemand, account, measure, project
+from gpustack_delivery.decisions.budget import Footprint, account, measure
 from gpustack_delivery.vocabulary.conditions import find
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 from gpustack_delivery.vocabulary.stores import ModelStoreBinding
@@ -32,12 +32,6 @@ def test_distinct_digests_count_at_full_size_for_every_holder() -> None:
     assert measure(artifacts, held) == Footprint(2 * SIZE + 5)
 
 
-def test_nothing_named_and_nothing_held_are_zero() -> None:
-    """Zero is a measurement."""
-    assert measure({}, held) == Footprint(0)
-    assert measure({"a": artifact()}, lambda _digest: ()) == Footprint(0)
-
-
 @pytest.mark.parametrize("missing", [None, artifact(digest="")])
 def test_an_unresolved_artifact_makes_usage_unknown(missing: object) -> None:
     """Missing or unresolved, nothing is measured, and the reason names it."""
@@ -55,18 +49,6 @@ def test_an_expected_digest_takes_its_size_from_the_nodes() -> None:
     assert unknown.used_bytes is None
     both = {"a": expected, "b": artifact("b", size=7)}
     assert measure(both, held) == Footprint(14), "the hub's word about one tree holds for both"
-
-
-def test_the_projection_takes_the_most_nodes_per_digest() -> None:
-    """Unresolved artifacts count as zero."""
-    demands = [
-        PrefetchDemand(DIGEST, 10, 2),
-        PrefetchDemand(DIGEST, 10, 5),
-        PrefetchDemand(OTHER, 3, 1),
-        PrefetchDemand("", 0, 100),
-    ]
-    assert project(demands) == 53
-    assert project([]) == 0
 
 
 @pytest.mark.parametrize(

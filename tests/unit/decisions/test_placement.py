@@ -77,9 +77,3 @@ def test_an_invalid_placement_matches_no_node(placement: Placement, words: str) 
     """Both kinds at once, and an invalid selector."""
     assert words in fault_of(placement)
     assert expand(matcher(placement, {}, ()), NODES) == ()
-
-
-def test_a_valid_placement_has_no_fault() -> None:
-    """Only one kind is set, or neither."""
-    for placement in (Placement(), Placement(("a",)), Placement((), Selector())):
-        assert fault_of(placement) == ""

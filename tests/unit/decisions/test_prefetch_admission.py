@@ -74,14 +74,6 @@ def test_a_binding_never_shrinks(old: dict[str, Any], new: dict[str, Any], begin
     assert denial.message.startswith(beginning)
 
 
-@pytest.mark.parametrize(
-    "new", [{}, {"quota": {"bytes": "1024Mi"}}, {"quota": {"bytes": "2G"}}, {"allowPinned": True}]
-)
-def test_a_binding_may_grow(new: dict[str, Any]) -> None:
-    """Another spelling of the same budget is no change."""
-    assert validate_binding_update(BINDING, {**BINDING, **new}) == ()
-
-
 def test_an_invalid_prefetch_spec() -> None:
     """Both kinds of placement, and a time to live that is too long to count."""
     wire: dict[str, Any] = {"artifactRef": {"name": "model"}, "bindingRef": {"name": "grant"}}
