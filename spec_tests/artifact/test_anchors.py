@@ -42,7 +42,7 @@ def message(world: World, artifact: Artifact) -> str:
 
 
 @pytest.mark.rule("AR-ANC-01")
-def test_another_digest_than_expected_is_a_mismatch(world: World) -> None:
+def test_an_unexpected_digest_is_a_mismatch(world: World) -> None:
     """The artifact is not resolved, and its message names both digests."""
     artifact = anchored(world, OTHER)
     assert decided(world, artifact) == ("False", "DigestMismatch")
@@ -53,7 +53,7 @@ def test_another_digest_than_expected_is_a_mismatch(world: World) -> None:
 
 @pytest.mark.rule("AR-ANC-01")
 @pytest.mark.feature("modelscope")
-def test_another_digest_on_model_scope_is_a_mismatch(world: World) -> None:
+def test_an_unexpected_digest_on_model_scope_is_a_mismatch(world: World) -> None:
     """On ModelScope too, a mismatch names both digests."""
     scope = ModelScopeWorld(world)
     repository = scope.repository()
@@ -74,7 +74,7 @@ def test_a_matching_digest_resolves_from_the_hub(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_two_outages_a_minute_apart_make_the_anchor_the_resolution(world: World) -> None:
+def test_a_confirmed_outage_resolves_to_the_expected_digest(world: World) -> None:
     """After a minute of outage it resolves with digestSource Expected, and without a commit."""
     world.hub.faults.add(DOWN, at="any")
     artifact = anchored(world)
@@ -108,7 +108,7 @@ def test_an_early_retry_does_not_confirm_an_outage(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_an_outage_alone_resolves_nothing(world: World) -> None:
+def test_an_outage_without_an_expected_digest_stays_unresolved(world: World) -> None:
     """Without an expected digest an artifact stays unresolved during an outage."""
     world.hub.faults.add(DOWN, at="any")
     artifact = world.unresolved("a", world.default_repository())
@@ -129,7 +129,7 @@ def test_a_short_outage_resolves_from_the_hub(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_a_refusal_never_falls_back_to_the_anchor(world: World) -> None:
+def test_a_refusal_never_falls_back_to_the_expected_digest(world: World) -> None:
     """An artifact that the hub refuses stays unresolved after retries."""
     rule = world.hub.faults.add(REFUSED, at="info")
     artifact = anchored(world)
@@ -141,7 +141,7 @@ def test_a_refusal_never_falls_back_to_the_anchor(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_a_refusal_between_two_outages_begins_the_minute_again(world: World) -> None:
+def test_a_refusal_resets_the_outage_timer(world: World) -> None:
     """Two outages with a refusal between them do not count as consecutive."""
     world.hub.faults.add(DOWN, at="info", times=1)
     refusal = world.hub.faults.add(REFUSED, at="info", times=1)
@@ -162,7 +162,7 @@ def test_a_refusal_between_two_outages_begins_the_minute_again(world: World) -> 
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_a_mismatch_never_falls_back_to_the_anchor(world: World) -> None:
+def test_a_mismatch_never_falls_back_to_the_expected_digest(world: World) -> None:
     """A digest mismatch persists past the minute that would confirm an outage."""
     artifact = anchored(world, OTHER)
     assert decided(world, artifact) == ("False", "DigestMismatch")
@@ -171,7 +171,7 @@ def test_a_mismatch_never_falls_back_to_the_anchor(world: World) -> None:
 
 
 @pytest.mark.rule("AR-ANC-02")
-def test_an_expected_resolution_asks_the_hub_no_more(world: World) -> None:
+def test_no_hub_requests_after_fallback_to_the_expected_digest(world: World) -> None:
     """An artifact that resolved to its expected digest causes no further hub requests."""
     rule = world.hub.faults.add(DOWN, at="any")
     artifact = anchored(world)
@@ -191,7 +191,7 @@ def listings(world: World, commit: str) -> list[Any]:
 
 
 @pytest.mark.rule("AR-ANC-03")
-def test_an_anchored_artifact_is_listed_again(world: World) -> None:
+def test_revalidation_lists_the_resolved_commit(world: World) -> None:
     """Revalidation lists the tree at the resolved commit, even if the branch has moved."""
     repository = world.default_repository()
     artifact = anchored(world)
@@ -214,7 +214,7 @@ def without_readme(entries: Any) -> Any:
 
 
 @pytest.mark.rule("AR-ANC-03")
-def test_a_listing_that_changed_revokes_when_it_is_repeated(world: World) -> None:
+def test_a_repeated_digest_mismatch_revokes(world: World) -> None:
     """A commit that lists other files is a mismatch: degraded, and a minute later revoked."""
     artifact = anchored(world)
     healthy(world, artifact)
@@ -233,7 +233,7 @@ def test_a_listing_that_changed_revokes_when_it_is_repeated(world: World) -> Non
 
 @pytest.mark.rule("AR-ANC-03")
 @pytest.mark.feature("modelscope")
-def test_an_anchored_artifact_of_model_scope_is_listed_again(world: World) -> None:
+def test_revalidation_lists_the_resolved_commit_on_model_scope(world: World) -> None:
     """On ModelScope too, revalidation lists the resolved commit and looks up no ref."""
     scope = ModelScopeWorld(world)
     repository = scope.repository()

@@ -47,7 +47,7 @@ def listing(lines: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.rule("AR-DIG-01")
-def test_the_digest_is_the_canonical_manifests(world: World) -> None:
+def test_the_digest_matches_the_canonical_manifest(world: World) -> None:
     """Digest, file count and size match the canonical manifest, for LFS and git files."""
     artifact = world.artifact()
     resolved = world.resolved(artifact)
@@ -128,7 +128,7 @@ BAD_PATHS: Final = {
 
 @pytest.mark.rule("AR-DIG-02")
 @pytest.mark.parametrize("name", BAD_PATHS)
-def test_one_bad_path_fails_the_whole(world: World, name: str) -> None:
+def test_one_bad_path_invalidates_the_manifest(world: World, name: str) -> None:
     """One invalid path makes the artifact InvalidManifest."""
     bad = {"type": "file", "path": BAD_PATHS[name], "size": 1, "oid": "0" * 40}
     assert resolution(world, lambda entries: [*entries, bad]) == ("False", "InvalidManifest")
@@ -164,7 +164,7 @@ MALFORMED: Final[dict[str, Callable[[Any], Any]]] = {
 
 @pytest.mark.rule("AR-DIG-02")
 @pytest.mark.parametrize("name", MALFORMED)
-def test_malformed_entries_fail_the_whole(world: World, name: str) -> None:
+def test_malformed_entries_invalidate_the_manifest(world: World, name: str) -> None:
     """Duplicates and malformed digests are never skipped: the artifact is InvalidManifest."""
     assert resolution(world, MALFORMED[name]) == ("False", "InvalidManifest")
 
@@ -199,7 +199,7 @@ def test_the_same_files_have_the_same_digest_on_either_hub(world: World) -> None
 
 
 @pytest.mark.rule("AR-DIG-03")
-def test_one_byte_makes_another_digest(world: World) -> None:
+def test_one_changed_byte_changes_the_digest(world: World) -> None:
     """A file that differs in one byte, its size the same, is another digest."""
     content = bytearray(TINY.contents()["model.safetensors"])
     content[7] ^= 1
@@ -210,7 +210,7 @@ def test_one_byte_makes_another_digest(world: World) -> None:
 
 
 @pytest.mark.rule("AR-DIG-01")
-def test_many_files_on_many_pages_make_one_manifest(world: World) -> None:
+def test_the_digest_is_independent_of_page_size(world: World) -> None:
     """The digest does not depend on the page size of the listing."""
     files = tuple(
         ExpectedFile(f"shard-{number:04}.txt", pseudo_random(9, number), lfs=False)

@@ -31,9 +31,7 @@ def scope(world: World) -> ModelScopeWorld:
 
 @pytest.mark.rule("AR-MS-01")
 @pytest.mark.parametrize("revision", ["master", "dev", "v1", "annotated"])
-def test_a_branch_or_tag_becomes_the_commit_that_hub_and_git_name(
-    scope: ModelScopeWorld, revision: str
-) -> None:
+def test_a_ref_is_resolved_by_both_api_and_git(scope: ModelScopeWorld, revision: str) -> None:
     """Both the API and git are queried; an annotated tag resolves to its commit."""
     repository = scope.repository()
     commit = repository.hub.commit({"config.json": b"dev"}, branch="dev")
@@ -49,7 +47,7 @@ def test_a_branch_or_tag_becomes_the_commit_that_hub_and_git_name(
 
 
 @pytest.mark.rule("AR-MS-01")
-def test_a_full_commit_is_taken_as_it_is(scope: ModelScopeWorld) -> None:
+def test_a_full_commit_needs_no_lookup(scope: ModelScopeWorld) -> None:
     """A full commit hash needs no lookup, even after the branch has moved."""
     repository = scope.repository()
     repository.hub.commit({"config.json": b"later"}, branch="master")
@@ -68,7 +66,7 @@ def naming(commit: str) -> Rewrite:
 
 
 @pytest.mark.rule("AR-MS-01")
-def test_a_disagreement_is_an_outage(scope: ModelScopeWorld) -> None:
+def test_different_commits_from_api_and_git_are_an_outage(scope: ModelScopeWorld) -> None:
     """While the API and git name different commits, the source is unavailable."""
     repository = scope.repository()
     other = repository.hub.commit({"config.json": b"dev"}, branch="dev")
@@ -97,7 +95,7 @@ def test_an_unknown_ref_is_not_the_default_branch(world: World) -> None:
 
 @pytest.mark.rule("AR-MS-01")
 @pytest.mark.parametrize("status", [401, 404, 500])
-def test_git_that_does_not_answer_is_an_outage(scope: ModelScopeWorld, status: int) -> None:
+def test_a_git_error_is_an_outage(scope: ModelScopeWorld, status: int) -> None:
     """Any error from git makes the source unavailable."""
     scope.hub.faults.add(Status(status), at="git")
     artifact = scope.unresolved("a", scope.repository())
@@ -125,7 +123,7 @@ def wide(directories: int, files: int) -> ExpectedTree:
 
 
 @pytest.mark.rule("AR-MS-02")
-def test_a_listing_that_was_cut_is_taken_by_directories(scope: ModelScopeWorld) -> None:
+def test_a_truncated_listing_is_completed_per_directory(scope: ModelScopeWorld) -> None:
     """A truncated listing of 3,600 files is completed directory by directory."""
     tree = wide(3, 1200)
     repository = scope.repository(tree=tree)
@@ -141,7 +139,7 @@ def test_a_listing_that_was_cut_is_taken_by_directories(scope: ModelScopeWorld) 
 
 @pytest.mark.rule("AR-MS-02")
 @pytest.mark.parametrize(("entries", "listings"), [(2999, 1), (3000, 3)])
-def test_a_listing_of_3000_entries_counts_as_cut(
+def test_a_listing_of_3000_entries_counts_as_truncated(
     scope: ModelScopeWorld, entries: int, listings: int
 ) -> None:
     """A listing is truncated at 3000 entries, directories included."""
@@ -186,7 +184,7 @@ def test_every_file_must_carry_its_sha256(scope: ModelScopeWorld, value: object)
 
 
 @pytest.mark.rule("AR-DIG-01", "AR-DIG-03")
-def test_the_digest_is_of_sha256_alone(scope: ModelScopeWorld) -> None:
+def test_the_manifest_uses_only_sha256(scope: ModelScopeWorld) -> None:
     """The canonical manifest has a SHA-256 for every file, wherever the repository is."""
     first = scope.unresolved("first", scope.repository())
     moved = scope.unresolved("second", scope.repository("somebody/else"), namespace="team-b")

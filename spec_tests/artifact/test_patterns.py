@@ -59,7 +59,7 @@ def test_patterns_select_files(world: World) -> None:
 @pytest.mark.parametrize(
     ("allow", "ignore"), [(["*.gguf"], []), ([], ["*"]), (["*.json"], ["config*"])]
 )
-def test_a_filter_that_keeps_nothing_is_no_artifact(
+def test_patterns_that_match_nothing_give_empty_manifest(
     world: World, allow: list[str], ignore: list[str]
 ) -> None:
     """Patterns that keep no file give EmptyManifest and no digest."""

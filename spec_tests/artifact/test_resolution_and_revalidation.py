@@ -19,7 +19,7 @@ from spec_tests.worlds import OTHER_HOST, TINY, HubRepository
 
 @pytest.mark.rule("AR-HF-01")
 @pytest.mark.parametrize("revision", ["main", "dev", "v1", "refs/pr/1", "commit"])
-def test_a_revision_becomes_a_commit(world: World, revision: str) -> None:
+def test_a_revision_resolves_to_a_commit(world: World, revision: str) -> None:
     """A branch, a tag, a pull request and a commit each resolve to a 40-character commit."""
     repository = world.repository("acme/refs")
     commit = repository.hub.commit({"config.json": b"dev"}, branch="dev")
@@ -36,7 +36,7 @@ def test_a_revision_becomes_a_commit(world: World, revision: str) -> None:
 
 
 @pytest.mark.rule("AR-HF-01")
-def test_the_whole_tree_is_listed_on_every_page(world: World) -> None:
+def test_the_listing_is_recursive_and_paginated(world: World) -> None:
     """The listing is recursive, at the commit, and every page of it counts."""
     files = tuple(ExpectedFile(f"d/{number}.txt", b"x", lfs=False) for number in range(1100))
     repository = world.repository("acme/pages", ExpectedTree(files))
@@ -48,7 +48,7 @@ def test_the_whole_tree_is_listed_on_every_page(world: World) -> None:
 
 
 @pytest.mark.rule("AR-HF-01")
-def test_nothing_follows_the_branch_afterwards(world: World) -> None:
+def test_a_moved_branch_does_not_change_the_resolution(world: World) -> None:
     """A branch that moves changes neither commit nor digest, after the next checks either."""
     repository = world.default_repository()
     world.set_setting("model-artifact-revalidate-interval", "1m")
@@ -130,7 +130,7 @@ def test_hub_errors_map_to_reasons(world: World, place: str) -> None:
 
 
 @pytest.mark.rule("AR-HF-02")
-def test_masked_digests_are_a_refusal(world: World) -> None:
+def test_masked_digests_are_access_denied(world: World) -> None:
     """A listing whose LFS digests are masked with asterisks is AccessDenied."""
     world.hub.faults.add(Rewrite(mask_digests), at="tree")
     artifact = world.unresolved("a", world.default_repository())
@@ -138,7 +138,7 @@ def test_masked_digests_are_a_refusal(world: World) -> None:
 
 
 @pytest.mark.rule("AR-HF-02")
-def test_a_hub_that_comes_back_resolves(world: World) -> None:
+def test_an_artifact_resolves_after_an_outage(world: World) -> None:
     """After an outage the artifact resolves within minutes."""
     rule = world.hub.faults.add(Status(503), at="info")
     artifact = world.unresolved("a", world.default_repository())
@@ -153,7 +153,7 @@ def test_a_hub_that_comes_back_resolves(world: World) -> None:
 
 @pytest.mark.rule("AR-HF-03")
 @pytest.mark.parametrize("user", ["", "{host}@"], ids=["plain", "behind a user name"])
-def test_a_next_page_elsewhere_is_not_followed(world: World, user: str) -> None:
+def test_a_next_page_on_another_host_is_not_followed(world: World, user: str) -> None:
     """A next-page link to another host gets neither a request nor the token."""
     repository = world.repository("acme/private", private=True)
     before = user.format(host=urlsplit(world.hub.url).netloc)

@@ -97,7 +97,7 @@ CHANGES: Final[dict[str, Json]] = {
 
 
 @pytest.mark.rule("AR-RES-02")
-def test_no_field_of_the_spec_can_change(world: World) -> None:
+def test_the_spec_is_immutable(world: World) -> None:
     """Whatever is changed, the refusal says that an artifact is an identity."""
     create(world, {"source": HUB})
     world.advance(1)
@@ -109,7 +109,7 @@ def test_no_field_of_the_spec_can_change(world: World) -> None:
 
 
 @pytest.mark.rule("AR-RES-02")
-def test_an_unchanged_spec_is_not_judged_again(world: World) -> None:
+def test_an_unchanged_spec_skips_validation(world: World) -> None:
     """An artifact that predates a validation rule can still be labelled and deleted."""
     version, kind = "admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration"
     guards = world.api.list(version, kind)
@@ -196,14 +196,14 @@ GOOD: Final[dict[str, Json]] = {
 
 
 @pytest.mark.rule("AR-RES-04", "AR-RES-05", "AR-RES-06")
-def test_good_syntax_is_taken(world: World) -> None:
+def test_valid_syntax_is_accepted(world: World) -> None:
     """Values at the limits are accepted."""
     for number, spec in enumerate(GOOD.values()):
         create(world, spec, f"good-{number}")
 
 
 @pytest.mark.rule("AR-RES-04")
-def test_secret_and_claim_may_come_later(world: World) -> None:
+def test_an_artifact_is_admitted_before_its_secret_or_claim(world: World) -> None:
     """An artifact is admitted before its Secret or claim exists."""
     create(world, of_hub(secretRef={"name": "not-there"}), "of-hub")
     create(world, {"source": CLAIM}, "of-claim")

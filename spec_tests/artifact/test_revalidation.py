@@ -96,7 +96,7 @@ def resolve_private(world: World) -> PrivateArtifact:
 
 
 @pytest.mark.rule("AR-REV-01")
-def test_access_is_checked_again_by_one_head(resolved: PrivateArtifact) -> None:
+def test_revalidation_sends_one_head_request(resolved: PrivateArtifact) -> None:
     """After the interval, and not before, one HEAD at the commit checks access."""
     world, before = resolved.world, resolved.world.resolved(resolved.artifact)
     asked = resolved.asked()
@@ -151,7 +151,7 @@ def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
 
 
 @pytest.mark.rule("AR-REV-01")
-def test_other_changes_ask_nothing(resolved: PrivateArtifact) -> None:
+def test_unrelated_changes_cause_no_hub_request(resolved: PrivateArtifact) -> None:
     """Other Secrets, labels and status writes cause no hub request."""
     world, asked = resolved.world, resolved.asked()
     world.secret("unrelated", "a_token", namespace="team-a")
@@ -192,7 +192,7 @@ def test_a_refusal_revokes_when_it_is_repeated_a_minute_later(resolved: PrivateA
 
 
 @pytest.mark.rule("AR-REV-02")
-def test_a_refusal_that_is_taken_back_revokes_nothing(world: World) -> None:
+def test_a_transient_refusal_does_not_revoke(world: World) -> None:
     """A single refusal revokes nothing if access is back a minute later."""
     resolved = resolve_private(world)
     rule = resolved.hub.faults.add(Status(403), at="resolve", times=1)
@@ -203,7 +203,7 @@ def test_a_refusal_that_is_taken_back_revokes_nothing(world: World) -> None:
 
 
 @pytest.mark.rule("AR-REV-02")
-def test_another_refusal_begins_a_minute_of_its_own(world: World) -> None:
+def test_a_different_refusal_resets_the_confirmation_timer(world: World) -> None:
     """Two different refusals confirm nothing; the second one has to be repeated too."""
     resolved = resolve_private(world)
     gone = Status(404, headers=(("X-Error-Code", "RevisionNotFound"),))
@@ -236,7 +236,7 @@ def test_an_outage_never_revokes(resolved: PrivateArtifact) -> None:
 
 
 @pytest.mark.rule("AR-REV-03")
-def test_a_hub_that_is_not_there_never_revokes(world: World) -> None:
+def test_an_unreachable_hub_never_revokes(world: World) -> None:
     """Refused connections are an outage like any other."""
     resolved = resolve_private(world)
     resolved.hub.stop()
@@ -319,7 +319,7 @@ def replace_secret(world: World, data: Json | None) -> None:
 
 @pytest.mark.rule("AR-REV-04")
 @pytest.mark.parametrize("how", WITHOUT_TOKEN)
-def test_a_secret_that_is_gone_revokes_at_once(world: World, how: str) -> None:
+def test_a_deleted_secret_revokes_at_once(world: World, how: str) -> None:
     """A missing Secret revokes at once, without a hub request; recreating it resolves again."""
     resolved = resolve_private(world)
     before, asked = world.resolved(resolved.artifact), resolved.asked()
@@ -337,7 +337,7 @@ def test_a_secret_that_is_gone_revokes_at_once(world: World, how: str) -> None:
 
 
 @pytest.mark.rule("AR-REV-04")
-def test_a_secret_that_comes_later_resolves(world: World) -> None:
+def test_an_artifact_resolves_once_its_secret_exists(world: World) -> None:
     """An artifact reports its missing Secret, and resolves once that exists."""
     repository = world.repository("acme/weights", WEIGHTS, private=True)
     source = {"huggingFace": {"repository": repository.name, "secretRef": {"name": "later"}}}

@@ -61,7 +61,7 @@ def test_the_percentage_is_the_downloads_mean_in_steps_of_five(warming: Prefetch
 
 
 @pytest.mark.rule("AR-RES-07")
-def test_only_numbers_cross_namespaces(warming: PrefetchWorld) -> None:
+def test_node_counts_span_namespaces_and_name_no_tenant(warming: PrefetchWorld) -> None:
     """Artifacts of one digest in any namespace count its nodes, and name no node or tenant."""
     world = warming.world
     mine = world.artifact("mine", namespace="team-a")
@@ -84,7 +84,7 @@ def is_terminating(world: World, artifact: Artifact) -> bool:
 
 @pytest.mark.rule("AR-RES-08")
 @pytest.mark.parametrize("kind", ["ModelDeployment", "Instance"])
-def test_a_referenced_artifact_is_held(warming: PrefetchWorld, kind: str) -> None:
+def test_a_consumer_blocks_artifact_deletion(warming: PrefetchWorld, kind: str) -> None:
     """It stays in Terminating as long as a consumer of its namespace names it."""
     world = warming.world
     artifact = world.artifact()
@@ -105,7 +105,7 @@ def test_a_referenced_artifact_is_held(warming: PrefetchWorld, kind: str) -> Non
 
 
 @pytest.mark.rule("AR-RES-08")
-def test_others_do_not_hold_an_artifact(warming: PrefetchWorld) -> None:
+def test_unrelated_objects_do_not_block_artifact_deletion(warming: PrefetchWorld) -> None:
     """Unrelated consumers and prefetches do not block the deletion."""
     world = warming.world
     artifact = world.artifact()

@@ -94,7 +94,7 @@ def test_a_success_resets_the_backoff(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-26", "NS-FR-07")
-def test_a_mount_in_backoff_answers_at_once_and_asks_nothing(world: World) -> None:
+def test_a_mount_in_backoff_fails_without_a_hub_request(world: World) -> None:
     """Until retryTime a mount gets Unavailable with the reason, and causes no hub request."""
     artifact = world.artifact()
     unavailable(world)
@@ -175,7 +175,7 @@ def test_an_attempt_without_mount_calls_is_canceled(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-29")
-def test_an_attempt_that_is_asked_for_goes_on(world: World) -> None:
+def test_mount_retries_keep_an_attempt_alive(world: World) -> None:
     """A mount every two minutes, which is kubelet's slowest, keeps an attempt alive."""
     artifact = slow(world, seconds=1200)
     call = world.node.call(artifact)
@@ -188,7 +188,7 @@ def test_an_attempt_that_is_asked_for_goes_on(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-15")
-def test_a_silent_range_is_retried_from_its_last_byte(world: World) -> None:
+def test_a_stalled_range_is_retried_from_its_last_byte(world: World) -> None:
     """Thirty seconds without a byte, and the rest of the range is asked for again."""
     artifact = world.artifact()
     world.hub.faults.add(Stall(offset=200_000), path=MODEL, times=1)
@@ -205,7 +205,7 @@ def test_a_silent_range_is_retried_from_its_last_byte(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-18")
-def test_a_resumed_file_asks_only_for_the_rest(world: World) -> None:
+def test_a_download_resumes_mid_file_after_a_restart(world: World) -> None:
     """After a restart in mid-file, the plugin does not download the whole file again."""
     size = 200 * 2**20
     tree = one_file(MODEL, large(200, seed=5))

@@ -70,7 +70,7 @@ def test_an_oversized_model_is_refused(small: World) -> None:
     [("*.bin", 100), ("*.bin", 1_600_000), ("2.bin", 100)],
     ids=["at their beginning", "near their end", "in the last one"],
 )
-def test_two_that_fit_singly_are_not_both_admitted(small: World, path: str, offset: int) -> None:
+def test_a_running_download_reserves_its_space(small: World, path: str, offset: int) -> None:
     """While a 5 MB download runs, a 4 MB one that does not fit beside it is refused."""
     tree = ExpectedTree(
         tuple(ExpectedFile(f"{n}.bin", pseudo_random(1_700_000, n), lfs=True) for n in range(3))
@@ -109,7 +109,7 @@ def limit(world: World, *, concurrency: int, bytes_per_second: int) -> None:
 
 
 @pytest.mark.rule("NS-DL-06", "NS-DL-09")
-def test_a_resume_reserves_the_rest_alone(small: World) -> None:
+def test_a_resume_reserves_only_the_missing_bytes(small: World) -> None:
     """A canceled attempt gives its reservation back; its resume needs what is missing, not all."""
     tree = ExpectedTree(
         tuple(
@@ -133,7 +133,7 @@ def test_a_resume_reserves_the_rest_alone(small: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-07", "NS-GC-01", "NS-GC-02")
-def test_room_is_made_oldest_first(small: World) -> None:
+def test_least_recently_used_trees_are_collected_first(small: World) -> None:
     """A reservation that does not fit removes the trees used longest ago, and no more."""
     models = [model(small, name, 2 * MEGABYTE) for name in ("a", "b", "c")]
     for artifact in models:
@@ -176,7 +176,7 @@ def test_referenced_and_recent_trees_are_not_collected(small: World) -> None:
 
 
 @pytest.mark.rule("NS-GC-07", "MP-PIN-01")
-def test_a_pinned_digest_is_no_candidate(small: World) -> None:
+def test_a_pinned_tree_is_not_collected(small: World) -> None:
     """A pin keeps a tree through a full disk; without it the tree goes."""
     pinned = model(small, "pinned", MEGABYTE)
     use_once(small, pinned)
@@ -192,7 +192,7 @@ def test_a_pinned_digest_is_no_candidate(small: World) -> None:
 
 
 @pytest.mark.rule("NS-GC-04", "NS-GC-08", "NS-DL-29", "NS-MET-06")
-def test_a_partial_goes_after_a_day_without_a_mount(roomy: World) -> None:
+def test_a_partial_is_removed_after_a_day_without_a_mount(roomy: World) -> None:
     """An abandoned download keeps its bytes for a day after the last mount that asked.
 
     Under a spec that fails its check nothing is collected, a partial of any age included.
@@ -259,7 +259,7 @@ def refuse(world: World, artifact: Artifact, bundle: str) -> None:
 
 
 @pytest.mark.rule("NS-DL-18")
-def test_a_partial_survives_a_restart_for_its_resume(roomy: World) -> None:
+def test_a_resumable_partial_survives_a_restart(roomy: World) -> None:
     """A start removes no partial that the next mount can continue."""
     artifact = large_partial(roomy)
     roomy.node.publish(roomy.node.call(artifact))
@@ -273,7 +273,7 @@ def test_a_partial_survives_a_restart_for_its_resume(roomy: World) -> None:
 
 
 @pytest.mark.rule("NS-REF-06")
-def test_a_partial_of_no_attempt_goes_at_the_start(small: World) -> None:
+def test_an_orphaned_partial_is_removed_at_startup(small: World) -> None:
     """A directory among the partials that belongs to no digest is removed."""
     artifact = model(small, "partial", MEGABYTE)
     small.hub.faults.add(Stall(offset=1000))

@@ -63,7 +63,7 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-04")
-def test_a_store_wins_over_a_setting(world: World) -> None:
+def test_a_store_overrides_a_setting(world: World) -> None:
     """The layers are merged field by field; the Setting counts again when the store is gone."""
     warming = PrefetchWorld(world)
     warming.store(download={"concurrency": 3})
@@ -90,7 +90,7 @@ def test_a_store_wins_over_a_setting(world: World) -> None:
         ("model-store-download-bandwidth", "-1"),
     ],
 )
-def test_a_value_that_fails_its_check_is_never_written(world: World, name: str, wrong: str) -> None:
+def test_an_invalid_setting_keeps_the_last_valid_value(world: World, name: str, wrong: str) -> None:
     """The last valid value stays, while other Settings still arrive."""
     world.set_setting("model-artifact-no-proxy", "before.example")
     world.advance(60)
@@ -130,7 +130,7 @@ def test_kubelets_thresholds_are_read_when_the_object_is_written(world: World) -
 
 
 @pytest.mark.rule("NS-OWN-07")
-def test_a_failed_reading_keeps_the_last(world: World) -> None:
+def test_a_failed_configz_read_keeps_the_last_thresholds(world: World) -> None:
     """A kubelet that does not answer for an hour changes nothing."""
     before = spec(world)["kubelet"]
     emulated_node(world).stop_kubelet()
@@ -142,7 +142,7 @@ def test_a_failed_reading_keeps_the_last(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-07")
-def test_a_node_that_was_never_read_has_no_thresholds(worlds: Worlds) -> None:
+def test_thresholds_are_absent_until_configz_is_read(worlds: Worlds) -> None:
     """The NodeModelStore is created without spec.kubelet."""
     world = worlds(worker=True, plugins=False)
     emulated_node(world).stop_kubelet()
@@ -152,7 +152,7 @@ def test_a_node_that_was_never_read_has_no_thresholds(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("NS-OWN-08")
-def test_the_plugin_may_not_reach_kubelets(world: World) -> None:
+def test_the_plugin_has_no_access_to_nodes_proxy(world: World) -> None:
     """Its account holds no right on nodes/proxy, and the worker's holds the one it needs."""
 
     def allowed(user: str, verb: str) -> bool:
@@ -181,7 +181,7 @@ def test_the_plugin_may_not_reach_kubelets(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-04")
-def test_a_node_at_rest_is_not_written(world: World) -> None:
+def test_an_unchanged_node_store_is_not_rewritten(world: World) -> None:
     """The NodeModelStore is not written during an hour without changes."""
     world.advance(120)
     before = world.node.store()["metadata"]["resourceVersion"]
@@ -191,14 +191,14 @@ def test_a_node_at_rest_is_not_written(world: World) -> None:
 
 @pytest.mark.rule("NS-OWN-19")
 @pytest.mark.parametrize("unserved", [(), ("selfsubjectreviews",), ("tokenreviews",)])
-def test_the_worker_learns_who_it_is(worlds: Worlds, unserved: tuple[str, ...]) -> None:
+def test_the_worker_discovers_its_username(worlds: Worlds, unserved: tuple[str, ...]) -> None:
     """With either kind of review, the worker's status writes pass its own webhook."""
     world = worlds(worker=True, plugins=False, unserved=unserved)
     assert world.resolved(world.artifact())
 
 
 @pytest.mark.rule("NS-OWN-19")
-def test_a_worker_that_cannot_learn_who_it_is_does_not_start(worlds: Worlds) -> None:
+def test_the_worker_exits_if_it_cannot_discover_its_username(worlds: Worlds) -> None:
     """The worker exits if neither SelfSubjectReview nor TokenReview works."""
     with pytest.raises(ProgramExited):
         worlds(worker=True, plugins=False, unserved=("selfsubjectreviews", "tokenreviews"))

@@ -72,7 +72,7 @@ def write_status(
 
 
 @pytest.mark.rule("NS-OWN-01", "NS-RES-01")
-def test_the_object_comes_with_the_driver(world: World) -> None:
+def test_the_node_store_is_created_when_the_driver_registers(world: World) -> None:
     """No object before CSINode lists the driver, and one of the Node's name soon after."""
     set_driver(world, "node-a", listed=False)
     set_driver(world, "node-b", listed=False)
@@ -84,7 +84,7 @@ def test_the_object_comes_with_the_driver(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-02")
-def test_the_object_is_owned_by_its_node(world: World) -> None:
+def test_the_node_store_is_owned_by_its_node(world: World) -> None:
     """The owner reference names the Node and carries its UID."""
     owner = only(stored(world)["metadata"]["ownerReferences"], "owner")
     node = world.api.get("v1", "Node", "node-a")
@@ -120,7 +120,7 @@ def test_the_spec_has_kubelets_thresholds(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-02")
-def test_the_object_goes_with_its_node(world: World) -> None:
+def test_the_node_store_is_deleted_with_its_node(world: World) -> None:
     """Deleting the Node removes its object."""
     stored(world)
     world.api.delete("v1", "Node", "node-a")
@@ -139,7 +139,7 @@ def test_deleting_the_csi_driver_removes_every_store(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-10")
-def test_a_deleted_object_comes_back(world: World) -> None:
+def test_a_deleted_node_store_is_recreated(world: World) -> None:
     """The worker creates it again while the node runs the plugin."""
     uid = stored(world)["metadata"]["uid"]
     world.api.delete(contract.API, "NodeModelStore", "node-a")
@@ -151,7 +151,7 @@ def test_a_deleted_object_comes_back(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-11")
-def test_the_object_stays_when_the_driver_leaves(world: World) -> None:
+def test_the_node_store_survives_driver_deregistration(world: World) -> None:
     """A driver that leaves CSINode, as at every plugin restart, does not remove the object."""
     uid = stored(world)["metadata"]["uid"]
     set_driver(world, "node-a", listed=False)
@@ -160,7 +160,7 @@ def test_the_object_stays_when_the_driver_leaves(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-12")
-def test_the_status_has_a_guard_that_fails_closed(world: World) -> None:
+def test_the_status_webhook_fails_closed(world: World) -> None:
     """A validating webhook with failurePolicy Fail judges updates of nodemodelstores/status."""
     kind = "ValidatingWebhookConfiguration"
     guards = [
@@ -177,7 +177,7 @@ def test_the_status_has_a_guard_that_fails_closed(world: World) -> None:
 
 @pytest.mark.rule("NS-OWN-13")
 @pytest.mark.parametrize("account", ["", "system:serviceaccount:team-a:model-manager", "worker"])
-def test_nobody_but_the_plugin_writes_the_status(world: World, account: str) -> None:
+def test_only_the_plugin_may_write_the_status(world: World, account: str) -> None:
     """The cluster's admin and other accounts with the right are refused, and told by which rule."""
     store = stored(world)
     user = world.backend.worker_user if account == "worker" else account
@@ -218,7 +218,7 @@ def test_the_bound_pod_must_exist_with_its_uid(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-16")
-def test_the_pod_must_run_on_the_objects_node(world: World) -> None:
+def test_a_plugin_may_write_only_its_own_nodes_status(world: World) -> None:
     """A plugin writes its own node's status and is refused any other's."""
     mine, theirs = stored(world, "node-a"), stored(world, "node-b")
     extra = plugin_pod(world, "node-a")
@@ -229,7 +229,7 @@ def test_the_pod_must_run_on_the_objects_node(world: World) -> None:
 
 
 @pytest.mark.rule("NS-OWN-16", "NS-OWN-17")
-def test_a_tokens_node_name_decides_alone(world: World) -> None:
+def test_a_token_with_a_node_name_needs_no_pod_lookup(world: World) -> None:
     """Where the token carries its node, that is compared, and the Pod is not looked up."""
     mine, theirs = stored(world, "node-a"), stored(world, "node-b")
     user = world.backend.plugin_user
@@ -258,7 +258,7 @@ def test_tokens_with_and_without_a_node_name_are_accepted(worlds: Worlds, kubern
 
 @pytest.mark.rule("NS-OWN-18")
 @pytest.mark.parametrize("account", ["", "system:serviceaccount:team-a:tenant", "plugin"])
-def test_nobody_but_the_worker_writes_an_artifacts_status(world: World, account: str) -> None:
+def test_only_the_worker_may_write_artifact_status(world: World, account: str) -> None:
     """A tenant, the plugin and even the admin cannot make an artifact look resolved."""
     # Resolved first: nothing else writes this status then, and only the guard can refuse.
     artifact = world.artifact("mine", repository=world.repository("acme/none", private=True))

@@ -26,7 +26,7 @@ OTHER: Final = one_file("other.bin", b"other weights")
 
 
 @pytest.mark.rule("NS-DL-22", "NS-FR-08")
-def test_a_credential_is_never_written(world: World) -> None:
+def test_a_credential_never_appears_in_a_response(world: World) -> None:
     """No answer of a mount that waits, and none of one that failed, holds the token.
 
     Log, objects and cache are searched after every test, whatever it is about.
@@ -58,7 +58,7 @@ def test_a_credential_is_never_written(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-22")
-def test_each_repository_sees_its_own_credential_alone(world: World) -> None:
+def test_each_repository_gets_only_its_own_credential(world: World) -> None:
     """Two models from two private repositories come at once, each with its own token."""
     first = world.repository("acme/first", private=True)
     second = world.repository("other/second", OTHER, private=True)
@@ -76,7 +76,7 @@ def test_each_repository_sees_its_own_credential_alone(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-22")
-def test_a_joining_mounts_credential_stays_out_of_the_running_download(world: World) -> None:
+def test_a_running_download_ignores_another_tenants_credential(world: World) -> None:
     """A download from one repository does not go on with the token of another tenant who joins."""
     first = world.repository("acme/first", private=True)
     second = world.repository("other/second", private=True)
@@ -124,7 +124,7 @@ def test_a_credential_is_used_for_its_own_repository_only(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-22")
-def test_an_artifact_without_a_credential_borrows_none(world: World) -> None:
+def test_a_public_repository_gets_no_credential(world: World) -> None:
     """A public repository gets no token, though another artifact of the digest has one."""
     private, public = world.repository("acme/first", private=True), world.repository("other/open")
     mine = world.artifact("mine", repository=private, namespace="team-a")
@@ -136,7 +136,7 @@ def test_an_artifact_without_a_credential_borrows_none(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-23")
-def test_a_credential_does_not_follow_a_redirect_elsewhere(world: World) -> None:
+def test_a_cross_host_redirect_drops_the_credential(world: World) -> None:
     """The host that an LFS file comes from does not see the token."""
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
@@ -149,7 +149,7 @@ def test_a_credential_does_not_follow_a_redirect_elsewhere(world: World) -> None
 
 @pytest.mark.rule("NS-DL-23")
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
-def test_no_kind_of_redirect_carries_it(world: World, status: int) -> None:
+def test_every_redirect_status_drops_the_credential(world: World, status: int) -> None:
     """Whatever the status of the redirect, the other host gets no credential."""
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
@@ -171,7 +171,7 @@ def redirected(
 
 
 @pytest.mark.rule("NS-DL-23")
-def test_a_credential_does_not_leave_https(world: World) -> None:
+def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
     """A redirect from https to http on the same host loses the credential on its way."""
     authority = Authority("a private authority")
     with world.another_hub(authority=authority) as hub:

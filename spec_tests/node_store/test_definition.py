@@ -36,7 +36,7 @@ def test_the_resource_is_cluster_scoped_and_named(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-12")
-def test_kubectl_would_print_ready_used_and_age(world: World) -> None:
+def test_printer_columns_are_ready_used_and_age(world: World) -> None:
     """The table has the node's Ready condition, its usedPercent and its age, and no more."""
     world.until(
         lambda: world.node.condition("Ready").get("status") == "True", "Ready", within_seconds=30

@@ -22,7 +22,7 @@ LARGE: Final = 200
 
 
 @pytest.mark.rule("NS-DL-01", "NS-FR-07")
-def test_the_first_mount_starts_one_attempt_and_says_how_far_it_is(world: World) -> None:
+def test_the_first_mount_starts_an_attempt_and_reports_progress(world: World) -> None:
     """The first call answers Aborted with the digest, and later ones show figures."""
     artifact = world.artifact()
     world.hub.faults.add(Stall(offset=200_000), path=MODEL)
@@ -68,7 +68,7 @@ def test_a_published_tree_mounts_at_once(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-03")
-def test_the_listing_is_asked_at_the_commit_with_the_mounts_token(world: World) -> None:
+def test_the_listing_uses_the_resolved_commit_and_the_mounts_token(world: World) -> None:
     """The tree is listed at the resolved commit, also after the branch moved."""
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
@@ -95,7 +95,7 @@ def test_the_listing_is_filtered_by_the_patterns(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-04", "NS-FR-04", "NS-FR-07")
-def test_a_listing_of_another_digest_downloads_nothing(world: World) -> None:
+def test_a_mismatched_listing_downloads_nothing(world: World) -> None:
     """A listing that is not what the artifact resolved to fails before any file is asked for."""
     artifact = world.artifact(digest="sha256:" + "5" * 64)
     call = world.node.call(artifact)
@@ -145,7 +145,7 @@ def test_redirects_are_followed(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-14")
-def test_a_large_file_comes_as_parallel_ranges(world: World) -> None:
+def test_a_large_file_is_downloaded_in_parallel_ranges(world: World) -> None:
     """Ranges of one file are requested concurrently, and do not overlap."""
     size = LARGE * 2**20
     tree = one_file(MODEL, large(LARGE, seed=3))
@@ -197,7 +197,7 @@ def test_concurrent_mounts_share_one_attempt(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-21")
-def test_two_namespaces_share_the_bytes(world: World) -> None:
+def test_two_namespaces_share_one_download(world: World) -> None:
     """Two tenants' artifacts of one digest, asked for at once, are one download on the node."""
     first = world.artifact(namespace="team-a")
     second = world.artifact(namespace="team-b")

@@ -27,7 +27,7 @@ def test_throttling_and_server_errors_are_source_unavailable(
 
 
 @pytest.mark.rule("NS-FR-03")
-def test_a_hub_that_hangs_up_is_source_unavailable(world: World) -> None:
+def test_a_closed_connection_is_source_unavailable(world: World) -> None:
     """A hub that closes every connection without an answer is SourceUnavailable."""
     artifact = world.artifact()
     world.hub.faults.add(Hangup(), at="tree")
@@ -45,7 +45,7 @@ def test_a_forbidden_file_is_access_denied(world: World) -> None:
 
 
 @pytest.mark.rule("NS-FR-02")
-def test_a_masked_listing_is_a_refusal(world: World) -> None:
+def test_a_masked_listing_is_access_denied(world: World) -> None:
     """A gated repository that lists its files and hides their digests refuses the credential."""
     artifact = world.artifact(repository=world.repository("acme/gated", gated=True))
     world.node.publish(world.node.call(artifact.with_token("")))

@@ -43,7 +43,7 @@ def ready(world: World, artifact: Artifact) -> bool:
 
 
 @pytest.mark.rule("NS-DL-12")
-def test_no_more_requests_run_than_the_limit_allows(world: World) -> None:
+def test_the_concurrency_limit_is_shared_by_all_downloads(world: World) -> None:
     """With a concurrency of two, no third file is asked for meanwhile, over three downloads."""
     world.reconfigure(lambda spec: spec["download"].update(concurrency=2))
     world.hub.faults.add(Stall(offset=1000), path="*.bin")
@@ -68,7 +68,7 @@ def test_no_more_requests_run_than_the_limit_allows(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-13")
 @pytest.mark.feature("clock")
-def test_one_byte_limit_holds_over_all_downloads(world: World) -> None:
+def test_the_bandwidth_limit_is_shared_by_all_downloads(world: World) -> None:
     """Two downloads share what the limit lets through; lifting it lets the rest come at once."""
 
     def limit(bytes_per_second: int) -> None:
@@ -127,7 +127,7 @@ def behind_a_proxy(world: World, hub: HuggingFaceHub, hub_settings: Mapping[str,
     [("", True), ("other.test", True), (NAME, False)],
     ids=["empty noProxy", "another host in noProxy", "the hub in noProxy"],
 )
-def test_requests_take_the_proxy_unless_the_list_says_not(
+def test_requests_use_the_proxy_unless_no_proxy_matches(
     world: World, no_proxy: str, *, delivered: bool
 ) -> None:
     """A name that only the proxy can resolve is reached through it, and not past noProxy."""
@@ -230,7 +230,7 @@ def test_the_high_watermark_stays_below_kubelets_thresholds(world: World) -> Non
 
 
 @pytest.mark.rule("NS-GC-10")
-def test_a_filesystem_of_its_own_keeps_its_watermarks(world: World) -> None:
+def test_watermarks_are_not_capped_on_a_separate_filesystem(world: World) -> None:
     """On a separate filesystem kubelet's thresholds do not cap the watermark."""
     world.node.disk.place(world.node.cache_root, "259:9", GIBIBYTE // 2)
     world.reconfigure(lambda spec: spec.update(watermarks={"highPercent": 95, "lowPercent": 90}))
@@ -241,7 +241,7 @@ def test_a_filesystem_of_its_own_keeps_its_watermarks(world: World) -> None:
 
 
 @pytest.mark.rule("NS-REQ-03", "NS-GC-10")
-def test_without_a_reading_kubelets_defaults_are_assumed(world: World) -> None:
+def test_unknown_kubelet_thresholds_fall_back_to_defaults(world: World) -> None:
     """A node whose kubelet was never read is capped at eighty percent, and its message says why."""
     world.node.share_with_kubelet()
     world.reconfigure(lambda spec: spec.update(watermarks={"highPercent": 95, "lowPercent": 90}))
@@ -266,7 +266,7 @@ def test_usage_counts_everything_on_the_filesystem(world: World) -> None:
 
 
 @pytest.mark.rule("NS-REF-02")
-def test_a_tree_stays_between_the_check_and_the_bind(
+def test_a_tree_being_mounted_is_not_collected(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A collection that runs while a mount is being made does not take its tree away."""
@@ -296,7 +296,7 @@ def test_a_tree_stays_between_the_check_and_the_bind(
 
 
 @pytest.mark.rule("NS-RES-20")
-def test_the_list_keeps_the_referenced_and_then_the_recent(world: World) -> None:
+def test_a_truncated_status_keeps_referenced_and_recent_entries(world: World) -> None:
     """Of 260 digests 256 are listed: the mounted old one stays, three idle old ones do not."""
     tree = ExpectedTree(
         tuple(ExpectedFile(f"{n:03}.json", f"{n}\n".encode(), lfs=False) for n in range(259))

@@ -85,7 +85,7 @@ def test_the_artifact_must_exist(world: World, name: str) -> None:
 
 
 @pytest.mark.rule("NS-AUT-04")
-def test_an_artifact_of_another_namespace_does_not_count(world: World) -> None:
+def test_an_artifact_of_another_namespace_is_refused(world: World) -> None:
     """The artifact must be in the Pod's own namespace."""
     artifact = world.artifact(namespace="team-a")
     assert_refused(world.node.publish(world.node.call(artifact, namespace="team-b")))
@@ -107,7 +107,7 @@ def test_the_uid_must_match(world: World, uid: str) -> None:
 
 
 @pytest.mark.rule("NS-AUT-05")
-def test_a_recreated_artifact_is_another_one(world: World) -> None:
+def test_the_old_uid_of_a_recreated_artifact_is_refused(world: World) -> None:
     """The UID of a deleted artifact is refused after it is recreated under the same name."""
     old = world.artifact()
     world.delete(old)
@@ -199,7 +199,7 @@ def test_a_forged_namespace_is_overwritten(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-10")
-def test_held_content_is_no_permission(world: World) -> None:
+def test_cached_content_does_not_authorize_a_mount(world: World) -> None:
     """A namespace without the artifact is refused what the node has published for another."""
     artifact = world.artifact(namespace="team-a")
     world.node.mount(artifact)
@@ -212,7 +212,7 @@ def test_held_content_is_no_permission(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-10")
-def test_an_unresolved_namesake_is_no_permission(world: World) -> None:
+def test_an_unresolved_artifact_of_a_cached_repository_is_refused(world: World) -> None:
     """An unresolved artifact of the same repository does not authorize a mount."""
     world.node.mount(world.artifact(namespace="team-a"))
     own = world.artifact(namespace="team-b")
@@ -240,7 +240,7 @@ def folders(world: World) -> set[str]:
 
 
 @pytest.mark.rule("NS-AUT-11", "NS-AUT-12")
-def test_a_refusal_leaves_no_trace(world: World) -> None:
+def test_a_refusal_has_no_side_effects(world: World) -> None:
     """Every refusal is PermissionDenied, and leaves no directory, mount or hub request."""
     call = world.node.call(world.artifact())
     call.target.parent.mkdir(parents=True)
@@ -259,7 +259,7 @@ def test_a_refusal_leaves_no_trace(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-12")
-def test_a_refusal_reaches_the_pod(world: World) -> None:
+def test_a_refusal_is_a_failed_mount_event(world: World) -> None:
     """kubelet records the refusal on the Pod as a FailedMount event."""
     artifact = world.artifact(namespace="team-a")
     refused = world.node.publish(world.node.call(artifact, namespace="team-b"))
@@ -282,7 +282,7 @@ def test_a_revocation_stops_new_mounts_only(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-13")
-def test_a_revocation_survives_a_kubelet_restart(world: World) -> None:
+def test_a_revoked_artifacts_mount_survives_a_kubelet_restart(world: World) -> None:
     """A Pod that runs when its artifact is revoked runs on when kubelet comes back."""
     artifact = world.artifact()
     pod = world.pod(artifact)
@@ -310,7 +310,7 @@ def test_mounts_wait_until_the_artifacts_are_read(world: World) -> None:
 
 
 @pytest.mark.rule("NS-AUT-10")
-def test_a_refusal_does_not_tell_who_has_it(world: World) -> None:
+def test_a_refusal_does_not_name_other_namespaces(world: World) -> None:
     """A refusal does not name the namespace that may mount the content."""
     artifact = world.artifact(namespace="team-a")
     world.node.mount(artifact)

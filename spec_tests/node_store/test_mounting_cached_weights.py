@@ -61,7 +61,7 @@ def test_a_deleted_pod_leaves_nothing_mounted(world: World) -> None:
 
 
 @pytest.mark.rule("NS-MNT-04")
-def test_the_driver_object_says_how_it_mounts(world: World) -> None:
+def test_csi_driver_spec(world: World) -> None:
     """attachRequired false, podInfoOnMount true, Ephemeral, and fsGroupPolicy None."""
     spec = world.api.get("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)["spec"]
     assert spec["attachRequired"] is False
@@ -86,7 +86,7 @@ def test_the_tree_is_read_only_and_world_readable(world: World) -> None:
 
 
 @pytest.mark.rule("NS-MNT-05")
-def test_the_mount_is_read_only_whatever_is_asked(world: World) -> None:
+def test_the_mount_is_read_only_even_if_not_requested(world: World) -> None:
     """A volume that does not ask for readOnly is mounted read-only all the same."""
     artifact = world.artifact()
     world.node.mount(artifact, pod="first")
@@ -98,7 +98,7 @@ def test_the_mount_is_read_only_whatever_is_asked(world: World) -> None:
 
 @pytest.mark.rule("NS-MNT-05")
 @pytest.mark.needs("kernel-mounts")
-def test_the_kernel_refuses_to_write(worlds: Worlds) -> None:
+def test_the_kernel_mount_rejects_writes(worlds: Worlds) -> None:
     """Through a real bind mount, root itself can read every file and write none."""
     world = worlds(kernel_mounts=True)
     artifact = world.artifact()

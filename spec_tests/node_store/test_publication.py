@@ -130,7 +130,7 @@ def test_nothing_is_read_back_to_verify(world: World) -> None:
 
 
 @pytest.mark.rule("NS-DL-19")
-def test_all_is_synced_before_the_rename(world: World) -> None:
+def test_files_and_marker_are_synced_before_the_rename(world: World) -> None:
     """Every file, and a marker naming the digest, is made durable under the unpublished name."""
     artifact = world.artifact()
     call = world.node.mount(artifact)

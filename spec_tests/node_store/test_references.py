@@ -65,7 +65,7 @@ def test_a_reference_that_cannot_be_recorded_mounts_nothing(world: World) -> Non
 
 
 @pytest.mark.rule("NS-REF-04")
-def test_unmounting_what_was_never_mounted_succeeds(world: World) -> None:
+def test_unmounting_an_unknown_target_succeeds(world: World) -> None:
     """A target nobody mounted is unmounted with success, again and again."""
     call = world.node.call(world.artifact(), pod="never")
     for _ in range(3):
@@ -76,7 +76,7 @@ def test_unmounting_what_was_never_mounted_succeeds(world: World) -> None:
 
 
 @pytest.mark.rule("NS-REF-04")
-def test_unmounting_needs_the_target_alone(world: World) -> None:
+def test_unmounting_needs_only_the_target_path(world: World) -> None:
     """Unpublishing succeeds with an unknown volume id, and is idempotent."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
@@ -143,7 +143,7 @@ def test_an_unmount_during_a_restart_drops_the_reference(world: World) -> None:
 
 
 @pytest.mark.rule("NS-REF-07")
-def test_a_mounted_pod_reads_on_through_a_restart(world: World) -> None:
+def test_a_mount_survives_a_plugin_restart(world: World) -> None:
     """The mount is there, whole and readable, while the plugin is away and after it came back."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
@@ -158,7 +158,7 @@ def test_a_mounted_pod_reads_on_through_a_restart(world: World) -> None:
 
 
 @pytest.mark.rule("NS-REF-07")
-def test_a_mounted_pod_reads_on_when_the_plugin_was_killed(world: World) -> None:
+def test_a_mount_survives_a_killed_plugin(world: World) -> None:
     """The mount stays readable after SIGKILL and after the restart."""
     artifact = world.artifact()
     call = world.node.mount(artifact)

@@ -43,7 +43,7 @@ def test_a_hub_artifact_is_an_inline_volume(world: World, consumer: Consumer) ->
 
 @pytest.mark.rule("NS-MNT-02")
 @pytest.mark.parametrize("consumer", [deploy, instance])
-def test_a_private_artifact_hands_its_secret_over(world: World, consumer: Consumer) -> None:
+def test_a_private_artifacts_volume_references_its_secret(world: World, consumer: Consumer) -> None:
     """The volume names the artifact's own Secret."""
     artifact = world.artifact(repository=world.repository("acme/hidden", private=True))
     volume = only(volumes(rendered(world, consumer(world, artifact.name)), "csi"), "CSI volume")

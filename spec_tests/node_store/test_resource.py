@@ -147,7 +147,7 @@ def test_a_partial_counts_as_stored_and_downloaded(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-11")
-def test_a_tree_from_before_the_field_has_no_source(world: World) -> None:
+def test_a_marker_without_a_source_reports_none(world: World) -> None:
     """A tree whose marker has no source is listed without one."""
     artifact = world.artifact()
     call = world.node.mount(artifact)
@@ -171,7 +171,7 @@ def test_a_tree_from_before_the_field_has_no_source(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-13", "NS-RES-14", "NS-MET-08")
-def test_nothing_names_a_tenant(world: World) -> None:
+def test_status_and_metrics_name_no_tenant(world: World) -> None:
     """Object and metrics name no tenant; only the log names the file that failed."""
     repository = world.repository("secretive-owner/hidden-model")
     good = world.artifact("quiet-artifact", namespace="tenant-x", repository=repository)
@@ -202,7 +202,7 @@ def test_nothing_names_a_tenant(world: World) -> None:
 
 
 @pytest.mark.rule("NS-RES-19")
-def test_a_quiet_node_writes_nothing(world: World) -> None:
+def test_an_idle_plugin_writes_no_status(world: World) -> None:
     """An hour without events leaves the object's version as it is."""
     world.node.mount(world.artifact())
     world.advance(60)

@@ -21,7 +21,7 @@ CONCURRENCY = "GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY"
         ("GPUSTACK_MODEL_ARTIFACT_REVALIDATE_INTERVAL", "59s"),
     ],
 )
-def test_a_wrong_seed_stops_the_worker_and_is_named(
+def test_an_invalid_seed_stops_the_worker_and_is_named(
     worlds: Worlds, variable: str, wrong: str
 ) -> None:
     """The worker exits at startup, and its log names the variable but not the value."""
@@ -32,7 +32,7 @@ def test_a_wrong_seed_stops_the_worker_and_is_named(
 
 
 @pytest.mark.rule("OP-SET-02")
-def test_a_seed_counts_only_where_nothing_is_set(worlds: Worlds) -> None:
+def test_a_seed_applies_only_without_a_stored_value(worlds: Worlds) -> None:
     """A seed replaces the built-in default, and a stored value overrides both."""
     world = worlds(worker=True, plugins=False, seeds={CONCURRENCY: "5"})
     PrefetchWorld(world).register("node-a")

@@ -92,7 +92,7 @@ def test_a_bad_value_is_refused_and_the_check_named(world: World) -> None:
 
 
 @pytest.mark.rule("OP-SET-01")
-def test_an_edit_reaches_the_nodes_and_can_be_taken_back(world: World) -> None:
+def test_an_edit_reaches_the_nodes_and_null_resets_it(world: World) -> None:
     """A stored value is in force within a minute; null gives the default back."""
     PrefetchWorld(world).register("node-a")
 

@@ -11,7 +11,7 @@ from spec_tests.scenario import World, Worlds
 
 
 @pytest.mark.rule("OP-UNI-01")
-def test_the_objects_go_with_the_driver_and_the_cache_stays(worlds: Worlds) -> None:
+def test_uninstall_deletes_node_stores_and_keeps_the_cache(worlds: Worlds) -> None:
     """Every NodeModelStore is deleted; the cache is used again after a reinstall."""
     world = worlds(nodes=("node-a", "node-b"), worker=True)
     artifact = world.artifact()

@@ -31,7 +31,7 @@ def anchored(world: World) -> Artifact:
 
 
 @pytest.mark.rule("NS-DL-05")
-def test_an_anchored_tree_comes_from_a_peer_alone(worlds: Worlds) -> None:
+def test_an_expected_digest_is_downloaded_only_from_peers(worlds: Worlds) -> None:
     """The listing and the files come from the peer, without any hub request."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     first, second = world.nodes.values()
@@ -67,7 +67,7 @@ def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
 
 @pytest.mark.rule("NS-DL-05")
 @pytest.mark.parametrize("lied", [False, True], ids=["nobody-has-it", "a-liar-has-it"])
-def test_without_a_true_peer_it_fails_and_the_hub_is_not_asked(
+def test_an_expected_digest_fails_without_a_valid_peer(
     worlds: Worlds,
     lied: bool,  # noqa: FBT001 - a parameter of the test
 ) -> None:
@@ -84,7 +84,7 @@ def test_without_a_true_peer_it_fails_and_the_hub_is_not_asked(
 
 
 @pytest.mark.rule("NS-DL-05")
-def test_an_anchored_tree_cannot_come_where_peer_sync_is_off(worlds: Worlds) -> None:
+def test_an_expected_digest_fails_with_peer_sync_off(worlds: Worlds) -> None:
     """Without peers the attempt fails, and the hub is not asked."""
     world = worlds()
     artifact = anchored(world)

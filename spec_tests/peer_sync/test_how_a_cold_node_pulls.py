@@ -77,7 +77,9 @@ def test_peers_replace_an_unavailable_hub_but_not_a_refusing_one(worlds: Worlds)
     [("one-by-one", FIVE), ("together", FIVE[:4])],
     ids=["one-by-one", "together"],
 )
-def test_many_nodes_cost_the_hub_one_copy(worlds: Worlds, start: str, nodes: Sequence[str]) -> None:
+def test_the_hub_sends_one_copy_for_many_nodes(
+    worlds: Worlds, start: str, nodes: Sequence[str]
+) -> None:
     """The hub sends one copy, whether nodes start one by one or together."""
     world = worlds(nodes=nodes, peer_port=free_port())
     artifact, slow = world.artifact(), {"bytesPerSecond": 1 << 17}
@@ -122,7 +124,7 @@ PEER_FAULTS: Final[dict[str, dict[str, Any]]] = {
 
 @pytest.mark.rule("PS-CLI-01")
 @pytest.mark.parametrize("lie", PEER_FAULTS)
-def test_a_lying_peer_is_refused_and_the_next_one_takes_over(worlds: Worlds, lie: str) -> None:
+def test_a_faulty_peer_fails_over_to_the_next(worlds: Worlds, lie: str) -> None:
     """With two faulty peers and a good one, the tree is correct and the hub sends nothing more."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     artifact, (first, second) = world.artifact(), world.nodes.values()
@@ -138,7 +140,7 @@ def test_a_lying_peer_is_refused_and_the_next_one_takes_over(worlds: Worlds, lie
 
 
 @pytest.mark.rule("PS-CLI-01", "NS-REQ-05")
-def test_the_hub_is_used_when_every_peer_lies(worlds: Worlds) -> None:
+def test_the_hub_is_used_when_every_peer_is_faulty(worlds: Worlds) -> None:
     """No faulty peer's data is mounted, and each is asked for its listing only once."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
@@ -150,7 +152,7 @@ def test_the_hub_is_used_when_every_peer_lies(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01")
-def test_a_peer_that_failed_is_left_alone_for_a_minute(worlds: Worlds) -> None:
+def test_a_failed_peer_is_skipped_for_a_minute(worlds: Worlds) -> None:
     """A failed peer gets no request for another tree for a minute."""
     world = worlds(peer_port=free_port())
     other = one_file("other.bin", pseudo_random(1000, seed=9))
@@ -175,7 +177,7 @@ def test_a_peer_that_failed_is_left_alone_for_a_minute(worlds: Worlds) -> None:
 
 @pytest.mark.rule("PS-CLI-02")
 @pytest.mark.parametrize("fallback", ["hub", "peer"])
-def test_a_peer_that_dies_mid_file_is_resumed(worlds: Worlds, fallback: str) -> None:
+def test_a_download_resumes_after_a_peer_dies_mid_file(worlds: Worlds, fallback: str) -> None:
     """The next source resumes at the last checkpoint, at most 64 MiB back."""
     world = worlds(peer_port=free_port())
     tree = one_file("big.safetensors", pseudo_random(MIB, seed=11) * 100)
@@ -196,7 +198,7 @@ def test_a_peer_that_dies_mid_file_is_resumed(worlds: Worlds, fallback: str) -> 
 
 
 @pytest.mark.rule("PS-CLI-02")
-def test_bad_bytes_of_a_peer_are_not_blamed_on_the_hub(worlds: Worlds) -> None:
+def test_a_file_with_corrupt_peer_bytes_is_downloaded_again(worlds: Worlds) -> None:
     """A peer sends wrong bytes and dies; the file that the hub then finished starts over."""
     world = worlds(peer_port=free_port())
     content = pseudo_random(MIB, seed=12) * 24
@@ -212,7 +214,7 @@ def test_bad_bytes_of_a_peer_are_not_blamed_on_the_hub(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-CLI-01")
-def test_a_stalled_peer_download_is_not_awaited_for_ever(worlds: Worlds) -> None:
+def test_waiting_for_a_stalled_peer_times_out(worlds: Worlds) -> None:
     """A download that does not move is waited for five minutes, and then the hub is asked."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()

@@ -27,7 +27,7 @@ def applied(world: World, *, enabled: bool) -> None:
 
 
 @pytest.mark.rule("PS-OFF-01")
-def test_the_setting_keeps_the_listener_and_pulls_from_the_hub(worlds: Worlds) -> None:
+def test_disabled_peer_sync_still_serves_but_pulls_from_the_hub(worlds: Worlds) -> None:
     """peerSyncEnabled false: peers may still read from this node, which asks the hub alone."""
     world = worlds(peer_port=free_port())
     world.stand_in.reconfigure("node-a", lambda spec: spec.update(peerSyncEnabled=False))
@@ -55,7 +55,7 @@ def test_the_setting_applies_without_a_restart(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-OFF-01", "NS-REQ-05")
-def test_the_setting_goes_through_the_worker_to_every_node(worlds: Worlds) -> None:
+def test_the_setting_propagates_to_every_node(worlds: Worlds) -> None:
     """The Setting alone is changed: nodes ask the hub, and after the next change each other."""
     names = ("node-a", "node-b", "node-c")
     world = worlds(nodes=names, worker=True, peer_port=free_port())
@@ -75,7 +75,7 @@ def test_the_setting_goes_through_the_worker_to_every_node(worlds: Worlds) -> No
 
 
 @pytest.mark.rule("PS-OFF-01")
-def test_port_zero_switches_everything_off(worlds: Worlds) -> None:
+def test_port_zero_disables_peer_sync(worlds: Worlds) -> None:
     """No port, no token and no right to look for peers; every node asks the hub."""
     world = worlds(nodes=("node-a", "node-b"))
     if world.options.peer_port:

@@ -53,7 +53,7 @@ def test_a_listing_is_the_published_manifest(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-01")
-def test_a_file_comes_whole_or_by_range(world: World) -> None:
+def test_a_file_is_served_whole_or_by_range(world: World) -> None:
     """Whole, from the middle, from the end, to the end; a range beyond the end is refused."""
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")
@@ -126,7 +126,7 @@ def test_an_unfinished_download_is_not_served(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("PS-SRV-03")
-def test_no_spelling_of_a_path_leaves_the_tree(world: World) -> None:
+def test_path_traversal_is_refused(world: World) -> None:
     """Dots, absolute paths and their encodings reach nothing outside of the tree."""
     world.node.mount(world.artifact())
     client = PeerClient(world, "node-a")
@@ -158,7 +158,7 @@ def test_a_symlink_in_a_tree_is_not_followed(world: World) -> None:
 
 
 @pytest.mark.rule("PS-SRV-01")
-def test_file_answers_beyond_the_limit_wait_for_their_turn(worlds: Worlds) -> None:
+def test_file_requests_over_the_stream_limit_are_queued(worlds: Worlds) -> None:
     """With one stream allowed a second file waits while the first is read; listings do not."""
     world = worlds(peer_port=free_port(), peer_streams=1)
     tree = one_file("big.safetensors", pseudo_random(16 << 20, seed=3))
@@ -186,7 +186,7 @@ def test_file_answers_beyond_the_limit_wait_for_their_turn(worlds: Worlds) -> No
 
 
 @pytest.mark.rule("PS-SRV-01")
-def test_a_client_that_leaves_gives_its_stream_back(worlds: Worlds) -> None:
+def test_a_client_disconnect_releases_its_stream(worlds: Worlds) -> None:
     """An aborted response releases its stream."""
     world = worlds(peer_port=free_port(), peer_streams=1)
     tree = one_file("big.safetensors", pseudo_random(16 << 20, seed=3))

@@ -24,7 +24,7 @@ def received(node: SpecNode, kind: str) -> float:
 
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11", "NS-MET-02")
-def test_hub_and_peer_are_told_apart(worlds: Worlds) -> None:
+def test_hub_and_peer_bytes_are_counted_separately(worlds: Worlds) -> None:
     """The first node's bytes are the hub's, the second one's a peer's, each counted once."""
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     artifact, (first, second) = world.artifact(), world.nodes.values()
@@ -38,7 +38,7 @@ def test_hub_and_peer_are_told_apart(worlds: Worlds) -> None:
 
 @pytest.mark.rule("PS-CLI-03", "NS-RES-11")
 @pytest.mark.parametrize(("peer_mib", "majority"), [(9, "Hub"), (60, "Peer")])
-def test_the_majority_names_the_source(worlds: Worlds, peer_mib: int, majority: str) -> None:
+def test_the_source_of_most_bytes_is_reported(worlds: Worlds, peer_mib: int, majority: str) -> None:
     """The source is the one that supplied most of the kept bytes."""
     world = worlds(peer_port=free_port())
     tree = one_file("big.safetensors", pseudo_random(MIB, seed=13) * 64)

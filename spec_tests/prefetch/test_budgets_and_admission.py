@@ -51,7 +51,7 @@ def until_used(warming: PrefetchWorld, wanted: int | None, namespace: str = "tea
 
 
 @pytest.mark.rule("MP-BUD-01", "MP-BUD-03")
-def test_every_distinct_digest_counts_once_for_every_node_that_holds_it(
+def test_usage_counts_each_digest_once_per_node(
     warming: PrefetchWorld,
 ) -> None:
     """Zero at first, then full size times holders; two artifacts of one tree count once."""
@@ -85,7 +85,7 @@ def test_an_entry_counts_in_full_in_any_state(warming: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-BUD-01")
-def test_a_holder_counts_that_no_prefetch_aims_at(warming: PrefetchWorld) -> None:
+def test_a_copy_on_a_non_target_node_counts(warming: PrefetchWorld) -> None:
     """A node that holds the digest by a consumer's mount is charged as well."""
     warming.label("node-a", {"pool": "a"})
     warming.binding()
@@ -97,7 +97,7 @@ def test_a_holder_counts_that_no_prefetch_aims_at(warming: PrefetchWorld) -> Non
 
 
 @pytest.mark.rule("MP-BUD-02")
-def test_a_shared_tree_counts_fully_against_both(warming: PrefetchWorld) -> None:
+def test_a_shared_tree_counts_fully_in_each_namespace(warming: PrefetchWorld) -> None:
     """A tree that two namespaces prefetch counts in full for each."""
     warming.binding()
     warming.binding(namespace="team-b")
@@ -108,7 +108,7 @@ def test_a_shared_tree_counts_fully_against_both(warming: PrefetchWorld) -> None
 
 
 @pytest.mark.rule("MP-BUD-03", "MP-BUD-04")
-def test_nothing_is_measured_while_an_artifact_is_unresolved(granted: PrefetchWorld) -> None:
+def test_usage_is_unknown_while_an_artifact_is_unresolved(granted: PrefetchWorld) -> None:
     """The figure is absent, not zero, and OverQuota is Unknown, until the artifact resolves."""
     repository = granted.world.repository("acme/later", TREE_10K)
     granted.world.hub.remove_repository("acme/later")
@@ -154,7 +154,7 @@ def test_a_missing_artifact_is_refused(granted: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-BUD-06")
-def test_a_missing_grant_is_refused(granted: PrefetchWorld) -> None:
+def test_a_missing_binding_is_refused(granted: PrefetchWorld) -> None:
     """A prefetch with a missing binding is refused, on creation and on update."""
     artifact = artifact_10k(granted)
     absent = {"name": "absent"}
@@ -164,7 +164,7 @@ def test_a_missing_grant_is_refused(granted: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-BUD-07")
-def test_targets_outside_the_grant_are_refused(granted: PrefetchWorld) -> None:
+def test_targets_outside_the_binding_are_refused(granted: PrefetchWorld) -> None:
     """Every target must be selected by a store of the binding."""
     artifact = artifact_10k(granted)
     granted.store("small", {"pool": "a"})
@@ -176,7 +176,7 @@ def test_targets_outside_the_grant_are_refused(granted: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-BUD-08")
-def test_pinning_needs_the_grants_permission(granted: PrefetchWorld) -> None:
+def test_pinning_requires_allow_pinned(granted: PrefetchWorld) -> None:
     """It is refused, on creation and on update, until the binding allows it."""
     artifact = artifact_10k(granted)
     pinned = {"pinned": True}
@@ -189,7 +189,7 @@ def test_pinning_needs_the_grants_permission(granted: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-BUD-09")
-def test_a_projection_past_the_budget_is_refused(granted: PrefetchWorld) -> None:
+def test_projected_usage_over_the_budget_is_refused(granted: PrefetchWorld) -> None:
     """Size times the widest node count of each distinct digest must fit, to the byte."""
     one = {"nodeSelector": {"matchLabels": {"pool": "a"}}}
     first, second = artifact_10k(granted), artifact_10k(granted, "second", seed=4)
@@ -204,7 +204,7 @@ def test_a_projection_past_the_budget_is_refused(granted: PrefetchWorld) -> None
 
 
 @pytest.mark.rule("MP-BUD-10")
-def test_an_unresolved_artifact_weighs_nothing_in_the_projection(granted: PrefetchWorld) -> None:
+def test_an_unresolved_artifact_counts_as_zero_at_admission(granted: PrefetchWorld) -> None:
     """An unresolved artifact is admitted, and counts as zero against the budget."""
     huge = one_file("model.bin", pseudo_random(100_000, seed=6))
     repository = granted.world.repository("acme/huge", huge)

@@ -43,7 +43,7 @@ def wait_for_spec(
 
 
 @pytest.mark.rule("MP-RES-01", "MP-RES-02")
-def test_a_store_overrides_what_it_states_on_its_pool(warming: PrefetchWorld) -> None:
+def test_a_store_overrides_only_its_fields_on_its_nodes(warming: PrefetchWorld) -> None:
     """A store overrides only the fields that it sets, and only on its nodes."""
     warming.store(labels=GPU, watermarks={"highPercent": 60, "lowPercent": 50})
     wait_for_spec(warming, "gpu-1", lambda found: found["watermarks"]["highPercent"] == 60)
@@ -78,7 +78,7 @@ def test_an_explicit_zero_is_unlimited(warming: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-RES-01", "NS-OWN-05")
-def test_watermarks_that_no_node_can_follow_are_refused(warming: PrefetchWorld) -> None:
+def test_invalid_watermarks_are_refused(warming: PrefetchWorld) -> None:
     """The low watermark must be below the high one, and both within their bounds."""
     for high, low in ((70, 70), (96, 50), (60, 0)):
         watermarks = {"highPercent": high, "lowPercent": low}
@@ -98,7 +98,7 @@ def test_a_node_joins_and_leaves_its_pool_by_label(warming: PrefetchWorld) -> No
 
 
 @pytest.mark.rule("MP-RES-03")
-def test_two_stores_on_one_node_say_so_and_the_first_name_wins(warming: PrefetchWorld) -> None:
+def test_overlapping_stores_are_reported_and_the_first_name_wins(warming: PrefetchWorld) -> None:
     """Both report SelectorOverlap; the shared nodes follow the first, the others their only one."""
     warming.store("b-all", download={"concurrency": 5})
     warming.wait("SelectorOverlap", "False", "b-all", "ModelStore")
@@ -131,7 +131,7 @@ def test_a_store_reports_its_pool(worlds: Worlds) -> None:
 
 
 @pytest.mark.rule("MP-RES-04")
-def test_without_a_grant_nothing_is_warmed(warming: PrefetchWorld) -> None:
+def test_a_prefetch_requires_a_binding_in_its_namespace(warming: PrefetchWorld) -> None:
     """A prefetch needs a binding in its own namespace."""
     warming.store()
     artifact = warming.world.artifact()
@@ -142,13 +142,13 @@ def test_without_a_grant_nothing_is_warmed(warming: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-RES-04")
-def test_a_grant_of_a_store_that_does_not_exist_is_refused(warming: PrefetchWorld) -> None:
+def test_a_binding_to_a_missing_store_is_refused(warming: PrefetchWorld) -> None:
     """A binding that names a missing store is refused."""
     warming.refused(warming.binding, stores=("nowhere",))
 
 
 @pytest.mark.rule("MP-RES-05")
-def test_the_stores_of_a_grant_stay(warming: PrefetchWorld) -> None:
+def test_store_refs_are_immutable(warming: PrefetchWorld) -> None:
     """Any change of storeRefs is refused, additions and reordering included."""
     for name in ("pool", "second", "third"):
         warming.store(name)
@@ -171,7 +171,7 @@ def test_the_budget_only_grows_and_is_compared_by_value(warming: PrefetchWorld) 
 
 @pytest.mark.rule("MP-RES-07")
 @pytest.mark.parametrize("off", [False, None])
-def test_the_right_to_pin_only_turns_on(warming: PrefetchWorld, *, off: bool | None) -> None:
+def test_allow_pinned_cannot_be_turned_off(warming: PrefetchWorld, *, off: bool | None) -> None:
     """allowPinned can be turned on, but neither turned off nor removed."""
     warming.store()
     warming.binding()
@@ -180,7 +180,7 @@ def test_the_right_to_pin_only_turns_on(warming: PrefetchWorld, *, off: bool | N
 
 
 @pytest.mark.rule("MP-RES-08")
-def test_a_prefetch_names_objects_of_its_own_namespace(warming: PrefetchWorld) -> None:
+def test_cross_namespace_references_are_refused(warming: PrefetchWorld) -> None:
     """References to another namespace's artifact or binding are refused."""
     warming.store()
     warming.world.artifact(namespace="team-b")

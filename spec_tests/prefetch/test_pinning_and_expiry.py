@@ -68,7 +68,7 @@ def test_every_target_is_pinned(warming: PrefetchWorld) -> None:
 
 
 @pytest.mark.rule("MP-PIN-02")
-def test_two_namespaces_keep_both_digests(warming: PrefetchWorld) -> None:
+def test_pins_of_all_namespaces_are_merged(warming: PrefetchWorld) -> None:
     """spec.pinned is the union of all prefetches' pins."""
     world = warming.world
     warming.binding(namespace="team-b", allowPinned=True)
@@ -112,7 +112,7 @@ def concurrency(warming: PrefetchWorld, node: str = "node-a") -> int:
 
 
 @pytest.mark.rule("MP-PIN-03")
-def test_a_copy_that_nothing_mounted_for_long_is_unpinned(warming: PrefetchWorld) -> None:
+def test_a_copy_unused_for_the_ttl_is_unpinned(warming: PrefetchWorld) -> None:
     """A copy is unpinned only on nodes where it was unused for the TTL."""
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "48h"})
@@ -125,7 +125,7 @@ def test_a_copy_that_nothing_mounted_for_long_is_unpinned(warming: PrefetchWorld
 
 
 @pytest.mark.rule("MP-PIN-03")
-def test_a_copy_lapses_when_its_time_has_come(warming: PrefetchWorld) -> None:
+def test_ttl_expiry_alone_removes_a_pin(warming: PrefetchWorld) -> None:
     """A pin is removed when its TTL expires, without any other event."""
     artifact = warming.world.artifact()
     warming.prefetch(artifact, retention={"pinned": True, "ttlAfterLastUse": "1h"})

@@ -51,7 +51,7 @@ def targets(warming: PrefetchWorld, count: int, name: str = "warm") -> list[str]
 
 
 @pytest.mark.rule("MP-PLC-01")
-def test_an_instance_type_means_the_nodes_with_its_flavor(
+def test_an_instance_type_selects_nodes_with_its_flavor(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
     """An accelerated InstanceType selects the GPU nodes; an unknown one selects none."""
@@ -61,7 +61,7 @@ def test_an_instance_type_means_the_nodes_with_its_flavor(
 
 
 @pytest.mark.rule("MP-PLC-01")
-def test_a_general_instance_type_means_nodes_without_accelerator(
+def test_a_general_instance_type_selects_nodes_without_accelerator(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
     """The generic group means every such node, another group those that carry its label."""
@@ -77,7 +77,7 @@ def test_a_general_instance_type_means_nodes_without_accelerator(
 
 
 @pytest.mark.rule("MP-PLC-02")
-def test_a_node_selector_means_what_it_matches(warming: PrefetchWorld, artifact: Artifact) -> None:
+def test_a_node_selector_selects_matching_nodes(warming: PrefetchWorld, artifact: Artifact) -> None:
     """Labels and expressions select, also nodes that get the label later."""
     selector: dict[str, Any] = {
         "matchLabels": {"acceleratable.feature.gpustack.ai/nvidia": "true"},
@@ -121,7 +121,7 @@ def test_placement_defaults_to_the_deployments(warming: PrefetchWorld, artifact:
 
 @pytest.mark.rule("MP-PLC-04")
 @pytest.mark.parametrize("updating", [False, True])
-def test_both_kinds_are_refused(
+def test_instance_types_and_node_selector_are_mutually_exclusive(
     warming: PrefetchWorld, artifact: Artifact, *, updating: bool
 ) -> None:
     """InstanceTypes and a selector together are refused on creation and on update."""
@@ -134,7 +134,7 @@ def test_both_kinds_are_refused(
 
 
 @pytest.mark.rule("MP-PLC-05")
-def test_admission_and_delivery_mean_the_same_nodes(
+def test_admission_and_delivery_select_the_same_nodes(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
     """A minReady of exactly the delivered nodes is admitted, and one more is refused."""

@@ -133,9 +133,7 @@ def expiring(warming: PrefetchWorld, artifact: Artifact, stale: int, **spec: Any
 
 
 @pytest.mark.rule("MP-STA-04")
-def test_lapsed_counts_the_copies_whose_time_ran_out(
-    warming: PrefetchWorld, artifact: Artifact
-) -> None:
+def test_lapsed_counts_expired_copies(warming: PrefetchWorld, artifact: Artifact) -> None:
     """Two of three copies lapsed: the message says so, they are unpinned and not warmed again."""
     expiring(warming, artifact, stale=2)
     found = warming.wait("Lapsed", "True")
@@ -186,7 +184,7 @@ def test_a_lapse_ends_with_the_next_use_or_a_changed_spec(
         (1, {}, "Failed"),
     ],
 )
-def test_lapsed_is_false_while_anything_else_is_the_cause(
+def test_lapsed_is_false_unless_expiry_is_the_only_cause(
     warming: PrefetchWorld,
     artifact: Artifact,
     stale: int,
@@ -202,9 +200,7 @@ def test_lapsed_is_false_while_anything_else_is_the_cause(
 
 
 @pytest.mark.rule("MP-STA-06")
-def test_the_table_prints_who_warms_what_and_how_far(
-    warming: PrefetchWorld, artifact: Artifact
-) -> None:
+def test_prefetch_printer_columns(warming: PrefetchWorld, artifact: Artifact) -> None:
     """The row has the prefetch, its artifact, and the ready and desired nodes."""
     warming.prefetch(artifact, retention={"pinned": True})
     warming.report("node-a", warming.entry(artifact))
@@ -217,7 +213,7 @@ def test_the_table_prints_who_warms_what_and_how_far(
 
 
 @pytest.mark.rule("MP-STA-06")
-def test_a_prefetch_takes_every_verb_and_has_no_subresource_of_its_own(
+def test_a_prefetch_supports_all_verbs_and_only_the_status_subresource(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
     """Get, list, watch, create, update, patch, delete; beside status there is nothing below it."""

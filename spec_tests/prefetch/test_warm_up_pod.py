@@ -36,7 +36,7 @@ def artifact(warming: PrefetchWorld) -> Artifact:
 
 
 @pytest.mark.rule("MP-POD-01")
-def test_every_target_has_one_pod_of_the_prefetchs_own(
+def test_every_target_has_one_pod_owned_by_the_prefetch(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
     """Each target has exactly one warm-up Pod, which the prefetch controls."""
@@ -53,7 +53,9 @@ def test_every_target_has_one_pod_of_the_prefetchs_own(
 
 
 @pytest.mark.rule("MP-POD-01", "MP-RES-09")
-def test_the_pods_go_with_their_prefetch(warming: PrefetchWorld, artifact: Artifact) -> None:
+def test_the_pods_are_deleted_with_their_prefetch(
+    warming: PrefetchWorld, artifact: Artifact
+) -> None:
     """Deleting the prefetch removes them."""
     warming.prefetch(artifact)
     warming.rendered(3)
@@ -63,7 +65,9 @@ def test_the_pods_go_with_their_prefetch(warming: PrefetchWorld, artifact: Artif
 
 @pytest.mark.rule("MP-POD-02")
 @pytest.mark.parametrize("private", [False, True])
-def test_the_volume_is_a_consumers(warming: PrefetchWorld, *, private: bool) -> None:
+def test_the_pod_has_the_same_volume_as_a_consumer(
+    warming: PrefetchWorld, *, private: bool
+) -> None:
     """Driver, read-only, the three attributes, and the artifact's Secret exactly if it has one."""
     repository = warming.world.repository("acme/theirs", private=private)
     artifact = warming.world.artifact("theirs", repository=repository)
@@ -104,7 +108,7 @@ def test_the_pod_satisfies_the_restricted_standard(
 
 
 @pytest.mark.rule("MP-POD-04")
-def test_its_command_reads_every_file(
+def test_the_pods_command_reads_every_file(
     warming: PrefetchWorld, artifact: Artifact, tmp_path: Path
 ) -> None:
     """The Pod's command reads every file, with only a shell, find and sha256sum on PATH."""
@@ -154,7 +158,7 @@ def test_the_pod_inherits_no_queue_label(warming: PrefetchWorld, artifact: Artif
 
 
 @pytest.mark.rule("MP-POD-07")
-def test_its_image_is_the_settings(warming: PrefetchWorld, artifact: Artifact) -> None:
+def test_the_pods_image_follows_the_setting(warming: PrefetchWorld, artifact: Artifact) -> None:
     """The default image, and another one as soon as the Setting names it."""
     warming.prefetch(artifact)
     images = {pod["spec"]["containers"][0]["image"] for pod in warming.rendered(3)}

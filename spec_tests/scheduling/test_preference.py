@@ -41,7 +41,7 @@ def test_nodes_rank_by_reference_then_last_use(world: World, artifact: Artifact)
 
 
 @pytest.mark.rule("SC-PRF-01")
-def test_no_holder_no_term(world: World, artifact: Artifact) -> None:
+def test_an_uncached_model_adds_no_affinity_term(world: World, artifact: Artifact) -> None:
     """A Pod gets no node preference if no node holds its model."""
     assert preferred(rendered(world, instance(world, artifact.name))) == []
 
@@ -76,7 +76,7 @@ def report_downloading(world: World, node: str, artifact: Artifact) -> None:
 
 @pytest.mark.rule("SC-PRF-02")
 @pytest.mark.parametrize("change", [lose_driver, report_not_ready, report_downloading])
-def test_a_node_counts_while_it_can_serve(
+def test_only_ready_nodes_with_a_complete_copy_are_preferred(
     world: World, artifact: Artifact, change: Callable[[World, str, Artifact], None]
 ) -> None:
     """A node is preferred only with the driver, Ready=True and a complete copy."""
@@ -87,7 +87,9 @@ def test_a_node_counts_while_it_can_serve(
 
 
 @pytest.mark.rule("NS-REQ-04")
-def test_it_is_a_preference_beside_the_templates_own(world: World, artifact: Artifact) -> None:
+def test_the_preference_is_added_to_the_templates_affinity(
+    world: World, artifact: Artifact
+) -> None:
     """The template's own preferences are kept, and no requirement is added."""
     own: dict[str, Any] = {
         "weight": 7,

@@ -65,7 +65,7 @@ def report(world: World, artifact: Artifact) -> int:
 
 
 @pytest.mark.rule("VW-PRG-01", "VW-PRG-02", "VW-PRG-03")
-def test_it_counts_what_the_nodes_report(world: World) -> None:
+def test_progress_sums_node_statuses(world: World) -> None:
     """Progress sums the nodes' statuses; nodes without a reachable plugin are not live."""
     artifact = world.artifact()
     assert counts(progress(world, artifact)) == (0, 0, 0, 0), "counts before any node reported"
@@ -88,7 +88,7 @@ def test_it_counts_what_the_nodes_report(world: World) -> None:
 
 
 @pytest.mark.rule("VW-PRG-01")
-def test_it_stores_nothing(world: World) -> None:
+def test_progress_is_read_only(world: World) -> None:
     """Asking changes no object, and no other verb is served."""
     artifact = world.artifact()
     before = world.stored(artifact)
@@ -103,7 +103,7 @@ def test_it_stores_nothing(world: World) -> None:
 
 
 @pytest.mark.rule("VW-PRG-03")
-def test_nothing_to_count_is_zeros_and_a_reason(world: World) -> None:
+def test_unresolved_and_claim_artifacts_report_zeros_and_a_reason(world: World) -> None:
     """An artifact that is not resolved, and one of a claim, say why; nothing downloads."""
     repository = world.repository("acme/hidden", private=True)
     hidden = world.unresolved("hidden", replace(repository, token="hf_nobody"), spec={})
@@ -126,7 +126,7 @@ def test_nothing_to_count_is_zeros_and_a_reason(world: World) -> None:
 
 
 @pytest.mark.rule("VW-AUT-01")
-def test_it_needs_a_right_of_its_own(world: World) -> None:
+def test_progress_requires_its_own_permission(world: World) -> None:
     """Progress needs `get` on modelartifacts/progress; access to artifacts is not enough."""
     artifact = world.artifact()
     reader = world.as_user("reader", {})

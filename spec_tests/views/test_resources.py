@@ -53,7 +53,7 @@ def test_discovery_lists_the_resources_and_their_verbs(world: World) -> None:
 
 
 @pytest.mark.rule("VW-RES-01")
-def test_objects_are_made_changed_listed_and_deleted(world: World) -> None:
+def test_objects_are_created_updated_listed_and_deleted(world: World) -> None:
     """What is made in one version is the same object in the other, and goes from both."""
     world.namespace("team-a")
     grant = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": "1Gi"}}
@@ -127,7 +127,7 @@ class PublicObject:
 
 
 @pytest.mark.rule("VW-RES-01")
-def test_a_watch_goes_on_from_a_list(world: World) -> None:
+def test_a_watch_resumes_from_a_lists_resource_version(world: World) -> None:
     """It tells what happened since the list's version, in the public version."""
     admin = world.admin
     artifact = world.unresolved("one", world.default_repository())
@@ -142,7 +142,7 @@ def test_a_watch_goes_on_from_a_list(world: World) -> None:
 
 
 @pytest.mark.rule("VW-RES-01")
-def test_controllers_written_in_go_get_metadata_in_json(world: World) -> None:
+def test_a_protobuf_metadata_request_gets_json(world: World) -> None:
     """A metadata request that prefers protobuf, as Kubernetes' controllers send, gets JSON."""
     artifact = world.artifact()
     admin, path = world.admin, f"{ARTIFACTS}/{artifact.name}"
@@ -195,7 +195,7 @@ def test_an_update_keeps_the_status_and_cannot_write_it(world: World) -> None:
 
 
 @pytest.mark.rule("VW-RES-01")
-def test_a_right_is_asked_for_every_verb(world: World) -> None:
+def test_every_verb_requires_its_own_permission(world: World) -> None:
     """A user with only `list` is refused the other verbs."""
     world.namespace("team-a")
     reader = world.as_user("reader", {})
@@ -240,7 +240,7 @@ def test_a_node_store_can_be_read_and_deleted_and_nothing_else(world: World) -> 
 
 
 @pytest.mark.rule("VW-RES-02")
-def test_the_table_of_artifacts(world: World) -> None:
+def test_artifact_printer_columns(world: World) -> None:
     """Seven columns and a wide Age; the revision is cut to 12 characters."""
     artifact = world.artifact()
     table = world.admin.table(ARTIFACTS)
@@ -259,7 +259,7 @@ def test_the_table_of_artifacts(world: World) -> None:
 
 
 @pytest.mark.rule("VW-RES-02")
-def test_the_table_of_node_stores(world: World) -> None:
+def test_node_store_printer_columns(world: World) -> None:
     """Five columns and a wide Age, with counts of what the node lists."""
     warming = PrefetchWorld(world)
     warming.register("node-a")

@@ -43,7 +43,7 @@ def access_review(cluster: Cluster, user: str, **attributes: str) -> Json:
     return status
 
 
-def test_a_role_is_for_its_namespace_and_its_names(cluster: Cluster) -> None:
+def test_a_role_is_limited_to_its_namespace_and_resource_names(cluster: Cluster) -> None:
     """A Role is limited to its namespace, verbs and names; a missing role is reported."""
     rule = {**MAPS, "verbs": ["get"], "resourceNames": ["a"]}
     role = {"metadata": {"name": "reader", "namespace": "default"}, "rules": [rule]}
@@ -74,7 +74,7 @@ def test_aggregated_cluster_roles(cluster: Cluster) -> None:
         )
 
 
-def test_an_apply_that_creates_needs_both_rights(cluster: Cluster) -> None:
+def test_an_apply_that_creates_needs_both_permissions(cluster: Cluster) -> None:
     """An apply needs `patch`, and also `create` if the object does not exist."""
     role = {"metadata": {"name": "patcher"}, "rules": [{**MAPS, "verbs": ["patch"]}]}
     cluster.client.create({"apiVersion": RBAC, "kind": "ClusterRole", **role})

@@ -76,7 +76,7 @@ def get(opened: AggregatedSession, path: str, status: int = 200) -> Any:
     return json.loads(body) if status == 200 else body
 
 
-def test_the_index_has_the_other_servers_entry_and_the_document_is_passed_on(
+def test_aggregated_openapi_v3_is_indexed_and_proxied(
     opened: AggregatedSession,
 ) -> None:
     """Only the server's own group version is listed; its document is fetched as the caller."""
@@ -92,7 +92,7 @@ def test_the_index_has_the_other_servers_entry_and_the_document_is_passed_on(
     ]
 
 
-def test_version_2_is_merged_and_a_definition_that_differs_is_renamed(
+def test_openapi_v2_merge_renames_conflicting_definitions(
     opened: AggregatedSession,
 ) -> None:
     """Paths bring the definitions that they refer to, and none is overwritten."""

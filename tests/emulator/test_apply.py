@@ -194,7 +194,7 @@ def written(writes: list[tuple[str, str, Any]]) -> Applier:
 
 @given(WRITES, DOCUMENTS)
 @settings(max_examples=20, deadline=None)
-def test_applying_twice_is_applying_once(writes: list[Any], document: Json) -> None:
+def test_apply_is_idempotent(writes: list[Any], document: Json) -> None:
     """A second apply of the same document changes nothing, not even a time."""
     applier = written(writes)
     first = copy.deepcopy(applier.apply("m1", document, force=True))

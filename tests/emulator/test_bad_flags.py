@@ -71,7 +71,7 @@ def flags(parser: argparse.ArgumentParser, name: str = "") -> Iterator[tuple[str
             yield name, action.option_strings[-1] if action.option_strings else str(action.metavar)
 
 
-def test_every_flag_has_its_row() -> None:
+def test_every_flag_has_test_cases() -> None:
     """The table and the parsers name the same flags."""
     assert sorted(flags(command._parser())) == sorted(ROWS)
 
@@ -110,7 +110,7 @@ def exit_status(main: Callable[[list[str]], int], given: list[str]) -> int:
 
 
 @pytest.mark.parametrize(("words", "flag"), ROWS, ids=[" ".join(row) for row in ROWS])
-def test_a_wrong_value_is_one_line(
+def test_an_invalid_value_prints_a_one_line_error(
     folder: Path, capsys: pytest.CaptureFixture[str], words: str, flag: str
 ) -> None:
     """The command exits with 2, prints one line without secrets, and leaves no files."""

@@ -85,7 +85,7 @@ def test_logical_operators_absorb_errors(text: str) -> None:
         "!self.size",
     ],
 )
-def test_fails_by_evaluation_error(text: str) -> None:
+def test_evaluation_errors(text: str) -> None:
     """A runtime error is an EvaluationError, never a Python error."""
     with pytest.raises(EvaluationError):
         evaluate(text)
@@ -104,7 +104,7 @@ def test_fails_by_evaluation_error(text: str) -> None:
         ("has(self)", "invalid argument to has() macro"),
     ],
 )
-def test_refuses_to_compile(text: str, message: str) -> None:
+def test_compile_errors(text: str, message: str) -> None:
     """A compile error names the problem and its column."""
     with pytest.raises(CompileError, match=r"<input>:1:\d+") as refused:
         compile_expression(text, {"self": SCHEMA})

@@ -116,7 +116,7 @@ def test_a_thread_the_clock_has_never_seen_is_waited_for() -> None:
     assert log == [1.0]
 
 
-def test_a_thread_held_up_elsewhere_does_not_stop_time() -> None:
+def test_a_busy_thread_does_not_block_the_clock() -> None:
     """A step continues after `patience_seconds` although a thread stays busy."""
     clock = ManualClock(patience_seconds=0.05)
     stop = threading.Event()

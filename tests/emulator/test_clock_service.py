@@ -131,7 +131,7 @@ def test_clock_waits_for_a_busy_follower(served: tuple[ManualClock, Path]) -> No
         thread.join()
 
 
-def test_a_follower_may_move_the_time_of_all(served: tuple[ManualClock, Path]) -> None:
+def test_a_follower_can_advance_the_shared_clock(served: tuple[ManualClock, Path]) -> None:
     """Time is the same on both sides before and after either moves it."""
     clock, path = served
     clock.advance(5)

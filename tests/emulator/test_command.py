@@ -104,7 +104,7 @@ def hook() -> Iterator[WebhookServer]:
         yield opened
 
 
-def test_a_program_elsewhere_is_reached_by_a_route(hook: WebhookServer) -> None:
+def test_a_route_reaches_an_external_program(hook: WebhookServer) -> None:
     """A webhook whose Service has a route is called where the route leads."""
     service = {"namespace": "default", "name": "hook", "path": "/deny-plain"}
     configuration = hook.configuration(clientConfig=hook.config({"service": service}))

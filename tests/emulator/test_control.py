@@ -31,7 +31,7 @@ def cluster() -> Iterator[Cluster]:
         yield opened
 
 
-def test_api_commands_break_requests(cluster: Cluster) -> None:
+def test_api_commands_inject_request_faults(cluster: Cluster) -> None:
     """A command adds the same rule as the Python API; clear removes it."""
     client = HttpClient(cluster.kubeconfig())
     assert run(cluster, "api.refuse code=429 retry-after=3 verb=list times=1").startswith("done")
@@ -197,7 +197,7 @@ def _fault(*arguments: str) -> tuple[int, str, str]:
     return done.returncode, done.stdout, done.stderr
 
 
-def test_the_command_line_breaks_a_cluster(tmp_path: Path) -> None:
+def test_the_command_line_injects_faults(tmp_path: Path) -> None:
     """`up --fault` breaks from the start, `fault` later on; both refuse nonsense in one line."""
     with started("up", "--fault", "api.refuse code=503 verb=list resource=nodes") as lines:
         kubeconfig = Path(lines[0])

@@ -12,7 +12,7 @@ from emulator.errors import ApiError
 from tests.emulator.servers import DenyDeletion, config_map, definition, running
 
 
-def test_refused_garbage_is_collected_later() -> None:
+def test_garbage_collection_retries_a_refused_delete() -> None:
     """A dependent whose deletion a webhook refuses goes as soon as the webhook lets it go."""
     gate = DenyDeletion()
     with running(gate) as client:

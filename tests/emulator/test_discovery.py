@@ -135,7 +135,7 @@ def _discovered(document: Json) -> dict[tuple[str, str], Json]:
     return found
 
 
-def test_versions_are_ordered_by_how_stable_they_are() -> None:
+def test_versions_are_ordered_by_stability() -> None:
     """Stable versions come first, then beta, then alpha, newer before older, then other names."""
     ordered = ["v10", "v2", "v1", "v11beta2", "v10beta3", "v3beta1", "v12alpha1", "foo1", "foo10"]
     mixed = ordered[::-1]
@@ -217,7 +217,7 @@ def _undescribed(schema: Any) -> Any:
     return schema
 
 
-def test_openapi_documents_refer_to_nothing_missing(server: SecuredSession) -> None:
+def test_openapi_documents_have_no_dangling_references(server: SecuredSession) -> None:
     """Every reference of every document leads to a schema in the same document."""
     for entry in body(get(server, "/openapi/v3"))["paths"].values():
         response = get(server, entry["serverRelativeURL"])

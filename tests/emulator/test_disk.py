@@ -17,7 +17,7 @@ def disk(tmp_path: Path) -> EmulatedDisk:
     return EmulatedDisk(tmp_path, tmp_path / "cache", total_bytes=1000)
 
 
-def test_a_sparse_file_takes_its_blocks(disk: EmulatedDisk, tmp_path: Path) -> None:
+def test_a_sparse_file_counts_only_allocated_blocks(disk: EmulatedDisk, tmp_path: Path) -> None:
     """A file set to its final size beforehand takes nothing until bytes arrive."""
     with (tmp_path / "cache" / "sparse").open("wb") as file:
         file.truncate(10**9)
@@ -34,7 +34,7 @@ def test_fill_below_what_is_stored_is_refused(disk: EmulatedDisk, tmp_path: Path
     assert disk.usage(tmp_path) == EmulatedUsage(10_000, 500)
 
 
-def test_failures_on_request(disk: EmulatedDisk, tmp_path: Path) -> None:
+def test_injected_failures(disk: EmulatedDisk, tmp_path: Path) -> None:
     """A failure hits its operation below its folder, as often as asked, until healed."""
     file = tmp_path / "cache" / "file"
     file.write_bytes(b"x")

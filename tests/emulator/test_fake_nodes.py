@@ -30,7 +30,7 @@ def without_time(node: dict[str, Any]) -> Any:
     return labels, conditions, node["status"]["allocatable"]
 
 
-def test_it_looks_like_a_node() -> None:
+def test_a_fake_node_looks_like_a_real_one() -> None:
     """Node, CSINode and configz are those of a machine with the same driver."""
     with Cluster() as cluster:
         cluster.add_node("machine")
@@ -52,7 +52,7 @@ def test_it_looks_like_a_node() -> None:
             cluster.fake_nodes.add("fake")
 
 
-def test_it_lives_as_long_as_its_lease_is_renewed() -> None:
+def test_a_fake_node_is_ready_while_its_lease_is_renewed() -> None:
     """A Lease renewal or a status report keeps it ready; without either it becomes Unknown."""
     clock = ManualClock()
     with Cluster(clock=clock) as cluster:

@@ -71,7 +71,7 @@ def test_an_injected_conflict_reads_like_a_real_one(cluster: Cluster, client: Ht
     assert client.send("PATCH", f"{MAPS}/a", {"data": {"k": "v"}}, MERGE)[0] == 200
 
 
-def test_a_slow_write_takes_the_clusters_time(cluster: Cluster, client: HttpClient) -> None:
+def test_a_delayed_write_uses_the_cluster_clock(cluster: Cluster, client: HttpClient) -> None:
     """A delayed write is stored when its time has come on the manual clock."""
     assert isinstance(cluster.clock, ManualClock)
     cluster.faults.add(Delay(5.0), verb="create")
@@ -143,9 +143,7 @@ def test_watches_can_be_dropped_by_resource(cluster: Cluster, client: HttpClient
             maps.read(1)
 
 
-def test_a_silenced_watch_stays_open_and_tells_nothing(
-    cluster: Cluster, client: HttpClient
-) -> None:
+def test_a_silenced_watch_stays_open_without_events(cluster: Cluster, client: HttpClient) -> None:
     """A silenced watch misses a change that a new one sees; clearing the faults ends it."""
     version = client.send("GET", MAPS)[1]["metadata"]["resourceVersion"]
     with client.watch(f"{WATCH}&resourceVersion={version}") as dead:

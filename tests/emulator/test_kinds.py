@@ -36,7 +36,7 @@ def causes(error: ApiError) -> dict[str, str]:
     return {one["field"]: one["message"] for one in error.status["details"]["causes"]}
 
 
-def test_a_pod_takes_from_its_account(client: Client) -> None:
+def test_a_pod_inherits_from_its_service_account(client: Client) -> None:
     """Pull secrets come from the ServiceAccount; a token it does not want mounted is not."""
     account = {
         "apiVersion": "v1", "kind": "ServiceAccount",
@@ -52,7 +52,7 @@ def test_a_pod_takes_from_its_account(client: Client) -> None:
     assert [mount["mountPath"] for mount in mounts] == [TOKEN_MOUNT]
 
 
-def test_a_token_mount_of_ones_own_is_left_alone(client: Client) -> None:
+def test_an_explicit_token_mount_is_kept(client: Client) -> None:
     """A container that mounts something at the token's place gets no token."""
     containers = [
         {"name": "c", "image": "i:1", "volumeMounts": [{"name": "v", "mountPath": TOKEN_MOUNT}]}

@@ -38,7 +38,9 @@ FILE = "33-csi-other-failures"
         ),
     ],
 )
-def test_reasons_outside_the_driver(name: str, pod: str, csi: Json, driver: Json | None) -> None:
+def test_mount_failures_outside_the_driver(
+    name: str, pod: str, csi: Json, driver: Json | None
+) -> None:
     """The event says what is missing in kubelet's words and counts; nothing is published."""
     (wanted,) = recorded(FILE, name)["events"]
     with kubelet_env() as env:
@@ -137,7 +139,7 @@ def test_a_pod_deleted_while_kubelet_is_down(env: KubeletEnv) -> None:
     assert list((env.node.kubelet_dir / "pods").iterdir()) == []
 
 
-def test_a_pod_forced_away_while_kubelet_is_down(env: KubeletEnv) -> None:
+def test_a_pod_force_deleted_while_kubelet_is_down(env: KubeletEnv) -> None:
     """An orphaned volume is unpublished and removed."""
     env.add_pod("p")
     env.node.stop_kubelet()

@@ -139,7 +139,7 @@ def test_status_and_events_of_older_versions() -> None:
         ]
 
 
-def test_a_name_that_makes_sockets_impossible_is_refused() -> None:
+def test_a_node_name_too_long_for_sockets_is_refused() -> None:
     """A node whose socket paths exceed 107 bytes is refused with the length and what to do."""
     with Cluster() as cluster:
         with pytest.raises(ValueError, match="107 are possible: give the node a shorter name"):

@@ -30,7 +30,7 @@ FULL = {
 }
 
 
-def test_publish_with_everything(env: KubeletEnv) -> None:
+def test_publish_with_all_options(env: KubeletEnv) -> None:
     """Capabilities are read twice, then one publish has context, secrets and readonly."""
     env.add_pod("pv1", csi=FULL)
     name = "pod with readOnly, volumeAttributes and nodePublishSecretRef: calls"
@@ -47,7 +47,7 @@ def test_unpublish(env: KubeletEnv) -> None:
     assert not (env.node.kubelet_dir / "pods" / pod["metadata"]["uid"]).exists()
 
 
-def test_publish_with_nothing(env: KubeletEnv) -> None:
+def test_publish_with_defaults(env: KubeletEnv) -> None:
     """Without attributes, secret and readOnly, only kubelet's own context is left."""
     env.add_pod("pv2")
     recording = recorded(FILE, "minimal volume (no attributes, no secret, readOnly unset): calls")
@@ -61,7 +61,7 @@ def test_publish_with_nothing(env: KubeletEnv) -> None:
     )
 
 
-def test_a_group_that_the_emulator_would_have_to_apply() -> None:
+def test_fs_group_without_driver_support_is_refused() -> None:
     """Nothing is published to a Pod whose group kubelet would make the owner of the files."""
     with kubelet_env() as env:
         env.add_driver(fsGroupPolicy="File")
@@ -72,7 +72,7 @@ def test_a_group_that_the_emulator_would_have_to_apply() -> None:
         assert "the emulator does not change the owner of a volume" in event["message"]
 
 
-def test_without_pod_info_the_context_is_the_pods_own() -> None:
+def test_without_pod_info_the_context_has_only_volume_attributes() -> None:
     """Without podInfoOnMount the driver gets only the volume attributes."""
     with kubelet_env() as env:
         env.add_driver(podInfoOnMount=False)
@@ -95,7 +95,7 @@ def test_a_pod_cannot_override_kubelets_keys(env: KubeletEnv) -> None:
     assert context["csi.storage.k8s.io/ephemeral"] == "true"
 
 
-def test_a_driver_that_sets_the_group_gets_it() -> None:
+def test_fs_group_is_passed_to_a_driver_that_supports_it() -> None:
     """fsGroup goes to a driver with VOLUME_MOUNT_GROUP, and nothing is staged."""
     names = ("VOLUME_MOUNT_GROUP", "GET_VOLUME_STATS", "STAGE_UNSTAGE_VOLUME")
     with kubelet_env(Script(capabilities=names)) as env:
@@ -180,7 +180,7 @@ def plain(status: Json) -> Json:
     return kept
 
 
-def test_a_pods_life_as_a_watch_sees_it(env: KubeletEnv) -> None:
+def test_pod_lifecycle_watch_events(env: KubeletEnv) -> None:
     """Every state of the Pod comes in the recorded order with the recorded status."""
     watch = env.cluster.client.watch("v1", "Pod", namespace="n1")
     env.add_pod("pv1", csi=FULL)

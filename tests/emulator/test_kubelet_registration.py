@@ -58,7 +58,7 @@ def test_registration_in_order() -> None:
         assert env.node.drivers == {NAME}
 
 
-def test_a_driver_leaves_with_its_socket() -> None:
+def test_removing_the_socket_deregisters_the_driver() -> None:
     """When the sockets go, so do the CSINode's entry and the annotation, at once."""
     with kubelet_env() as env:
         env.plugin.stop()
@@ -112,7 +112,7 @@ def test_registration_errors(name: str, script: Script) -> None:
         assert env.node.drivers == set()
 
 
-def test_a_killed_plugin_stays_until_it_comes_back() -> None:
+def test_a_killed_plugin_stays_registered() -> None:
     """Stale sockets keep the CSINode as it is; recreated sockets register again."""
     recording = recorded(
         FILE, "plugin killed (stale sockets stay), then started again (sockets re-created)"

@@ -72,7 +72,7 @@ def test_retries_and_cleanup_by_code(code: str) -> None:
         assert not env.has_pod(name)
 
 
-def test_the_wait_stops_growing_after_two_minutes() -> None:
+def test_backoff_is_capped_at_two_minutes() -> None:
     """The back-off doubles up to two minutes and two seconds and stays there."""
     with kubelet_env(always("UNAVAILABLE")) as env:
         env.add_driver()

@@ -32,7 +32,7 @@ def test_binds_stack_and_unmount_takes_the_topmost(table: MountTable, tmp_path: 
     assert table.table() == ()
 
 
-def test_both_ends_must_be_folders(table: MountTable, tmp_path: Path) -> None:
+def test_source_and_target_must_be_directories(table: MountTable, tmp_path: Path) -> None:
     """A missing source or target, or a file, is refused as the kernel refuses it."""
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(FileNotFoundError):
@@ -88,7 +88,7 @@ mounts.bind_read_only(source, target)
 
 
 @pytest.mark.needs("kernel-mounts")
-def test_the_kernels_mounts_stay_in_a_namespace_of_their_own(tmp_path: Path) -> None:
+def test_kernel_mounts_stay_in_a_private_namespace(tmp_path: Path) -> None:
     """Binds are real, read-only and stacked for the process that made them, and only for it."""
     subprocess.run(  # noqa: S603 - our own interpreter and program
         [sys.executable, "-c", _IN_A_CHILD, str(tmp_path)], check=True, timeout=60

@@ -53,7 +53,7 @@ def test_json_patch_operations(operations: list[Json], result: Json) -> None:
         "nonsense",
     ],
 )
-def test_json_patch_that_does_not_fit(operation: Any) -> None:
+def test_inapplicable_json_patches(operation: Any) -> None:
     """A patch that cannot be applied is the server's wordless 422."""
     with pytest.raises(ApiError) as caught:
         json_patch(DOCUMENT, [operation])
@@ -97,7 +97,7 @@ def test_strategic_merge_refusals() -> None:
         strategic_merge_patch(POD, {"spec": {"$patch": "explode"}})
 
 
-def test_patches_of_the_wrong_form() -> None:
+def test_malformed_patches() -> None:
     """A patch that is no list, or no object, is named by its JSON type."""
     with pytest.raises(ApiError, match="cannot unmarshal object into Go value of type"):
         json_patch({}, {"op": "add"})

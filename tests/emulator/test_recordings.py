@@ -78,7 +78,7 @@ def _compared(recording: str, names: list[str], path: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("recording", list(_recordings()))
-def test_nothing_that_was_recorded_is_left_out(recording: str) -> None:
+def test_every_recorded_exchange_is_covered(recording: str) -> None:
     """Each exchange is named by a test or by deviations.yaml."""
     names = _names(recording)
     assert len(names) == len(set(names)), "two exchanges share a name"

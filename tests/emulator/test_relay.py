@@ -86,7 +86,7 @@ def test_held_transfer_resumes(relay: Relay) -> None:
     assert got == [CONTENT]
 
 
-def test_nothing_listens_after_stop_and_the_port_comes_back(relay: Relay) -> None:
+def test_stop_releases_the_port(relay: Relay) -> None:
     """Stopped, the address refuses; started again, it is the same."""
     address = relay.address
     relay.stop()
@@ -97,7 +97,7 @@ def test_nothing_listens_after_stop_and_the_port_comes_back(relay: Relay) -> Non
     assert _fetch(relay) == CONTENT
 
 
-def test_a_server_that_is_not_there_ends_the_connection() -> None:
+def test_an_unreachable_upstream_closes_the_connection() -> None:
     """A target that refuses looks like a broken connection, as through a load balancer."""
     with Server(lambda _: Response(), name="gone") as server:
         port = server.port

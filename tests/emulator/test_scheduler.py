@@ -44,13 +44,13 @@ def by_name(node: str) -> Json:
     return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}
 
 
-def test_the_emptier_node_is_taken(cluster: Cluster) -> None:
+def test_the_least_loaded_node_is_chosen(cluster: Cluster) -> None:
     """Pods that fit everywhere spread over the nodes, beginning with the first by name."""
     names = [schedule(cluster, f"p{number}")["spec"]["nodeName"] for number in range(4)]
     assert names == ["node-a", "node-b", "node-a", "node-b"]
 
 
-def test_a_pod_that_fits_nowhere_waits_and_says_why(cluster: Cluster) -> None:
+def test_an_unschedulable_pod_stays_pending_with_a_reason(cluster: Cluster) -> None:
     """The condition and one event carry the scheduler's sentence; a fitting node ends the wait."""
     pod = schedule(cluster, "far", nodeSelector={"zone": "c"})
     scheduled = condition_of(pod, "PodScheduled")

@@ -68,7 +68,7 @@ def state(items: Any) -> dict[tuple[str, str], str]:
 
 @given(before=STEPS, between=st.lists(STEPS, max_size=6), limit=st.integers(1, 3), chosen=SELECTORS)
 @settings(max_examples=25, deadline=None)
-def test_pages_show_one_moment(
+def test_pages_are_a_consistent_snapshot(
     before: list[Step], between: list[list[Step]], limit: int, chosen: str
 ) -> None:
     """However much is written between two pages, all pages together are the list at its start."""
@@ -97,7 +97,7 @@ def test_pages_show_one_moment(
 
 @given(before=STEPS, after=STEPS, chosen=SELECTORS, namespace=st.sampled_from(("", *NAMESPACES)))
 @settings(max_examples=25, deadline=None)
-def test_a_watch_adds_up_to_the_state(
+def test_replaying_watch_events_gives_the_current_state(
     before: list[Step], after: list[Step], chosen: str, namespace: str
 ) -> None:
     """A list, and the events of a watch from its version, give what a list gives afterwards."""

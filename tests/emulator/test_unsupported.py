@@ -105,7 +105,7 @@ def test_a_dry_run_binds_and_evicts_nothing(
     assert _request(opened, "GET", POD)[1] == before
 
 
-def test_an_eviction_keeps_to_its_preconditions(opened: SecuredSession) -> None:
+def test_an_eviction_checks_its_preconditions(opened: SecuredSession) -> None:
     """A Pod of another uid under the same name is not the one that was meant."""
     before = _request(opened, "GET", POD)[1]
     options = {"preconditions": {"uid": "00000000-0000-0000-0000-000000000000"}}

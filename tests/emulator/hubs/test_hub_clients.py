@@ -131,7 +131,9 @@ def test_library_understands_the_listing(hub: HuggingFaceHub) -> None:
     assert {sibling.rfilename for sibling in info.siblings or ()} == FILES.keys()
 
 
-def test_tokens_open_private_and_gated_repositories(hub: HuggingFaceHub, tmp_path: Path) -> None:
+def test_tokens_grant_access_to_private_and_gated_repositories(
+    hub: HuggingFaceHub, tmp_path: Path
+) -> None:
     """A reader's token downloads; the content host never sees it."""
     hub.add_token("hf_ann", "ann")
     hub.add_repository("org/private", FILES, private=True, readers=["ann"])
@@ -158,7 +160,7 @@ def test_tokens_open_private_and_gated_repositories(hub: HuggingFaceHub, tmp_pat
         ("org/private/main/config.json", "hf_bob", errors.RepositoryNotFoundError),
     ],
 )
-def test_refusals_become_the_library_s_exceptions(
+def test_refusals_raise_the_librarys_exceptions(
     hub: HuggingFaceHub, tmp_path: Path, file: str, token: str, error: type[Exception]
 ) -> None:
     """The library maps each error response to its own exception."""

@@ -37,7 +37,7 @@ def hub(hub: HuggingFaceHub) -> HuggingFaceHub:
     return with_model(hub)
 
 
-def test_rule_picks_place_path_method_and_count(hub: HuggingFaceHub) -> None:
+def test_rule_matches_endpoint_path_method_and_count(hub: HuggingFaceHub) -> None:
     """A rule applies only to matching requests, after `skip` and at most `times` times."""
     rule = hub.faults.add(Status(503), at="resolve", path="*.json", method="GET", skip=1, times=2)
     url = f"{hub.url}/org/model/resolve/main"
@@ -60,7 +60,7 @@ def test_rule_picks_place_path_method_and_count(hub: HuggingFaceHub) -> None:
         ("any", (418, 418, 418, 418, 418)),
     ],
 )
-def test_places(hub: HuggingFaceHub, at: str, statuses: tuple[int, ...]) -> None:
+def test_fault_endpoints(hub: HuggingFaceHub, at: str, statuses: tuple[int, ...]) -> None:
     """Each place is the endpoint it says; `bytes` is wherever a file's content comes from."""
     content = content_url(hub)
     hub.faults.add(Status(418), at=at)

@@ -63,7 +63,7 @@ def basic(token: str) -> str:
     return f"Basic {base64.b64encode(f'oauth2:{token}'.encode()).decode()}"
 
 
-def test_refs_need_the_same_rights(hub: ModelScopeHub) -> None:
+def test_refs_need_the_same_permissions(hub: ModelScopeHub) -> None:
     """The ref advertisement needs a reader's token as the Basic password."""
     url = f"{hub.url}/org/private.git/info/refs?service=git-upload-pack"
     assert send(url).status == 401

@@ -29,7 +29,7 @@ FILES = {
 }
 
 
-def test_ids_are_those_of_git() -> None:
+def test_object_ids_match_git() -> None:
     """Commits, trees, blobs and tags have the ids that git 2.39 gave the same content."""
     repository = Repository("org/model")
     first = repository.commit(FILES)
@@ -51,7 +51,7 @@ def test_ids_are_those_of_git() -> None:
     assert repository.resolve("v1") is repository.resolve(first)
 
 
-def test_lfs_file_stands_in_git_as_its_pointer() -> None:
+def test_lfs_file_is_stored_in_git_as_a_pointer() -> None:
     """An LFS file's blob is the pointer; its digest is the content's."""
     repository = Repository("org/model")
     repository.commit({"model.safetensors": b"weights"})

@@ -50,7 +50,7 @@ def test_repository_download(tmp_path: Path) -> None:
         assert {entry.host for entry in hub.requests.entries("*safetensors*")} >= {"cdn"}
 
 
-def test_a_revision_is_the_one_that_was_named(tmp_path: Path) -> None:
+def test_the_requested_revision_is_downloaded(tmp_path: Path) -> None:
     """A tag leads to its commit after the branch has moved on."""
     with ModelScopeHub() as hub:
         repository = hub.add_repository("org/name", {"config.json": b"1"})
