@@ -163,7 +163,7 @@ class Embedded:
             public_api_service=PUBLIC_API if served else "",
             public_api_port=0,
             runs_consumers="--run-consumers" in self._worker_container()["args"],
-            warm_ups=self._warm_ups(),
+            warm_ups=self._warm_up_options(),
             completes_volumes="--complete-volumes" in self._worker_container()["args"],
             # A long Lease, because a manual clock has to stop at every renewal.
             lease_seconds=1800,
@@ -225,7 +225,7 @@ class Embedded:
         container: Json = deployment["spec"]["template"]["spec"]["containers"][0]
         return container
 
-    def _warm_ups(self) -> PodAdditions:
+    def _warm_up_options(self) -> PodAdditions:
         """Return the warm-up Pod options from the rendered arguments."""
         parser = Parser()
         add_pod_arguments(parser)

@@ -164,10 +164,10 @@ class _ResponseEncoder:
     def __init__(self, api: Api, target: Target, route: Route, form: tables.ResponseFormat) -> None:
         self._api, self._target, self._form = api, target, form
         self._pretty = route.flag("pretty") is True
-        self._tabulator: tables.Tabulator | None = None
+        self._tabulator: tables.TableBuilder | None = None
         if form.shape == "Table" and not target.subresource:
             now = api.clock.now()
-            self._tabulator = tables.Tabulator(
+            self._tabulator = tables.TableBuilder(
                 api.kind(target.resource), now, route.parameter("includeObject")
             )
 
@@ -223,7 +223,7 @@ class _ResponseEncoder:
 class _Tables:
     """Tables of a watch: only the first has a heading."""
 
-    def __init__(self, tabulator: tables.Tabulator) -> None:
+    def __init__(self, tabulator: tables.TableBuilder) -> None:
         self._tabulator = tabulator
         self._heading = True
 

@@ -82,16 +82,18 @@ class ClockFollower(Protocol):
 class ManualClock:
     """A clock that only `advance` moves. Deadlines are met exactly."""
 
-    def __init__(self, start: float = 1_767_225_600.0, *, patience_seconds: float = 10.0) -> None:
+    def __init__(
+        self, start: float = 1_767_225_600.0, *, idle_timeout_seconds: float = 10.0
+    ) -> None:
         """Start at `start` seconds since the epoch, by default at the beginning of 2026.
 
-        After `patience_seconds` of real time a step continues despite a busy thread,
+        After `idle_timeout_seconds` of real time a step continues despite a busy thread,
         because a test may block a transfer on purpose.
         """
         self._epoch = start
         self._times: MutableSequence[float] | memoryview[float] = [0.0, math.inf]
         """The elapsed time and the earliest deadline."""
-        self._patience_seconds = patience_seconds
+        self._idle_timeout_seconds = idle_timeout_seconds
         self._lock = threading.Lock()
         self._advancing = threading.Lock()
         self._waiters: list[_Waiter] = []  # in the order in which they began to wait
@@ -172,10 +174,10 @@ class ManualClock:
     def wait_idle(self) -> None:
         """Wait until this process and all its followers are idle at the same time.
 
-        Gives up after `patience_seconds`, so that a busy thread cannot stop time for good.
+        Gives up after `idle_timeout_seconds`, so that a busy thread cannot stop time for good.
         """
         wait_until_idle(
-            self._any_active, patience_seconds=self._patience_seconds, asleep=self.asleep
+            self._any_active, patience_seconds=self._idle_timeout_seconds, asleep=self.asleep
         )
 
     def asleep(self) -> frozenset[int]:

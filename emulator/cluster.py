@@ -297,7 +297,7 @@ class Cluster:
         found = dump_lines(self.client, self.nodes, self._hubs, self.faults.rules())
         return "\n".join(found) + "\n"
 
-    def settle(self, patience_seconds: float = 30.0) -> bool:
+    def settle(self, timeout_seconds: float = 30.0) -> bool:
         """Wait until the cluster is idle; return False on timeout.
 
         Pending timers, such as a retry in half a second, do not count as activity.
@@ -310,7 +310,7 @@ class Cluster:
             return before != seen or not self.api.idle()
 
         wait = partial(
-            wait_until_idle, patience_seconds=patience_seconds, quiet_seconds=_QUIET_SECONDS
+            wait_until_idle, patience_seconds=timeout_seconds, quiet_seconds=_QUIET_SECONDS
         )
         if isinstance(clock := self.clock, ManualClock):
             clock.wait_idle()

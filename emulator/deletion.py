@@ -145,7 +145,7 @@ class Deletion:
                 return
         elif kind.marks_grace and metadata.get("generation"):
             metadata["generation"] += 1
-        metadata["deletionTimestamp"] = self._state.later(grace)
+        metadata["deletionTimestamp"] = self._state.time_after(grace)
         if kind.marks_grace:
             metadata["deletionGracePeriodSeconds"] = grace
 

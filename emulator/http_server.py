@@ -76,7 +76,7 @@ class Server:
         if self._acceptor is None:
             return
         self._stopping = True
-        _shut(self._listener, socket.SHUT_RDWR)
+        _shutdown(self._listener, socket.SHUT_RDWR)
         self._acceptor.join()
         self._acceptor = None
         self._listener.close()
@@ -84,7 +84,7 @@ class Server:
         for how, seconds in (socket.SHUT_RD, drain_seconds), (socket.SHUT_RDWR, _CUT_SECONDS):
             if seconds:
                 for connection in connections:
-                    _shut(connection, how)
+                    _shutdown(connection, how)
                 for close in list(self._live.values()):
                     close()
                 _join(connections.values(), seconds)
@@ -171,7 +171,7 @@ class Server:
         return not (callable(response.body) or "close" in options.lower() or self._stopping)
 
 
-def _shut(connection: socket.socket, how: int) -> None:
+def _shutdown(connection: socket.socket, how: int) -> None:
     with suppress(OSError):
         # Not SSLSocket.shutdown, which would drop the TLS state under the thread that uses it.
         socket.socket.shutdown(connection, how)

@@ -82,7 +82,7 @@ class MountTable:
                     del self._mounts[index]
                     return
 
-    def seen_at(self, target: Path) -> Mount | None:
+    def mount_at(self, target: Path) -> Mount | None:
         """Return the topmost mount on a target."""
         return topmost(self.table(), target)
 
@@ -139,7 +139,7 @@ class NodeKernelMounts:
             if error.errno not in {errno.EINVAL, errno.ENOENT}:
                 raise self._translate(error) from error
 
-    def seen_at(self, target: Path) -> Mount | None:
+    def mount_at(self, target: Path) -> Mount | None:
         return topmost(self.table(), target.resolve())
 
 

@@ -201,7 +201,7 @@ class Node:
         return self._mount_at(target).read(path)
 
     def _mount_at(self, target: Path) -> PodMount:
-        mount = self.mounts.seen_at(target)
+        mount = self.mounts.mount_at(target)
         if mount is None:
             raise LookupError(f"nothing is mounted at {target}")
         kernel = isinstance(self.mounts, NodeKernelMounts)

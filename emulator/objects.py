@@ -62,7 +62,7 @@ class Change:
     def namespace(self) -> str:
         return self.key.partition("/")[0]
 
-    def departed(self) -> Json:
+    def deleted_object(self) -> Json:
         """Return the object of a DELETED event: the previous state, at this version."""
         if self.type == "DELETED" or self.previous is None:
             return self.object

@@ -87,7 +87,7 @@ def parse(method: str, path: str, query: str) -> Route:
         namespace, rest = rest[1], rest[2:]
     plural, name, subresource, *below = (*rest[:3], *[""] * (3 - len(rest)), *rest[3:])
     return Route(
-        verb=_refined(verb, name, parameters, legacy_watch=legacy_watch),
+        verb=_request_verb(verb, name, parameters, legacy_watch=legacy_watch),
         path=outside.path,
         query=parameters,
         group=group,
@@ -100,7 +100,7 @@ def parse(method: str, path: str, query: str) -> Route:
     )
 
 
-def _refined(
+def _request_verb(
     verb: str, name: str, parameters: Mapping[str, tuple[str, ...]], *, legacy_watch: bool
 ) -> str:
     if verb == "get" and legacy_watch:

@@ -67,21 +67,21 @@ class State:
 
     def now(self) -> str:
         """Return the time as objects carry it."""
-        return self.later(0)
+        return self.time_after(0)
 
-    def later(self, seconds: float) -> str:
+    def time_after(self, seconds: float) -> str:
         """Return the time in some seconds as objects carry it."""
         return time(self.clock.now() + seconds)
 
     def uid(self, of: str = "") -> str:
         """Return a new uid; with a seed, the n-th one of the same `of` is always the same."""
-        return str(uuid.UUID(int=self._draw(f"uid {of}").getrandbits(128), version=4))
+        return str(uuid.UUID(int=self._random_for(f"uid {of}").getrandbits(128), version=4))
 
     def suffix(self, of: str) -> str:
         """Return what a generated name ends in; with a seed as for uids."""
-        return "".join(self._draw(f"suffix {of}").choices(_ALPHABET, k=5))
+        return "".join(self._random_for(f"suffix {of}").choices(_ALPHABET, k=5))
 
-    def _draw(self, what: str) -> random.Random:
+    def _random_for(self, what: str) -> random.Random:
         """Return a generator; with a seed, one per subject, so thread order does not matter."""
         if self._seed is None:
             return self._random

@@ -86,7 +86,7 @@ def _page_metadata(result: ListResult) -> Json:
     return metadata
 
 
-class Tabulator:
+class TableBuilder:
     """Makes tables of one kind's objects for one request."""
 
     def __init__(self, kind: Kind, now: float, include: str) -> None:

@@ -97,17 +97,19 @@ class ServerWatch:
         if self._target.namespace and change.namespace != self._target.namespace:
             return
         if not self._selection:
-            type_, departed = change.type, False
+            type_, deleted_object = change.type, False
         else:
             now, before = _selected(self._selection, self._kind, change)
             if not now and not before:
                 return
-            departed = not now
-            type_ = "DELETED" if departed else "MODIFIED" if before else "ADDED"
-        key = (type_ + ("!" if departed else ""), self._target.resource.api_version)
+            deleted_object = not now
+            type_ = "DELETED" if deleted_object else "MODIFIED" if before else "ADDED"
+        key = (type_ + ("!" if deleted_object else ""), self._target.resource.api_version)
         event = change.events.get(key)
         if event is None:
-            object_ = self._kind.convert(change.departed() if departed else change.object)
+            object_ = self._kind.convert(
+                change.deleted_object() if deleted_object else change.object
+            )
             event = change.events[key] = Event(type_, object_)
         self._queue.append(event)
 

@@ -85,12 +85,12 @@ def run(args: argparse.Namespace) -> int:
         return _usage_error(f"{first} takes {wanted or 'no'} more words: see --help")
     if missing := [name for name in _NEEDED if find_spec(name) is None]:
         return _usage_error(f"{missing[0]} is missing: pip install 'gpustack-delivery[spec]'")
-    return function(*others) if function else _judge(Path(first), args)
+    return function(*others) if function else _run_pytest(Path(first), args)
 
 
-def _judge(manifest: Path, args: argparse.Namespace) -> int:
+def _run_pytest(manifest: Path, args: argparse.Namespace) -> int:
     """Run pytest, ignoring the user's own plugins and configuration."""
-    if fault := _fault(manifest, args):
+    if fault := _argument_error(manifest, args):
         return _usage_error(fault)
     os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     argv = ["-c", os.devnull, "--rootdir", str(_PACKAGE.parent), "--confcutdir", str(_PACKAGE)]
@@ -106,7 +106,7 @@ def _judge(manifest: Path, args: argparse.Namespace) -> int:
     return status if status in {0, 1} else _BAD_INPUT
 
 
-def _fault(manifest: Path, args: argparse.Namespace) -> str:
+def _argument_error(manifest: Path, args: argparse.Namespace) -> str:
     """Return what is wrong with the arguments, or "" if nothing is."""
     levels = importlib.import_module("spec_tests.levels").LEVELS
     rules = importlib.import_module("spec_tests.registry").load().rules

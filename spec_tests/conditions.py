@@ -17,23 +17,23 @@ def failed(world: World, artifact: Artifact, *, retry_after: float = 0.0) -> Jso
         AssertionError: the digest was published instead, or nothing came of the attempt.
     """
 
-    def ask() -> Json | None:
+    def probe() -> Json | None:
         entry = world.node.entry(artifact.digest)
         assert entry.get("state") != "Ready", "published, though the attempt had to fail"
         ended = entry.get("state") == "Failed"
         return entry if ended and (not retry_after or retry_at(entry) > retry_after) else None
 
-    return world.until(ask, "the attempt has failed", within_seconds=120)
+    return world.until(probe, "the attempt has failed", within_seconds=120)
 
 
 def ready(world: World, artifact: Artifact, node: SpecNode | None = None) -> Json:
     """Wait until a node, by default the first, lists a digest as Ready; return its entry."""
 
-    def ask() -> Json | None:
+    def probe() -> Json | None:
         entry = (node or world.node).entry(artifact.digest)
         return entry if entry.get("state") == "Ready" else None
 
-    return world.until(ask, "the tree is published", within_seconds=60)
+    return world.until(probe, "the tree is published", within_seconds=60)
 
 
 def invalid_request(world: World, artifact: Artifact) -> bool:
@@ -67,7 +67,7 @@ def retry_at(entry: Json) -> float:
     return datetime.fromisoformat(entry["retryTime"]).timestamp()
 
 
-def decided(world: World, artifact: Artifact) -> tuple[str, str]:
+def wait_for_resolution(world: World, artifact: Artifact) -> tuple[str, str]:
     """Wait until a resolution is decided, and return status and reason of Resolved."""
     return world.until(
         lambda: found if (found := world.resolution(artifact))[0] in {"True", "False"} else None,

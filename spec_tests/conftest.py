@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from emulator.clock import SystemClock
+from spec_tests.assertions import comparison
 from spec_tests.levels import level_of
 from spec_tests.report.run_info import RunInfo
 from spec_tests.scenario import World
-from spec_tests.seen import comparison
 from spec_tests.stash import MANIFEST, RIGHTS, RUN_INFO, WORKER_RIGHTS
 from spec_tests.targets import Implementation, Unsupported
 from spec_tests.targets.in_process import InProcess

@@ -25,10 +25,10 @@ POD_NAMESPACE: Final = "csi.storage.k8s.io/pod.namespace"
 POD_NAME: Final = "csi.storage.k8s.io/pod.name"
 POD_UID: Final = "csi.storage.k8s.io/pod.uid"
 
-_FIGURE: Final = r"\d+(?:\.\d+)? ?(?:[KMGTPE]i)?B"
+_SIZE: Final = r"\d+(?:\.\d+)? ?(?:[KMGTPE]i)?B"
 PROGRESS: Final = re.compile(
     rf"materializing (?P<digest>sha256:[0-9a-f]{{4,64}})(?:…|\.\.\.)?:"
-    rf" (?:listing.*|(?P<received>{_FIGURE}) of (?P<total>{_FIGURE}) received)"
+    rf" (?:listing.*|(?P<received>{_SIZE}) of (?P<total>{_SIZE}) received)"
 )
 """The message of a mount call while its download runs."""
 

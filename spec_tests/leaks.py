@@ -17,7 +17,7 @@ _WRITTEN: Final = (
     (contract.API, "ModelArtifact"),
     (contract.API, "NodeModelStore"),
 )
-_SHOWN: Final = 6
+_SHOWN_CHARACTERS: Final = 6
 """How much of a secret a finding shows."""
 
 
@@ -38,8 +38,8 @@ def _in_text(text: str, where: str, secrets: Iterable[str]) -> Iterator[str]:
         if secret not in text:
             continue
         line = next(line for line in text.splitlines() if secret in line)
-        shown = line.strip().replace(secret, f"{secret[:_SHOWN]}…")[:200]
-        yield f"{where} holds the secret {secret[:_SHOWN]}…: {shown}"
+        shown = line.strip().replace(secret, f"{secret[:_SHOWN_CHARACTERS]}…")[:200]
+        yield f"{where} holds the secret {secret[:_SHOWN_CHARACTERS]}…: {shown}"
 
 
 def _in_objects(api: Any, secrets: Iterable[str]) -> Iterator[str]:
@@ -54,4 +54,4 @@ def _in_files(root: Path, secrets: Iterable[str]) -> Iterator[str]:
     """Yield a finding for each secret below a folder."""
     for secret in secrets:
         for file in files_with_secret(root, secret):
-            yield f"the file {root.name}/{file} holds the secret {secret[:_SHOWN]}…"
+            yield f"the file {root.name}/{file} holds the secret {secret[:_SHOWN_CHARACTERS]}…"

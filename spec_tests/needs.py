@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 _ROOT: Final = Path(__file__).resolve().parent.parent
-_LOOPS: Final = Path("/dev/loop-control")
+_LOOP_CONTROL: Final = Path("/dev/loop-control")
 
 
 @functools.cache
@@ -53,7 +53,7 @@ def _ipv6() -> bool:
     return socket.has_dualstack_ipv6()
 
 
-def _loads(library: str) -> bool:
+def _can_load(library: str) -> bool:
     try:
         ctypes.CDLL(library)
     except OSError:
@@ -86,10 +86,10 @@ PROBES: Final[Mapping[str, Callable[[], bool]]] = {
     "git": lambda: shutil.which("git") is not None and (_ROOT / ".git").exists(),
     "root": lambda: os.geteuid() == 0,
     "kernel-mounts": _kernel_mounts,
-    "loop-mounts": lambda: shutil.which("mkfs.ext4") is not None and _LOOPS.exists(),
-    "btrfs": lambda: shutil.which("mkfs.btrfs") is not None and _LOOPS.exists(),
+    "loop-mounts": lambda: shutil.which("mkfs.ext4") is not None and _LOOP_CONTROL.exists(),
+    "btrfs": lambda: shutil.which("mkfs.btrfs") is not None and _LOOP_CONTROL.exists(),
     "direct-writes": _direct_writes,
-    "libnettle": lambda: _loads("libnettle.so.8"),
+    "libnettle": lambda: _can_load("libnettle.so.8"),
     "aria2c": lambda: shutil.which("aria2c") is not None,
 }
 """The probe for each name that `@pytest.mark.needs` accepts."""

@@ -17,7 +17,7 @@ from uuid import UUID
 from emulator.contracts import Json
 from emulator.errors import ApiError
 from spec_tests import contract
-from spec_tests.observe import CsiAnswer, CsiSocket, MetricsPage, PublishCall, listing, read_metrics
+from spec_tests.observe import CsiResult, CsiSocket, MetricsPage, PublishCall, listing, read_metrics
 from spec_tests.pods import VOLUME, Artifact, Pod, PodWorld
 from spec_tests.strict_dict import StrictDict, only
 from spec_tests.targets import RunningPlugin, Unsupported
@@ -116,7 +116,7 @@ class SpecNode:
             secrets={"token": artifact.token} if artifact.token else {},
         )
 
-    def publish(self, call: PublishCall) -> CsiAnswer:
+    def publish(self, call: PublishCall) -> CsiResult:
         """Publish as kubelet does, which makes the target's parent first and not the target."""
         self._world.planted.update(call.secrets.values())
         inside = call.target.is_relative_to(self.pods_dir) and ".." not in call.target.parts
@@ -124,7 +124,7 @@ class SpecNode:
             call.target.parent.mkdir(parents=True, mode=0o750)
         return self.csi.publish(call)
 
-    def unpublish(self, call: PublishCall) -> CsiAnswer:
+    def unpublish(self, call: PublishCall) -> CsiResult:
         """Unpublish a volume."""
         return self.csi.unpublish(call.volume_id, call.target)
 

@@ -36,7 +36,7 @@ _MOUNT: Final = "mount"
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class CsiAnswer:
+class CsiResult:
     """The result of a CSI call: the gRPC status code's name and the message."""
 
     code: str
@@ -74,7 +74,7 @@ class CsiChannel:
         self._deadline_seconds = deadline_seconds
         self._channel = grpc.insecure_channel(f"unix:{socket}")
 
-    def publish(self, call: PublishCall) -> CsiAnswer:
+    def publish(self, call: PublishCall) -> CsiResult:
         """Call NodePublishVolume."""
         request = plugins_pb2.NodePublishVolumeRequest(
             volume_id=call.volume_id,
@@ -92,7 +92,7 @@ class CsiChannel:
             request.volume_capability.access_mode.mode = writer
         return self._call("NodePublishVolume", request)
 
-    def unpublish(self, volume_id: str, target: Path) -> CsiAnswer:
+    def unpublish(self, volume_id: str, target: Path) -> CsiResult:
         """Call NodeUnpublishVolume."""
         request = plugins_pb2.NodeUnpublishVolumeRequest(
             volume_id=volume_id, target_path=str(target)
@@ -103,13 +103,13 @@ class CsiChannel:
         """Close the connection."""
         self._channel.close()
 
-    def _call(self, name: str, request: Any) -> CsiAnswer:
+    def _call(self, name: str, request: Any) -> CsiResult:
         try:
             call = method(self._channel, CSI_NODE + name)
             call(request, timeout=self._deadline_seconds, wait_for_ready=True)
         except grpc.RpcError as error:
-            return CsiAnswer(error.code().name, error.details() or "")
-        return CsiAnswer("OK")
+            return CsiResult(error.code().name, error.details() or "")
+        return CsiResult("OK")
 
 
 class CsiSocket:
@@ -118,12 +118,12 @@ class CsiSocket:
     def __init__(self, socket: Path) -> None:
         self._socket = socket
 
-    def publish(self, call: PublishCall) -> CsiAnswer:
+    def publish(self, call: PublishCall) -> CsiResult:
         """Call NodePublishVolume."""
         with closing(CsiChannel(self._socket)) as channel:
             return channel.publish(call)
 
-    def unpublish(self, volume_id: str, target: Path) -> CsiAnswer:
+    def unpublish(self, volume_id: str, target: Path) -> CsiResult:
         """Call NodeUnpublishVolume."""
         with closing(CsiChannel(self._socket)) as channel:
             return channel.unpublish(volume_id, target)

@@ -137,18 +137,18 @@ class FakePeer:
         self._files = {path: content(data) for path, data in tree.contents().items()}
         self._bytes_left = dies_after
         self._lock = threading.Lock()
-        self.asked: list[str] = []
+        self.requested_paths: list[str] = []
         self.sent_bytes = 0
         world.backend.cluster.add_node(name)
         address = _pod_address(world, name)
         self._server = Server(
-            self._answer,
+            self._handle,
             name=f"fake-peer-{name}",
             host=address,
             port=world.options.peer_port,
             tls=server_context(Authority(name).issue("localhost")),
         )
-        _claim(world, name, tree)
+        _report_ready(world, name, tree)
 
     def __enter__(self) -> Self:
         self._server.start()
@@ -157,8 +157,8 @@ class FakePeer:
     def __exit__(self, *_: object) -> None:
         self._server.stop()
 
-    def _answer(self, request: Request) -> Response:
-        self.asked.append(request.path)
+    def _handle(self, request: Request) -> Response:
+        self.requested_paths.append(request.path)
         if self._bytes_left is not None and self._bytes_left <= 0:
             return Response(500, [], b"gone")
         path = request.path
@@ -209,7 +209,7 @@ def _pod_address(world: World, node: str) -> str:
     return world.until(address, f"{name} runs", within_seconds=30)
 
 
-def _claim(world: World, node: str, tree: ExpectedTree) -> None:
+def _report_ready(world: World, node: str, tree: ExpectedTree) -> None:
     """Write a status that lists the tree as Ready."""
     world.stand_in.configure(node)
     store = world.api.get(contract.API, "NodeModelStore", node)

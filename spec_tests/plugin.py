@@ -24,12 +24,12 @@ import pytest
 
 from emulator.errors import ApiError
 from spec_tests import judging
+from spec_tests.assertions import describe, expectation, first_line
 from spec_tests.levels import LEVELS, level_of
 from spec_tests.needs import PROBES, missing
 from spec_tests.registry import CatalogueError, load
 from spec_tests.report.results import Results
 from spec_tests.report.verdicts import ByRule, TestOutcome
-from spec_tests.seen import describe, expectation, first_line
 from spec_tests.stash import MANIFEST, REGISTRY, RIGHTS
 from spec_tests.strict_lists import expected_failures
 from spec_tests.targets import KINDS, Unsupported, preflight
@@ -38,12 +38,12 @@ from spec_tests.targets.manifest import ManifestError, ProgramManifest
 from spec_tests.targets.manifest import load as load_manifest
 from spec_tests.targets.rights import Rights
 
-_JUDGED: Final = pytest.StashKey[judging.BlockResults]()
+_BLOCK_RESULTS: Final = pytest.StashKey[judging.BlockResults]()
 
 _WEBHOOK_ERRORS: Final = ("admission webhook ", "Internal error occurred: failed calling webhook ")
 """The prefixes of the API server's messages for a webhook's denial or failure."""
 
-_UNBROKEN: Final = {TestOutcome.PASSED.value, TestOutcome.UNSUPPORTED.value}
+_NOT_FAILED: Final = {TestOutcome.PASSED.value, TestOutcome.UNSUPPORTED.value}
 _SUITE: Final = Path(__file__).resolve().parent
 
 
@@ -214,7 +214,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     """Fail a test at its end if one of its `judging` blocks failed."""
-    item.stash[_JUDGED] = judged = judging.begin(_unclaimed(item))
+    item.stash[_BLOCK_RESULTS] = judged = judging.begin(_unclaimed(item))
     yield
     judged.ended = True
     errors = list(dict.fromkeys(judged.failures().values()))
@@ -231,11 +231,11 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Classify a failure, and attach the rules' sentences and the world's state."""
     report = yield
-    judged = item.stash.get(_JUDGED, None)
+    judged = item.stash.get(_BLOCK_RESULTS, None)
     if call.when == "call" and judged is not None and (judged.unclaimed or _block_rules(item)):
         found = _by_rule(item, judged, call.excinfo and call.excinfo.value)
         report.user_properties = [*report.user_properties, ("by-rule", found)]
-        broken = {rule for rule, (outcome, _) in found.items() if outcome not in _UNBROKEN}
+        broken = {rule for rule, (outcome, _) in found.items() if outcome not in _NOT_FAILED}
         if report.failed and broken and broken.isdisjoint(_selected(item)):
             report.outcome, report.longrepr = "passed", None  # only an unselected rule failed
     if call.excinfo is None or not (report.failed or hasattr(report, "wasxfail")):

@@ -14,7 +14,7 @@ from spec_tests.contract import ExpectedTree
 
 Found = TypeVar("Found")
 VOLUME: Final = "model"
-_ANSWER: Final = re.compile(r"rpc error: code = (?P<code>\w+) desc = (?P<desc>.*)", re.DOTALL)
+_RPC_ERROR: Final = re.compile(r"rpc error: code = (?P<code>\w+) desc = (?P<desc>.*)", re.DOTALL)
 """A CSI error as kubelet quotes it in an event."""
 _RETRYABLE: Final = {"Aborted", "Unavailable", "DeadlineExceeded"}
 """The answers after which the same mount may succeed."""
@@ -42,9 +42,9 @@ class PodWorld(Protocol):
         """Return the world's time, in seconds since the epoch."""
 
     def until(
-        self, ask: Callable[[], Found | None], what: str, *, within_seconds: int = 0
+        self, probe: Callable[[], Found | None], what: str, *, within_seconds: int = 0
     ) -> Found:
-        """Poll until `ask` returns a true value."""
+        """Poll until `probe` returns a true value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +118,7 @@ class Pod:
 
     def refusals(self) -> list[str]:
         """Return the messages of the non-retryable CSI errors in its events."""
-        answers = (_ANSWER.search(message) for message in self.failed_mounts())
+        answers = (_RPC_ERROR.search(message) for message in self.failed_mounts())
         return [found["desc"] for found in answers if found and found["code"] not in _RETRYABLE]
 
     def wait_until_running(self, within_seconds: int = 130) -> None:

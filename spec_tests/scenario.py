@@ -95,9 +95,9 @@ class World(Access):
         return float(self.backend.clock.now())
 
     def until(
-        self, ask: Callable[[], Found | None], what: str, *, within_seconds: int = 0
+        self, probe: Callable[[], Found | None], what: str, *, within_seconds: int = 0
     ) -> Found:
-        """Poll until `ask` returns a true value, advancing the clock by up to `within_seconds`.
+        """Poll until `probe` returns a true value, advancing the clock by up to `within_seconds`.
 
         Before giving up it advances a few seconds more, for programs that poll on the clock.
 
@@ -109,17 +109,17 @@ class World(Access):
             return "; ".join(node.summary() for node in self.nodes.values()) or "nothing"
 
         for _ in range(within_seconds):
-            answer = ask()
+            answer = probe()
             if answer:
                 return answer
             self.advance(1)
         with suppress(WaitTimeout):
-            return eventually(ask, what, timeout_seconds=SOON_SECONDS)
+            return eventually(probe, what, timeout_seconds=SOON_SECONDS)
         for _ in range(_EXTRA_SECONDS):
             self.advance(1)
-            if answer := ask():
+            if answer := probe():
                 return answer
-        return eventually(ask, what, instead=instead)
+        return eventually(probe, what, instead=instead)
 
     # the hub
 

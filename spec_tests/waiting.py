@@ -26,21 +26,21 @@ class WaitTimeout(AssertionError):
 
 
 def eventually(
-    ask: Callable[[], Found | None],
+    probe: Callable[[], Found | None],
     what: str = "the condition",
     *,
     instead: Callable[[], object] = lambda: "nothing",
     timeout_seconds: float = WAIT_SECONDS,
     interval_seconds: float = 0.002,
 ) -> Found:
-    """Poll until `ask` returns a true value, and return that value.
+    """Poll until `probe` returns a true value, and return that value.
 
     Raises:
         WaitTimeout: on timeout; the message includes the result of `instead`.
     """
     give_up = time.monotonic() + timeout_seconds
     while True:
-        answer = ask()
+        answer = probe()
         if answer:
             return answer
         if time.monotonic() > give_up:

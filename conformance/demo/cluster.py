@@ -26,7 +26,7 @@ from gpustack_delivery.vocabulary.resources import Json
 
 NODES: Final = ("node-a", "node-b")
 DRIVER_SECONDS: Final = 30.0
-ANSWER_SECONDS: Final = 60.0
+RESPONSE_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.05
 _STAY_SECONDS: Final = 1.0
 _TABLE: Final = "application/json;as=Table;v=v1;g=meta.k8s.io"
@@ -99,7 +99,7 @@ class DemoCluster:
             self.plugins[name] = embedded.start_plugin(node)
         self.until(self._registered, "the driver is registered on every node", DRIVER_SECONDS)
 
-    def until(self, ask: Callable[[], T | None], what: str, seconds: float) -> T:
+    def until(self, probe: Callable[[], T | None], what: str, seconds: float) -> T:
         """Poll until the result is neither None nor False, and return it.
 
         Raises:
@@ -108,7 +108,7 @@ class DemoCluster:
         deadline = self._clock.monotonic() + seconds
         condition = threading.Condition()
         while True:
-            answer = ask()
+            answer = probe()
             if answer is not None and answer is not False:
                 return answer
             if self._clock.monotonic() > deadline:
@@ -143,13 +143,13 @@ class DemoCluster:
         server = config["clusters"][0]["cluster"]["server"]
         token = Token(config["users"][0]["user"]["token"])
 
-        def ask() -> Json | None:
+        def probe() -> Json | None:
             headers = {"Accept": accept}
             answer = self._kubectl.call("GET", server + path, token=token, headers=headers)
             found: Json = json.loads(answer.body) if answer.status == HTTPStatus.OK else {}
             return found or None
 
-        return self.until(ask, f"{path} answers", ANSWER_SECONDS)
+        return self.until(probe, f"{path} answers", RESPONSE_SECONDS)
 
     def metrics(self, node: str) -> str:
         """Return a plugin's metrics page."""

@@ -49,7 +49,7 @@ def run(args: argparse.Namespace) -> int:
 
 def _print_usage(demo: DemoCluster, screen: Screen) -> None:
     """Print how to use the cluster that `--stay` keeps."""
-    screen.chapter("The cluster stays until Ctrl-C; in another terminal")
+    screen.heading("The cluster stays until Ctrl-C; in another terminal")
     screen.say(f"export KUBECONFIG={demo.cluster.kubeconfig()}")
     screen.say("kubectl get mart,nms,pods -A")
     screen.say(f"{REPOSITORY} is what its Hugging Face and its ModelScope have")

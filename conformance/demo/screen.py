@@ -24,13 +24,13 @@ class Screen:
 
     def __init__(self, console: Console) -> None:
         self._console = console
-        self._chapters = 0
+        self._headings = 0
 
-    def chapter(self, title: str) -> None:
+    def heading(self, title: str) -> None:
         """Print a numbered heading."""
-        self._chapters += 1
+        self._headings += 1
         self._console.print()
-        self._console.print(Text(f"{self._chapters}. {title}", style="bold"))
+        self._console.print(Text(f"{self._headings}. {title}", style="bold"))
 
     def say(self, text: str) -> None:
         """Print one sentence, exactly as it is."""

@@ -109,7 +109,7 @@ class _Steps:
 
     def _open_cluster(self) -> None:
         demo, screen = self._demo, self._screen
-        screen.chapter("A cluster of two nodes, a hub, and the chart")
+        screen.heading("A cluster of two nodes, a hub, and the chart")
         demo.serve(REPOSITORY, self._folder.path)
         demo.install({"model-store-download-bandwidth": str(BANDWIDTH_BYTES)})
         for namespace in ("team-a", "team-b"):
@@ -122,7 +122,7 @@ class _Steps:
         self._outcome.nodes = len(demo.nodes)
 
     def _resolve(self) -> ResolvedArtifact:
-        self._screen.chapter(f"ModelArtifact team-a/minilm names {REPOSITORY} at main")
+        self._screen.heading(f"ModelArtifact team-a/minilm names {REPOSITORY} at main")
         artifact = _object(API, "ModelArtifact", "minilm", "team-a")
         artifact["spec"] = {"source": {"huggingFace": {"repository": REPOSITORY}}}
         self._client.create(artifact)
@@ -144,7 +144,7 @@ class _Steps:
         return ResolvedArtifact("minilm", "team-a", uid, digest, count, size_bytes)
 
     def _deliver(self, artifact: ResolvedArtifact) -> None:
-        self._screen.chapter("A first Pod on node-a waits while its node downloads")
+        self._screen.heading("A first Pod on node-a waits while its node downloads")
         before = self._hub_bytes()
         pod = self._start_pod("first", "node-a", artifact)
         self._watch_download(pod, "node-a", artifact)
@@ -152,10 +152,10 @@ class _Steps:
             self._screen.say(f"FailedMount: {event}")
         whole = self._hub_bytes() - before == artifact.size_bytes
         self._check("running; the hub served every byte exactly once", ok=whole)
-        self._read_through(pod, "node-a")
+        self._read_mount(pod, "node-a")
 
     def _share(self, artifact: ResolvedArtifact) -> None:
-        self._screen.chapter("A second Pod on node-a shares the tree")
+        self._screen.heading("A second Pod on node-a shares the tree")
         before = len(self._demo.hub.requests.entries())
         answers = self._mounts()
         pod = self._start_pod("second", "node-a", artifact)
@@ -165,13 +165,13 @@ class _Steps:
         self._check("running; the hub was not asked at all", ok=quiet)
 
     def _deliver_elsewhere(self, artifact: ResolvedArtifact) -> None:
-        self._screen.chapter("A third Pod on node-b makes that node download its own copy")
+        self._screen.heading("A third Pod on node-b makes that node download its own copy")
         pod = self._start_pod("third", "node-b", artifact)
         self._watch_download(pod, "node-b", artifact)
-        self._read_through(pod, "node-b")
+        self._read_mount(pod, "node-b")
 
     def _refuse(self, artifact: ResolvedArtifact) -> None:
-        self._screen.chapter("A Pod in team-b names the same digest, and is refused")
+        self._screen.heading("A Pod in team-b names the same digest, and is refused")
         before = self._mounts()
         pod = self._start_pod("stranger", "node-a", artifact, namespace="team-b")
         events = self._demo.until(
@@ -184,7 +184,7 @@ class _Steps:
         self._client.delete("v1", "Pod", "stranger", namespace="team-b")
 
     def _summarize(self, artifact: ResolvedArtifact) -> None:
-        self._screen.chapter("What the cluster and the scrapers see")
+        self._screen.heading("What the cluster and the scrapers see")
         self._demo.until(self._reported, "both nodes report the tree", EVENT_SECONDS)
         prefix = f"/apis/{PUBLIC_API}"
         self._screen.say("$ kubectl get nms")
@@ -242,7 +242,7 @@ class _Steps:
             meter(artifact.size_bytes, artifact.size_bytes)
         self._count_mount("materialized", before)
 
-    def _read_through(self, pod: Json, node: str) -> None:
+    def _read_mount(self, pod: Json, node: str) -> None:
         mount = self._demo.nodes[node].pod_mount(pod)
         files = mount.files()
         self._check(f"the Pod sees {len(files)} files", ok=bool(files))
@@ -283,11 +283,11 @@ class _Steps:
         return bool(now["status"].get("phase") == "Running")
 
     def _until_running(
-        self, pod: Json, ask: Callable[[], bool], artifact: ResolvedArtifact
+        self, pod: Json, probe: Callable[[], bool], artifact: ResolvedArtifact
     ) -> None:
         # Three times the transfer time at the bandwidth limit, plus kubelet's retries.
         seconds = 3 * artifact.size_bytes / BANDWIDTH_BYTES + 180
-        self._demo.until(ask, f"Pod {pod['metadata']['name']} runs", seconds)
+        self._demo.until(probe, f"Pod {pod['metadata']['name']} runs", seconds)
 
     def _failed_mounts(self, pod: Json) -> list[str]:
         events = self._client.list("v1", "Event", namespace=pod["metadata"]["namespace"])
@@ -309,8 +309,8 @@ class _Steps:
     def _hub_bytes(self) -> int:
         """Return the file bytes sent by the hub and its content host."""
         requests = self._demo.hub.requests
-        asked = requests.entries("*/resolve/*", host="hub") + requests.entries(host="cdn")
-        return sum(entry.sent_bytes for entry in asked if entry.status in FILE_STATUSES)
+        logged = requests.entries("*/resolve/*", host="hub") + requests.entries(host="cdn")
+        return sum(entry.sent_bytes for entry in logged if entry.status in FILE_STATUSES)
 
     # mount metrics
 

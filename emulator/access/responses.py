@@ -17,13 +17,13 @@ from emulator.patches import FieldPatcher
 from emulator.timestamps import time
 
 
-def cleaned(value: Any) -> Any:
+def omit_empty(value: Any) -> Any:
     """Return a copy without nulls and empty values, like Go's omitempty."""
     if isinstance(value, dict):
-        items = {key: cleaned(item) for key, item in value.items()}
+        items = {key: omit_empty(item) for key, item in value.items()}
         return {key: item for key, item in items.items() if item not in (None, "", {}, [])}
     if isinstance(value, list):
-        return [cleaned(item) for item in value]
+        return [omit_empty(item) for item in value]
     return value
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from emulator.access.authentication import Credentials
 from emulator.access.rbac import Rbac
-from emulator.access.responses import FieldTracker, cleaned, user_info
+from emulator.access.responses import FieldTracker, omit_empty, user_info
 from emulator.access.tokens import TokenError
 from emulator.contracts import (
     Access,
@@ -150,7 +150,7 @@ class Reviews:
             "kind": target.resource.kind,
             "apiVersion": target.resource.api_version,
             "metadata": {},
-            "spec": cleaned(body.get("spec") or {}),
+            "spec": omit_empty(body.get("spec") or {}),
         }
         self._tracker.track(review, target.resource, caller, options)
         return review

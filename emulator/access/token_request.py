@@ -7,7 +7,7 @@ from typing import Any
 
 from emulator.access.accounts import BoundObject, ServiceAccounts, TokenRequest
 from emulator.access.features import Features
-from emulator.access.responses import FieldTracker, cleaned
+from emulator.access.responses import FieldTracker, omit_empty
 from emulator.contracts import (
     Admission,
     Attributes,
@@ -81,7 +81,7 @@ class TokenRequests:
         return Outcome(request, 201, warnings)
 
     def _decoded(self, body: Json, caller: Caller, options: WriteOptions) -> Json:
-        sent = cleaned(body)
+        sent = omit_empty(body)
         spec: Json = sent.get("spec") or {}
         spec.setdefault("expirationSeconds", _DEFAULT_SECONDS)
         metadata: Json = dict(sent.get("metadata") or {})

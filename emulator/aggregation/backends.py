@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from emulator.aggregation.front_proxy import CHECKER, FrontProxy
+from emulator.aggregation.front_proxy import AGGREGATOR_USER, FrontProxy
 from emulator.contracts import Caller, Json
 from emulator.http_server import Response
 from emulator.objects import ObjectStore
@@ -77,7 +77,7 @@ class Backends:
         )
         return Address(host, port, server_name(namespace, name))
 
-    def get(self, spec: Json, path: str, caller: Caller = CHECKER) -> tuple[int, bytes]:
+    def get(self, spec: Json, path: str, caller: Caller = AGGREGATOR_USER) -> tuple[int, bytes]:
         """GET a path; return status and body. Raises BackendError or ServiceError."""
         address = self.address(spec)
         headers = (("Accept", "application/json"), *self._proxy.headers(caller))

@@ -18,7 +18,7 @@ from emulator.contracts import Caller, Json
 CLIENT_NAME = "front-proxy-client"
 CONFIGURATION = "extension-apiserver-authentication"
 READER = "extension-apiserver-authentication-reader"
-CHECKER = Caller("system:kube-aggregator", ("system:masters",))
+AGGREGATOR_USER = Caller("system:kube-aggregator", ("system:masters",))
 """The user of availability checks and discovery requests."""
 
 _REMOTE = "x-remote-"

@@ -43,7 +43,7 @@ def indexed(operand: Eval, index: Eval) -> Eval:
     return evaluate
 
 
-def _shortcut(left: Eval, right: Eval, decides: bool) -> Eval:  # noqa: FBT001 - true for ||, false for &&
+def _short_circuit(left: Eval, right: Eval, decides: bool) -> Eval:  # noqa: FBT001 - true for ||, false for &&
     def evaluate(scope: Scope) -> bool:
         try:
             first = as_bool(left(scope))
@@ -60,7 +60,7 @@ def _shortcut(left: Eval, right: Eval, decides: bool) -> Eval:  # noqa: FBT001 -
 def combine(operator: str, left: Eval, right: Eval) -> Eval:
     """Return the evaluation of a binary operator."""
     if operator in ("||", "&&"):
-        return _shortcut(left, right, operator == "||")
+        return _short_circuit(left, right, operator == "||")
     function = _OPERATORS[operator]
 
     def evaluate(scope: Scope) -> Any:

@@ -80,7 +80,7 @@ Node = Text | Output | Block
 class _Token:
     kind: str  # string number word field variable symbol
     text: str
-    glued: bool  # no blank before it
+    adjacent: bool  # no blank before it
 
 
 _TOKEN = re.compile(
@@ -221,7 +221,9 @@ class _TemplateParser:
             if match is None or match.lastgroup is None:
                 raise self._error(f"cannot read {body[position:end].strip()!r}")
             yield _Token(
-                match.lastgroup, match[match.lastgroup], glued=not match["blank"] and position > 0
+                match.lastgroup,
+                match[match.lastgroup],
+                adjacent=not match["blank"] and position > 0,
             )
             position = match.end()
 
@@ -255,15 +257,15 @@ class _TemplateParser:
             token = rest.pop(0)
             if token.text == "(":
                 start = self._pipeline(self._until_closed(rest))
-                path = _glued_fields(rest)
+                path = _adjacent_fields(rest)
                 operands.append(
                     FieldReference(start, path) if path or isinstance(start, Call) else start
                 )
             elif token.kind == "variable":
-                operands.append(FieldReference(token.text, _glued_fields(rest)))
+                operands.append(FieldReference(token.text, _adjacent_fields(rest)))
             elif token.kind == "field":
                 first = () if token.text == "." else (token.text[1:],)
-                operands.append(FieldReference("", first + _glued_fields(rest)))
+                operands.append(FieldReference("", first + _adjacent_fields(rest)))
             elif token.kind == "string":
                 operands.append(Literal(_unquoted(token.text)))
             elif token.kind == "number":
@@ -324,10 +326,10 @@ def _split(tokens: Sequence[_Token], separator: str) -> Iterator[Sequence[_Token
     yield tokens[begin:]
 
 
-def _glued_fields(rest: list[_Token]) -> Path:
+def _adjacent_fields(rest: list[_Token]) -> Path:
     """Take the fields that follow without a blank."""
     path: list[str] = []
-    while rest and rest[0].kind == "field" and rest[0].glued and rest[0].text != ".":
+    while rest and rest[0].kind == "field" and rest[0].adjacent and rest[0].text != ".":
         path.append(rest.pop(0).text[1:])
     return tuple(path)
 

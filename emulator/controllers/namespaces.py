@@ -109,7 +109,7 @@ class NamespaceController:
 
     def _conditions(self, name: str) -> list[Json]:
         """Return the conditions of a terminating namespace."""
-        left, held = self._left(name)
+        left, held = self._remaining_content(name)
         problems = {
             "NamespaceContentRemaining": (
                 "SomeResourcesRemain",
@@ -127,7 +127,7 @@ class NamespaceController:
             conditions.append(new_condition(type_, *state, self._state.now()))
         return conditions
 
-    def _left(self, name: str) -> tuple[str, str]:
+    def _remaining_content(self, name: str) -> tuple[str, str]:
         """Describe the remaining resources and finalizers of a namespace."""
         remaining: dict[str, int] = {}
         finalizers: Counter[str] = Counter()

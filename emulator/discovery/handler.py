@@ -154,7 +154,7 @@ class Discovery:
             if self._aggregation is not None:
                 index |= self._aggregation.specifications.index()
             listed = {"paths": dict(sorted(index.items()))}
-            return self._dated(msgspec.json.encode(listed), request)
+            return self._with_last_modified(msgspec.json.encode(listed), request)
         if self._aggregation is not None:
             self._aggregation.specifications.wait()
         document = self._documents.group("/".join(rest[1:]))
@@ -162,7 +162,7 @@ class Discovery:
             return None
         return _cacheable(document.content, "application/json", request, document.hash)
 
-    def _dated(self, content: bytes, request: Request) -> Response:
+    def _with_last_modified(self, content: bytes, request: Request) -> Response:
         """Return content with Last-Modified, or 304."""
         with self._lock:
             if content != self._index:

@@ -14,7 +14,7 @@ from pathlib import Path
 from emulator.hubs.content import DiskFile
 from emulator.hubs.errors import HubError
 
-_BOOKKEEPING = frozenset({(".git",), (".cache", "huggingface")})
+_IGNORED_FOLDERS = frozenset({(".git",), (".cache", "huggingface")})
 
 
 def read_folder(folder: Path) -> dict[str, DiskFile]:
@@ -32,7 +32,7 @@ def read_folder(folder: Path) -> dict[str, DiskFile]:
         directory = pending.pop()
         for entry in _scan(folder.joinpath(*directory)):
             segments = (*directory, entry.name)
-            if segments in _BOOKKEEPING:
+            if segments in _IGNORED_FOLDERS:
                 continue
             if entry.is_dir(follow_symlinks=False):
                 pending.append(segments)

@@ -18,7 +18,9 @@ from emulator.kinds.rules import compile_errors
 
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 _APPROVAL = "api-approved.kubernetes.io"
-_BEGINS = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon"
+_DELETION_PENDING = (
+    "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon"
+)
 _PROTECTED = re.compile(r"(^|\.)(k8s\.io|kubernetes\.io)$")
 
 
@@ -48,7 +50,7 @@ class Definitions(Builtin):
         finalizers = object_["metadata"].setdefault("finalizers", [])
         if CLEANUP not in finalizers:
             finalizers.append(CLEANUP)
-            terminate(object_, now, "InstanceDeletionPending", _BEGINS)
+            terminate(object_, now, "InstanceDeletionPending", _DELETION_PENDING)
         return True
 
     def validate_fields(

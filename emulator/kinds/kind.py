@@ -126,7 +126,7 @@ class Kind(abc.ABC):
             found += [
                 invalid_value("metadata.name", name, error) for error in self.name_validator(name)
             ]
-        found += metadata.general(object_["metadata"])
+        found += metadata.common_errors(object_["metadata"])
         if old is not None:
             found += metadata.update(object_["metadata"], old["metadata"])
         return [*found, *self.validate_fields(object_, old, subresource)]

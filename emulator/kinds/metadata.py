@@ -92,7 +92,7 @@ def labels(found: Json, field: str) -> Iterator[Cause]:
             yield invalid_value(field, value, error)
 
 
-def general(metadata: Json) -> Iterator[Cause]:
+def common_errors(metadata: Json) -> Iterator[Cause]:
     """Validate metadata other than name and namespace."""
     yield from labels(metadata.get("labels", {}), "metadata.labels")
     annotations = metadata.get("annotations", {})

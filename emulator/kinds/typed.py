@@ -102,14 +102,14 @@ def _value(type_: str, value: Any, at: tuple[str, str], field_errors: list[str])
     match family:
         case "list":
             if not isinstance(value, list):
-                raise _mismatch(value, at, f"[]{_go(element)}")
+                raise _mismatch(value, at, f"[]{_go_type(element)}")
             return [
                 _value(element, one, (at[0], f"{at[1]}[{index}]"), field_errors)
                 for index, one in enumerate(value)
             ]
         case "map":
             if not isinstance(value, dict):
-                raise _mismatch(value, at, f"map[string]{_go(element)}")
+                raise _mismatch(value, at, f"map[string]{_go_type(element)}")
             return {
                 key: _value(
                     element,
@@ -127,7 +127,7 @@ def _value(type_: str, value: Any, at: tuple[str, str], field_errors: list[str])
             return _scalar(family, value, at)
         case _:
             if not isinstance(value, dict):
-                raise _mismatch(value, at, _go(type_))
+                raise _mismatch(value, at, _go_type(type_))
             return _object(type_, value, at[1], field_errors)
 
 
@@ -155,7 +155,7 @@ def _special(family: str, value: Any, at: tuple[str, str]) -> Any:
         raise _mismatch(value, at, "string")
     if family == "bytes":
         return _checked_base64(value)
-    return moment(value, micro=family == "micro") if value else ""
+    return normalize_time(value, micro=family == "micro") if value else ""
 
 
 def _checked_base64(value: str) -> str:
@@ -169,7 +169,7 @@ def _checked_base64(value: str) -> str:
     return value
 
 
-def moment(value: str, *, micro: bool = False) -> str:
+def normalize_time(value: str, *, micro: bool = False) -> str:
     """Return an RFC 3339 time in UTC, to the second or the microsecond.
 
     Raises:
@@ -195,13 +195,13 @@ def _bad_time(value: str, layout: str, rest: str, piece: str) -> UndecodableErro
     )
 
 
-def _go(type_: str) -> str:
+def _go_type(type_: str) -> str:
     if type_ in _SIMPLE:
         return _SIMPLE[type_][1]
-    return f"v1.{_bare(type_)}" if type_[0].isupper() else "string"
+    return f"v1.{_base_name(type_)}" if type_[0].isupper() else "string"
 
 
-def _bare(class_name: str) -> str:
+def _base_name(class_name: str) -> str:
     return re.sub(r"^(Core|Events|Rbac|Storage|Authentication|Discovery)?V\d+", "", class_name)
 
 
@@ -210,6 +210,6 @@ def _mismatch(value: Any, at: tuple[str, str], go_type: str) -> UndecodableError
     found = names.get(type(value), "object")
     field = re.sub(r"\[\d+\]", "", at[1])
     return UndecodableError(
-        f"json: cannot unmarshal {found} into Go struct field {_bare(at[0])}.{field} of type "
+        f"json: cannot unmarshal {found} into Go struct field {_base_name(at[0])}.{field} of type "
         f"{go_type}"
     )

@@ -12,7 +12,7 @@ from typing import Any
 
 from emulator.contracts import Json
 from emulator.errors import Cause, duplicate, invalid_value, not_supported, required, type_invalid
-from emulator.kinds.typed import UndecodableError, moment
+from emulator.kinds.typed import UndecodableError, normalize_time
 
 Path = tuple[str, str]  # the field of a cause, and the relative one in its message
 
@@ -218,7 +218,7 @@ def _reads(parse: Callable[[str], object]) -> Callable[[str], bool]:
 
 
 FORMATS: Mapping[str, Callable[[str], bool]] = {
-    "date-time": _reads(moment),
+    "date-time": _reads(normalize_time),
     "date": _reads(date.fromisoformat),
     "byte": _reads(lambda value: base64.b64decode(value, validate=True)),
     "ipv4": _reads(ipaddress.IPv4Address),

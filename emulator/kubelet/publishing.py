@@ -127,7 +127,7 @@ class Publisher:
         except CallError as error:
             if not error.final:
                 raise VolumeError(str(error), StateAfterFailure.UNCERTAIN) from error
-            if not mounted and self._mounts.seen_at(paths.target) is None:
+            if not mounted and self._mounts.mount_at(paths.target) is None:
                 with suppress(OSError):  # what the driver left there does not hide its error
                     paths.remove()
             raise VolumeError(str(error), StateAfterFailure.NOT_MOUNTED) from error
@@ -142,7 +142,7 @@ class Publisher:
             data = json.loads(paths.data.read_bytes())
             driver = self._driver(data["driverName"], "Unmounter.TearDownAt")
             driver.unpublish(data["volumeHandle"], paths.target)
-            if self._mounts.seen_at(paths.target) is not None:
+            if self._mounts.mount_at(paths.target) is not None:
                 raise VolumeError(f"{paths.target} is still mounted after NodeUnpublishVolume")
             paths.remove()
         except (CallError, OSError, ValueError, KeyError) as error:

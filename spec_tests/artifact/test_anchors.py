@@ -7,7 +7,7 @@ from typing import Any, Final
 import pytest
 
 from emulator.hubs.wrong_answers import Rewrite, Status
-from spec_tests.conditions import decided, healthy
+from spec_tests.conditions import healthy, wait_for_resolution
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
@@ -26,7 +26,7 @@ def world(world: World) -> World:
     return world
 
 
-def anchored(
+def with_expected_digest(
     world: World, digest: str = TINY.digest, repository: HubRepository | None = None
 ) -> Artifact:
     """Create an artifact that names its digest, without waiting."""
@@ -44,8 +44,8 @@ def message(world: World, artifact: Artifact) -> str:
 @pytest.mark.rule("AR-ANC-01")
 def test_an_unexpected_digest_is_a_mismatch(world: World) -> None:
     """The artifact is not resolved, and its message names both digests."""
-    artifact = anchored(world, OTHER)
-    assert decided(world, artifact) == ("False", "DigestMismatch")
+    artifact = with_expected_digest(world, OTHER)
+    assert wait_for_resolution(world, artifact) == ("False", "DigestMismatch")
     assert world.resolved(artifact) == {}
     assert TINY.digest in message(world, artifact)
     assert OTHER in message(world, artifact)
@@ -58,7 +58,7 @@ def test_an_unexpected_digest_on_model_scope_is_a_mismatch(world: World) -> None
     scope = ModelScopeWorld(world)
     repository = scope.repository()
     artifact = scope.unresolved("a", repository, spec={"expectedDigest": TINY.digest})
-    assert decided(world, artifact) == ("False", "DigestMismatch")
+    assert wait_for_resolution(world, artifact) == ("False", "DigestMismatch")
     assert repository.tree.digest in message(world, artifact)
     assert TINY.digest in message(world, artifact)
 
@@ -66,7 +66,7 @@ def test_an_unexpected_digest_on_model_scope_is_a_mismatch(world: World) -> None
 @pytest.mark.rule("AR-ANC-01")
 def test_a_matching_digest_resolves_from_the_hub(world: World) -> None:
     """A matching listing resolves with digestSource Hub and a file count."""
-    artifact = anchored(world)
+    artifact = with_expected_digest(world)
     healthy(world, artifact)
     resolved = world.resolved(artifact)
     assert (resolved["manifestDigest"], resolved["digestSource"]) == (TINY.digest, "Hub")
@@ -77,8 +77,8 @@ def test_a_matching_digest_resolves_from_the_hub(world: World) -> None:
 def test_a_confirmed_outage_resolves_to_the_expected_digest(world: World) -> None:
     """After a minute of outage it resolves with digestSource Expected, and without a commit."""
     world.hub.faults.add(DOWN, at="any")
-    artifact = anchored(world)
-    assert decided(world, artifact) == ("False", "SourceUnavailable")
+    artifact = with_expected_digest(world)
+    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
     first = world.now()
     assert world.resolution(artifact, "Degraded")[0] == "True"
     world.advance(50)
@@ -95,8 +95,8 @@ def test_an_early_retry_does_not_confirm_an_outage(world: World) -> None:
     """A reconcile caused by a Secret change does not shorten the minute."""
     repository = world.repository("acme/private", private=True)
     rule = world.hub.faults.add(DOWN, at="info")
-    artifact = anchored(world, repository=repository)
-    assert decided(world, artifact) == ("False", "SourceUnavailable")
+    artifact = with_expected_digest(world, repository=repository)
+    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
     world.advance(20)
     hits = rule.hits
     world.secret("a-token", "another_token", namespace="team-a")
@@ -121,8 +121,8 @@ def test_an_outage_without_an_expected_digest_stays_unresolved(world: World) -> 
 def test_a_short_outage_resolves_from_the_hub(world: World) -> None:
     """If the hub is back at the second try, the expected digest is not used as the resolution."""
     rule = world.hub.faults.add(DOWN, at="any")
-    artifact = anchored(world)
-    assert decided(world, artifact) == ("False", "SourceUnavailable")
+    artifact = with_expected_digest(world)
+    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
     world.hub.faults.remove(rule)
     healthy(world, artifact, within_seconds=70)
     assert world.resolved(artifact)["digestSource"] == "Hub"
@@ -132,8 +132,8 @@ def test_a_short_outage_resolves_from_the_hub(world: World) -> None:
 def test_a_refusal_never_falls_back_to_the_expected_digest(world: World) -> None:
     """An artifact that the hub refuses stays unresolved after retries."""
     rule = world.hub.faults.add(REFUSED, at="info")
-    artifact = anchored(world)
-    assert decided(world, artifact) == ("False", "AccessDenied")
+    artifact = with_expected_digest(world)
+    assert wait_for_resolution(world, artifact) == ("False", "AccessDenied")
     world.advance(605)
     world.until(lambda: rule.hits > 1, "it was asked again", within_seconds=60)
     assert world.resolution(artifact) == ("False", "AccessDenied")
@@ -145,8 +145,8 @@ def test_a_refusal_resets_the_outage_timer(world: World) -> None:
     """Two outages with a refusal between them do not count as consecutive."""
     world.hub.faults.add(DOWN, at="info", times=1)
     refusal = world.hub.faults.add(REFUSED, at="info", times=1)
-    artifact = anchored(world)
-    assert decided(world, artifact) == ("False", "SourceUnavailable")
+    artifact = with_expected_digest(world)
+    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
     world.until(lambda: refusal.hits == 1, "the refusal", within_seconds=70)
     world.hub.faults.add(DOWN, at="any")
     world.advance(590)
@@ -164,8 +164,8 @@ def test_a_refusal_resets_the_outage_timer(world: World) -> None:
 @pytest.mark.rule("AR-ANC-02")
 def test_a_mismatch_never_falls_back_to_the_expected_digest(world: World) -> None:
     """A digest mismatch persists past the minute that would confirm an outage."""
-    artifact = anchored(world, OTHER)
-    assert decided(world, artifact) == ("False", "DigestMismatch")
+    artifact = with_expected_digest(world, OTHER)
+    assert wait_for_resolution(world, artifact) == ("False", "DigestMismatch")
     world.advance(120)
     assert world.resolution(artifact) == ("False", "DigestMismatch")
 
@@ -174,7 +174,7 @@ def test_a_mismatch_never_falls_back_to_the_expected_digest(world: World) -> Non
 def test_no_hub_requests_after_fallback_to_the_expected_digest(world: World) -> None:
     """An artifact that resolved to its expected digest causes no further hub requests."""
     rule = world.hub.faults.add(DOWN, at="any")
-    artifact = anchored(world)
+    artifact = with_expected_digest(world)
     healthy(world, artifact, within_seconds=80)
     before = world.resolved(artifact)
     world.hub.faults.remove(rule)
@@ -194,7 +194,7 @@ def listings(world: World, commit: str) -> list[Any]:
 def test_revalidation_lists_the_resolved_commit(world: World) -> None:
     """Revalidation lists the tree at the resolved commit, even if the branch has moved."""
     repository = world.default_repository()
-    artifact = anchored(world)
+    artifact = with_expected_digest(world)
     healthy(world, artifact)
     before = world.resolved(artifact)
     repository.hub.commit({"config.json": b"something else"})
@@ -216,7 +216,7 @@ def without_readme(entries: Any) -> Any:
 @pytest.mark.rule("AR-ANC-03")
 def test_a_repeated_digest_mismatch_revokes(world: World) -> None:
     """A commit that lists other files is a mismatch: degraded, and a minute later revoked."""
-    artifact = anchored(world)
+    artifact = with_expected_digest(world)
     healthy(world, artifact)
     rule = world.hub.faults.add(Rewrite(without_readme), at="tree")
     world.advance(290)

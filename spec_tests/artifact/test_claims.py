@@ -10,7 +10,7 @@ from spec_tests.scenario import World
 from spec_tests.worlds import TINY, HubRepository
 
 
-def claimed(world: World) -> Artifact:
+def claim_artifact(world: World) -> Artifact:
     """Create an artifact of the claim `weights`, without waiting."""
     source = {"persistentVolumeClaim": {"claimName": "weights", "path": "models/tiny"}}
     return world.unresolved("a", HubRepository("", "", TINY, None), spec={"source": source})
@@ -43,7 +43,7 @@ def missing(world: World, artifact: Artifact) -> None:
 def test_a_claim_that_exists_resolves(world: World) -> None:
     """It has neither revision nor digest; no hub is asked."""
     make_claim(world)
-    artifact = claimed(world)
+    artifact = claim_artifact(world)
     healthy(world, artifact)
     assert not world.resolved(artifact).get("revision")
     assert not world.resolved(artifact).get("manifestDigest")
@@ -55,7 +55,7 @@ def test_a_claim_that_does_not_exist_is_not_found(world: World) -> None:
     """Only a claim of that name in the artifact's namespace resolves it."""
     make_claim(world, "other")
     make_claim(world, namespace="team-b")
-    artifact = claimed(world)
+    artifact = claim_artifact(world)
     missing(world, artifact)
     assert world.resolved(artifact) == {}
     make_claim(world)
@@ -66,7 +66,7 @@ def test_a_claim_that_does_not_exist_is_not_found(world: World) -> None:
 def test_deleting_the_claim_revokes_the_resolution(world: World) -> None:
     """The artifact is unresolved until the claim is created again."""
     make_claim(world)
-    artifact = claimed(world)
+    artifact = claim_artifact(world)
     healthy(world, artifact)
     before = world.resolved(artifact)
     world.api.delete("v1", "PersistentVolumeClaim", "weights", namespace="team-a")

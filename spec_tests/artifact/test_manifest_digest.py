@@ -9,7 +9,7 @@ from typing import Any, Final
 import pytest
 
 from emulator.hubs.wrong_answers import Rewrite
-from spec_tests.conditions import decided, healthy
+from spec_tests.conditions import healthy, wait_for_resolution
 from spec_tests.contract import ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.model_scope import ModelScopeWorld
 from spec_tests.scenario import World
@@ -138,7 +138,7 @@ def resolution(world: World, change: Callable[[Any], Any]) -> tuple[str, str]:
     """Return how an artifact resolves whose listing says something else."""
     world.hub.faults.add(Rewrite(change), at="tree")
     artifact = world.unresolved("odd", world.default_repository())
-    return decided(world, artifact)
+    return wait_for_resolution(world, artifact)
 
 
 def digest_of(entry: dict[str, Any], value: str) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from emulator.hubs.broken_bodies import Hangup
 from emulator.hubs.faults import Fault
 from emulator.hubs.modelscope import ModelScopeQuirks
 from emulator.hubs.wrong_answers import HtmlPage, Rewrite, Status
-from spec_tests.conditions import decided
+from spec_tests.conditions import wait_for_resolution
 from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.model_scope import ModelScopeWorld, as_listed
 from spec_tests.scenario import World, Worlds
@@ -39,7 +39,7 @@ def test_a_ref_is_resolved_by_both_api_and_git(scope: ModelScopeWorld, revision:
     repository.hub.tag("annotated", commit)
     expected = repository.commit if revision == "master" else commit
     artifact = scope.unresolved("a", repository, revision=revision)
-    assert decided(scope.world, artifact) == ("True", "Resolved")
+    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
     assert scope.world.resolved(artifact)["revision"] == expected
     assert scope.requests(COMMITS), "the commits API was not called"
     assert scope.requests(GIT), "git's refs were not read"
@@ -52,7 +52,7 @@ def test_a_full_commit_needs_no_lookup(scope: ModelScopeWorld) -> None:
     repository = scope.repository()
     repository.hub.commit({"config.json": b"later"}, branch="master")
     artifact = scope.unresolved("a", repository, revision=repository.commit)
-    assert decided(scope.world, artifact) == ("True", "Resolved")
+    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
     resolved = scope.world.resolved(artifact)
     assert resolved["revision"] == repository.commit
     assert resolved["manifestDigest"] == repository.tree.digest
@@ -60,7 +60,7 @@ def test_a_full_commit_needs_no_lookup(scope: ModelScopeWorld) -> None:
     assert not scope.requests(GIT)
 
 
-def naming(commit: str) -> Rewrite:
+def wrong_commit(commit: str) -> Rewrite:
     """Return a fault: the commits API names another commit."""
     return Rewrite(lambda answer: answer | {"Data": {"Commit": [{"Id": commit}]}})
 
@@ -70,9 +70,9 @@ def test_different_commits_from_api_and_git_are_an_outage(scope: ModelScopeWorld
     """While the API and git name different commits, the source is unavailable."""
     repository = scope.repository()
     other = repository.hub.commit({"config.json": b"dev"}, branch="dev")
-    rule = scope.hub.faults.add(naming(other), at="info")
+    rule = scope.hub.faults.add(wrong_commit(other), at="info")
     artifact = scope.unresolved("a", repository)
-    assert decided(scope.world, artifact) == ("False", "SourceUnavailable")
+    assert wait_for_resolution(scope.world, artifact) == ("False", "SourceUnavailable")
     assert scope.world.resolved(artifact) == {}
     assert not scope.requests(FILES), "the tree was listed"
     scope.hub.faults.remove(rule)
@@ -89,7 +89,7 @@ def test_an_unknown_ref_is_not_the_default_branch(world: World) -> None:
     """If the API falls back to the default branch, the cross-check with git detects it."""
     scope = ModelScopeWorld(world, ModelScopeQuirks(unknown_ref_is_default=True))
     artifact = scope.unresolved("a", scope.repository(), revision="no-such-branch")
-    assert decided(world, artifact) == ("False", "SourceUnavailable")
+    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
     assert world.resolved(artifact) == {}
 
 
@@ -99,7 +99,7 @@ def test_a_git_error_is_an_outage(scope: ModelScopeWorld, status: int) -> None:
     """Any error from git makes the source unavailable."""
     scope.hub.faults.add(Status(status), at="git")
     artifact = scope.unresolved("a", scope.repository())
-    assert decided(scope.world, artifact) == ("False", "SourceUnavailable")
+    assert wait_for_resolution(scope.world, artifact) == ("False", "SourceUnavailable")
 
 
 @pytest.mark.rule("AR-MS-01")
@@ -107,12 +107,12 @@ def test_git_gets_the_token_of_a_private_repository(scope: ModelScopeWorld) -> N
     """A private repository resolves by its token, which the API and git both get."""
     repository = scope.repository(private=True)
     artifact = scope.unresolved("a", repository)
-    assert decided(scope.world, artifact) == ("True", "Resolved")
+    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
     for route in (COMMITS, GIT, FILES):
         assert any(entry.authorized for entry in scope.requests(route)), f"no token for {route}"
 
 
-def wide(directories: int, files: int) -> ExpectedTree:
+def wide_tree(directories: int, files: int) -> ExpectedTree:
     """Return a tree of so many directories of so many files each, and one file at the root."""
     below = (
         ExpectedFile(f"d{directory}/{number}.txt", b"%d" % number, lfs=False)
@@ -125,16 +125,16 @@ def wide(directories: int, files: int) -> ExpectedTree:
 @pytest.mark.rule("AR-MS-02")
 def test_a_truncated_listing_is_completed_per_directory(scope: ModelScopeWorld) -> None:
     """A truncated listing of 3,600 files is completed directory by directory."""
-    tree = wide(3, 1200)
+    tree = wide_tree(3, 1200)
     repository = scope.repository(tree=tree)
     artifact = scope.unresolved("a", repository)
-    assert decided(scope.world, artifact) == ("True", "Resolved")
+    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
     resolved = scope.world.resolved(artifact)
     assert resolved["manifestDigest"] == as_listed(tree).digest
     assert resolved["fileCount"] == 3601
-    asked = [entry.query for entry in scope.requests(FILES)]
+    logged = [entry.query for entry in scope.requests(FILES)]
     for directory in range(3):
-        assert any(f"Root=d{directory}" in query for query in asked)
+        assert any(f"Root=d{directory}" in query for query in logged)
 
 
 @pytest.mark.rule("AR-MS-02")
@@ -143,9 +143,9 @@ def test_a_listing_of_3000_entries_counts_as_truncated(
     scope: ModelScopeWorld, entries: int, listings: int
 ) -> None:
     """A listing is truncated at 3000 entries, directories included."""
-    tree = wide(1, entries - 2)  # the root's file and the directory are entries too
+    tree = wide_tree(1, entries - 2)  # the root's file and the directory are entries too
     artifact = scope.unresolved("a", scope.repository(tree=tree))
-    assert decided(scope.world, artifact) == ("True", "Resolved")
+    assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
     assert scope.world.resolved(artifact)["fileCount"] == entries - 1
     assert len(scope.requests(FILES)) == listings
 
@@ -158,7 +158,7 @@ def test_too_many_direct_children_are_an_outage(scope: ModelScopeWorld, director
         ExpectedFile(f"{'d/' * directories}{n}.txt", b"x", lfs=False) for n in range(3000)
     )
     artifact = scope.unresolved("a", scope.repository(tree=ExpectedTree(files)))
-    assert decided(scope.world, artifact) == ("False", "SourceUnavailable")
+    assert wait_for_resolution(scope.world, artifact) == ("False", "SourceUnavailable")
     assert scope.world.resolved(artifact) == {}
 
 
@@ -180,7 +180,7 @@ def test_every_file_must_carry_its_sha256(scope: ModelScopeWorld, value: object)
     """One file without a SHA-256 makes the artifact InvalidManifest."""
     scope.hub.faults.add(Rewrite(without_digest(value)), at="tree")
     artifact = scope.unresolved("a", scope.repository())
-    assert decided(scope.world, artifact) == ("False", "InvalidManifest")
+    assert wait_for_resolution(scope.world, artifact) == ("False", "InvalidManifest")
 
 
 @pytest.mark.rule("AR-DIG-01", "AR-DIG-03")
@@ -189,7 +189,7 @@ def test_the_manifest_uses_only_sha256(scope: ModelScopeWorld) -> None:
     first = scope.unresolved("first", scope.repository())
     moved = scope.unresolved("second", scope.repository("somebody/else"), namespace="team-b")
     for artifact in (first, moved):
-        assert decided(scope.world, artifact) == ("True", "Resolved")
+        assert wait_for_resolution(scope.world, artifact) == ("True", "Resolved")
         resolved = scope.world.resolved(artifact)
         assert resolved["manifestDigest"] == as_listed(TINY).digest != TINY.digest
         assert (resolved["fileCount"], resolved["sizeBytes"]) == (4, TINY.size_bytes)
@@ -200,22 +200,22 @@ def envelope(code: int) -> Rewrite:
     return Rewrite(lambda _: {"Code": code, "Message": "no", "Data": None, "Success": False})
 
 
-def coded(status: int, code: int) -> Status:
+def api_error(status: int, code: int) -> Status:
     """Return a fault: a response with a status and an envelope."""
     return Status(status, f'{{"Code": {code}, "Message": "no", "Data": null}}')
 
 
 HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
     "10990101004": (envelope(10990101004), "RevisionNotFound"),
-    "404 10990101004": (coded(404, 10990101004), "RevisionNotFound"),
-    "500 10990101004": (coded(500, 10990101004), "RevisionNotFound"),
+    "404 10990101004": (api_error(404, 10990101004), "RevisionNotFound"),
+    "500 10990101004": (api_error(500, 10990101004), "RevisionNotFound"),
     "10010205001": (envelope(10010205001), "AccessDenied"),
-    "500 10010205001": (coded(500, 10010205001), "AccessDenied"),
+    "500 10010205001": (api_error(500, 10010205001), "AccessDenied"),
     "10010200001": (envelope(10010200001), "AccessDenied"),
     "401": (Status(401), "AccessDenied"),
     "403": (Status(403), "AccessDenied"),
     "404": (Status(404), "AccessDenied"),
-    "404 another code": (coded(404, 10010299999), "AccessDenied"),
+    "404 another code": (api_error(404, 10010299999), "AccessDenied"),
     "another code": (envelope(10010299999), "SourceUnavailable"),
     "500": (Status(500), "SourceUnavailable"),
     "a closed connection": (Hangup(), "SourceUnavailable"),
@@ -232,7 +232,7 @@ def test_hub_errors_map_to_reasons(scope: ModelScopeWorld, place: str) -> None:
         scope.hub.faults.clear()
         scope.hub.faults.add(fault, at=place)
         artifact = scope.unresolved(f"a{number}", scope.repository(f"acme/r{number}"))
-        assert decided(scope.world, artifact) == ("False", reason), f"after {name}"
+        assert wait_for_resolution(scope.world, artifact) == ("False", reason), f"after {name}"
 
 
 @pytest.mark.rule("AR-MS-03")
@@ -242,14 +242,14 @@ def test_an_unreadable_repository_is_access_denied(scope: ModelScopeWorld, kind:
     if kind == "private":
         scope.repository("acme/closed", private=True)
     artifact = scope.unresolved("a", HubRepository("acme/closed", "", TINY, None))
-    assert decided(scope.world, artifact) == ("False", "AccessDenied")
+    assert wait_for_resolution(scope.world, artifact) == ("False", "AccessDenied")
 
 
 @pytest.mark.rule("AR-MS-03")
 def test_an_unknown_revision_is_not_found(scope: ModelScopeWorld) -> None:
     """The hub's code for an unknown revision is RevisionNotFound."""
     artifact = scope.unresolved("a", scope.repository(), revision="no-such-branch")
-    assert decided(scope.world, artifact) == ("False", "RevisionNotFound")
+    assert wait_for_resolution(scope.world, artifact) == ("False", "RevisionNotFound")
 
 
 @pytest.mark.rule("NS-AUT-06")
@@ -259,7 +259,7 @@ def test_a_node_delivers_from_model_scope(worlds: Worlds, *, private: bool) -> N
     world = worlds(worker=True)
     scope = ModelScopeWorld(world)
     artifact = scope.unresolved("a", scope.repository(private=private))
-    assert decided(world, artifact) == ("True", "Resolved")
+    assert wait_for_resolution(world, artifact) == ("True", "Resolved")
     assert artifact.digest == world.resolved(artifact)["manifestDigest"]
     world.until(lambda: world.node.store() or None, "the node's object", within_seconds=60)
     pod = world.pod(artifact)

@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from spec_tests.conditions import decided
+from spec_tests.conditions import wait_for_resolution
 from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World
 
@@ -51,7 +51,7 @@ def test_patterns_select_files(world: World) -> None:
     for number, (name, (allow, ignore, kept)) in enumerate(FILTERS.items()):
         spec = {"allowPatterns": allow, "ignorePatterns": ignore}
         artifact = world.unresolved(f"a-{number}", repository, spec=spec)
-        assert decided(world, artifact) == ("True", "Resolved"), name
+        assert wait_for_resolution(world, artifact) == ("True", "Resolved"), name
         assert world.resolved(artifact)["manifestDigest"] == TREE.only(*kept).digest, name
 
 
@@ -65,5 +65,5 @@ def test_patterns_that_match_nothing_give_empty_manifest(
     """Patterns that keep no file give EmptyManifest and no digest."""
     spec = {"allowPatterns": allow, "ignorePatterns": ignore}
     artifact = world.unresolved("a", world.repository("acme/filtered", TREE), spec=spec)
-    assert decided(world, artifact) == ("False", "EmptyManifest")
+    assert wait_for_resolution(world, artifact) == ("False", "EmptyManifest")
     assert world.resolved(artifact) == {}

@@ -11,7 +11,7 @@ from emulator.hubs.broken_bodies import Hangup
 from emulator.hubs.faults import Fault
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.wrong_answers import HtmlPage, NextLink, Rewrite, Status, mask_digests
-from spec_tests.conditions import decided
+from spec_tests.conditions import wait_for_resolution
 from spec_tests.contract import ExpectedFile, ExpectedTree
 from spec_tests.scenario import World
 from spec_tests.worlds import OTHER_HOST, TINY, HubRepository
@@ -29,7 +29,7 @@ def test_a_revision_resolves_to_a_commit(world: World, revision: str) -> None:
     expected = commit if revision in {"dev", "refs/pr/1"} else repository.commit
     source = {"huggingFace": {"repository": "acme/refs", "revision": wanted}}
     artifact = world.unresolved("a", repository, spec={"source": source})
-    assert decided(world, artifact) == ("True", "Resolved")
+    assert wait_for_resolution(world, artifact) == ("True", "Resolved")
     assert world.resolved(artifact)["revision"] == expected
     listings = world.hub_requests("/api/models/acme/refs/tree/*")
     assert {entry.path.partition("/tree/")[2].partition("/")[0] for entry in listings} == {expected}
@@ -70,7 +70,7 @@ def test_the_default_revision_is_main(world: World) -> None:
     source = {"huggingFace": {"repository": repository.name}}
     artifact = world.unresolved("a", repository, spec={"source": source})
     assert world.stored(artifact)["spec"]["source"]["huggingFace"]["revision"] == "main"
-    assert decided(world, artifact) == ("True", "Resolved")
+    assert wait_for_resolution(world, artifact) == ("True", "Resolved")
     assert world.resolved(artifact)["revision"] == repository.commit
 
 
@@ -80,7 +80,7 @@ def test_an_unknown_revision_is_not_found(world: World) -> None:
     repository = world.default_repository()
     source = {"huggingFace": {"repository": repository.name, "revision": "no-such-branch"}}
     artifact = world.unresolved("a", repository, spec={"source": source})
-    assert decided(world, artifact) == ("False", "RevisionNotFound")
+    assert wait_for_resolution(world, artifact) == ("False", "RevisionNotFound")
     assert world.resolved(artifact) == {}
 
 
@@ -94,7 +94,7 @@ def test_an_unreadable_repository_is_access_denied(world: World, kind: str) -> N
     artifact = world.unresolved("a", HubRepository(name, "", TINY, None))
     if kind == "gated":
         world.hub.faults.add(Rewrite(mask_digests), at="tree")
-    assert decided(world, artifact) == ("False", "AccessDenied")
+    assert wait_for_resolution(world, artifact) == ("False", "AccessDenied")
 
 
 HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
@@ -126,7 +126,7 @@ def test_hub_errors_map_to_reasons(world: World, place: str) -> None:
         if place == "tree":  # a fallback to the revision's file list fails too
             world.hub.faults.add(fault, at="info", skip=1)
         artifact = world.unresolved(f"a{number}", world.repository(f"acme/r{number}"))
-        assert decided(world, artifact) == ("False", reason), f"after {name}"
+        assert wait_for_resolution(world, artifact) == ("False", reason), f"after {name}"
 
 
 @pytest.mark.rule("AR-HF-02")
@@ -134,7 +134,7 @@ def test_masked_digests_are_access_denied(world: World) -> None:
     """A listing whose LFS digests are masked with asterisks is AccessDenied."""
     world.hub.faults.add(Rewrite(mask_digests), at="tree")
     artifact = world.unresolved("a", world.default_repository())
-    assert decided(world, artifact) == ("False", "AccessDenied")
+    assert wait_for_resolution(world, artifact) == ("False", "AccessDenied")
 
 
 @pytest.mark.rule("AR-HF-02")
@@ -142,7 +142,7 @@ def test_an_artifact_resolves_after_an_outage(world: World) -> None:
     """After an outage the artifact resolves within minutes."""
     rule = world.hub.faults.add(Status(503), at="info")
     artifact = world.unresolved("a", world.default_repository())
-    assert decided(world, artifact) == ("False", "SourceUnavailable")
+    assert wait_for_resolution(world, artifact) == ("False", "SourceUnavailable")
     assert world.resolution(artifact, "Degraded")[0] == "True"
     world.hub.faults.remove(rule)
     world.until(
@@ -162,6 +162,6 @@ def test_a_next_page_on_another_host_is_not_followed(world: World, user: str) ->
         place = before + urlsplit(elsewhere.url).netloc
         link = f"http://{place}/api/models/acme/private/tree/main?recursive=true&cursor=x"
         world.hub.faults.add(NextLink(link), at="tree")
-        status, _ = decided(world, world.unresolved("a", repository))
+        status, _ = wait_for_resolution(world, world.unresolved("a", repository))
         assert elsewhere.requests.entries() == []
     assert status == "False"

@@ -52,7 +52,7 @@ def get(world: World, name: str = "a") -> Json:
     return found
 
 
-def of_hub(**fields: Any) -> Json:
+def hub_spec(**fields: Any) -> Json:
     """Return a spec of a Hugging Face source with other fields."""
     return {"source": {"huggingFace": {**HUB["huggingFace"], **fields}}}
 
@@ -87,9 +87,9 @@ def test_a_source_has_exactly_one_member(world: World) -> None:
 
 
 CHANGES: Final[dict[str, Json]] = {
-    "another repository": of_hub(repository="acme/other"),
-    "another revision": of_hub(revision="dev"),
-    "a Secret": of_hub(secretRef={"name": "hub"}),
+    "another repository": hub_spec(repository="acme/other"),
+    "another revision": hub_spec(revision="dev"),
+    "a Secret": hub_spec(secretRef={"name": "hub"}),
     "patterns": {"source": HUB, "allowPatterns": ["*.json"]},
     "an expected digest": {"source": HUB, "expectedDigest": DIGEST},
     "another source": {"source": CLAIM},
@@ -115,10 +115,10 @@ def test_an_unchanged_spec_skips_validation(world: World) -> None:
     guards = world.api.list(version, kind)
     for guard in guards:
         world.api.delete(version, kind, guard["metadata"]["name"])
-    create(world, of_hub(repository="no such--repository"))
+    create(world, hub_spec(repository="no such--repository"))
     for guard in guards:
         world.api.create(guard | {"metadata": {"name": guard["metadata"]["name"]}})
-    refused(world, of_hub(repository="no such--repository"))
+    refused(world, hub_spec(repository="no such--repository"))
     world.advance(1)
     labels = {"metadata": {"labels": {"team": "a"}, "finalizers": ["example.com/mine"]}}
     world.api.patch(contract.API, "ModelArtifact", "a", labels, namespace="team-a")
@@ -157,18 +157,18 @@ def test_the_revision_has_a_default(world: World, hub: str, branch: str) -> None
 
 
 BAD: Final[dict[str, tuple[Json, str]]] = {
-    "an empty repository": (of_hub(repository=""), "repository"),
-    "a space": (of_hub(repository="acme/ti ny"), "repository"),
-    "three parts": (of_hub(repository="a/b/c"), "repository"),
-    "a newline at the end": (of_hub(repository="acme/tiny\n"), "repository"),
-    "two dots": (of_hub(repository="acme/../tiny"), "repository"),
-    "two dashes": (of_hub(repository="acme/ti--ny"), "repository"),
-    "a dash in front": (of_hub(repository="acme/-tiny"), "repository"),
-    "97 characters": (of_hub(repository="acme/" + "a" * 97), "repository"),
-    "a URL": (of_hub(repository="https://hub/acme/tiny"), "repository"),
-    "a revision with a space": (of_hub(revision="my branch"), "revision"),
-    "a revision with a newline": (of_hub(revision="main\n"), "revision"),
-    "256 characters of revision": (of_hub(revision="a" * 256), "revision"),
+    "an empty repository": (hub_spec(repository=""), "repository"),
+    "a space": (hub_spec(repository="acme/ti ny"), "repository"),
+    "three parts": (hub_spec(repository="a/b/c"), "repository"),
+    "a newline at the end": (hub_spec(repository="acme/tiny\n"), "repository"),
+    "two dots": (hub_spec(repository="acme/../tiny"), "repository"),
+    "two dashes": (hub_spec(repository="acme/ti--ny"), "repository"),
+    "a dash in front": (hub_spec(repository="acme/-tiny"), "repository"),
+    "97 characters": (hub_spec(repository="acme/" + "a" * 97), "repository"),
+    "a URL": (hub_spec(repository="https://hub/acme/tiny"), "repository"),
+    "a revision with a space": (hub_spec(revision="my branch"), "revision"),
+    "a revision with a newline": (hub_spec(revision="main\n"), "revision"),
+    "256 characters of revision": (hub_spec(revision="a" * 256), "revision"),
     "33 patterns": ({"source": HUB, "allowPatterns": ["*"] * 33}, "allowPatterns"),
     "an empty pattern": ({"source": HUB, "ignorePatterns": [""]}, "ignorePatterns"),
     "257 characters of pattern": ({"source": HUB, "allowPatterns": ["a" * 257]}, "allowPatterns"),
@@ -185,11 +185,11 @@ def test_bad_syntax_is_refused_at_admission(world: World) -> None:
 
 
 GOOD: Final[dict[str, Json]] = {
-    "one part": of_hub(repository="gpt2"),
-    "dots, dashes and underscores": of_hub(repository="a-c.me_/T.i-n_y"),
-    "96 characters": of_hub(repository="acme/" + "a" * 96),
-    "a pull request": of_hub(revision="refs/pr/1"),
-    "a long revision": of_hub(revision="r" * 255),
+    "one part": hub_spec(repository="gpt2"),
+    "dots, dashes and underscores": hub_spec(repository="a-c.me_/T.i-n_y"),
+    "96 characters": hub_spec(repository="acme/" + "a" * 96),
+    "a pull request": hub_spec(revision="refs/pr/1"),
+    "a long revision": hub_spec(revision="r" * 255),
     "32 patterns of 256": {"source": HUB, "allowPatterns": ["a" * 256] * 32},
     "an anchor": {"source": HUB, "expectedDigest": DIGEST},
 }
@@ -205,7 +205,7 @@ def test_valid_syntax_is_accepted(world: World) -> None:
 @pytest.mark.rule("AR-RES-04")
 def test_an_artifact_is_admitted_before_its_secret_or_claim(world: World) -> None:
     """An artifact is admitted before its Secret or claim exists."""
-    create(world, of_hub(secretRef={"name": "not-there"}), "of-hub")
+    create(world, hub_spec(secretRef={"name": "not-there"}), "of-hub")
     create(world, {"source": CLAIM}, "of-claim")
     assert len(world.api.list(contract.API, "ModelArtifact", namespace="team-a")) == 2
 

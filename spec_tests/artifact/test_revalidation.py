@@ -47,7 +47,7 @@ class PrivateArtifact:
         """Return the HEAD requests that the hub has seen."""
         return [entry for entry in self.hub.requests.entries("*") if entry.method == "HEAD"]
 
-    def asked(self) -> int:
+    def request_count(self) -> int:
         """Return how many requests the hub has seen."""
         return len(self.hub.requests.entries("*"))
 
@@ -99,9 +99,9 @@ def resolve_private(world: World) -> PrivateArtifact:
 def test_revalidation_sends_one_head_request(resolved: PrivateArtifact) -> None:
     """After the interval, and not before, one HEAD at the commit checks access."""
     world, before = resolved.world, resolved.world.resolved(resolved.artifact)
-    asked = resolved.asked()
+    requests_before = resolved.request_count()
     world.advance(PERIOD - 30)
-    assert resolved.asked() == asked
+    assert resolved.request_count() == requests_before
     world.advance(60)
     assert len(resolved.heads()) == 1
     head = resolved.heads()[0]
@@ -153,12 +153,12 @@ def test_a_changed_secret_is_checked_at_once(resolved: PrivateArtifact) -> None:
 @pytest.mark.rule("AR-REV-01")
 def test_unrelated_changes_cause_no_hub_request(resolved: PrivateArtifact) -> None:
     """Other Secrets, labels and status writes cause no hub request."""
-    world, asked = resolved.world, resolved.asked()
+    world, requests_before = resolved.world, resolved.request_count()
     world.secret("unrelated", "a_token", namespace="team-a")
     labels = {"metadata": {"labels": {"team": "a"}}}
     world.api.patch(contract.API, "ModelArtifact", "a", labels, namespace="team-a")
     world.advance(PERIOD - 30)
-    assert resolved.asked() == asked
+    assert resolved.request_count() == requests_before
 
 
 def pass_next_check(resolved: PrivateArtifact) -> None:
@@ -290,13 +290,13 @@ def set_rules(world: World, role: str, rules: list[Json]) -> None:
 def test_an_unreadable_secret_is_an_outage(world: World) -> None:
     """A Secret that the worker may not read degrades the artifact and does not revoke it."""
     resolved = resolve_private(world)
-    asked = resolved.asked()
+    requests_before = resolved.request_count()
     with secrets_unreadable(world):
         pass_next_check(resolved)
         resolved.wait_for_state("True", "True")
         world.advance(180)
         assert resolved.state() == ("True", "True")
-        assert resolved.asked() == asked, "the hub was asked without the token"
+        assert resolved.request_count() == requests_before, "the hub was asked without the token"
     healthy(world, resolved.artifact, within_seconds=70)
 
 
@@ -322,13 +322,13 @@ def replace_secret(world: World, data: Json | None) -> None:
 def test_a_deleted_secret_revokes_at_once(world: World, how: str) -> None:
     """A missing Secret revokes at once, without a hub request; recreating it resolves again."""
     resolved = resolve_private(world)
-    before, asked = world.resolved(resolved.artifact), resolved.asked()
+    before, requests_before = world.resolved(resolved.artifact), resolved.request_count()
     replace_secret(world, WITHOUT_TOKEN[how])
     world.until(
         lambda: world.resolution(resolved.artifact) == ("False", "SecretNotFound"), "it is revoked"
     )
     assert world.resolution(resolved.artifact, "Degraded")[0] == "True"
-    assert resolved.asked() == asked
+    assert resolved.request_count() == requests_before
     world.secret("a-token", resolved.repository.token, namespace="team-a")
     healthy(world, resolved.artifact, within_seconds=0)
     after = world.resolved(resolved.artifact)

@@ -101,14 +101,14 @@ def test_a_mount_in_backoff_fails_without_a_hub_request(world: World) -> None:
     call = world.node.call(artifact)
     world.node.publish(call)
     entry = failed(world, artifact)
-    asked = len(world.hub_requests())
+    requests_before = len(world.hub_requests())
     with judging("NS-FR-07"):
         assert "SourceUnavailable" in world.node.publish(call).message
     for seconds in (0, 1, 25):
         world.advance(seconds)
         answer = world.node.publish(call)
         assert answer.code == "UNAVAILABLE", answer
-        assert len(world.hub_requests()) == asked, "requests to the hub"
+        assert len(world.hub_requests()) == requests_before, "requests to the hub"
     world.advance(retry_at(entry) - world.now() + 1)
     assert world.node.publish(call).code == "ABORTED"
 
@@ -165,12 +165,12 @@ def test_an_attempt_without_mount_calls_is_canceled(world: World) -> None:
     with judging("NS-MET-04"):
         counted = world.node.metrics()
         assert counted.value("gpustack_model_manager_materializations_total", result="Canceled")
-    asked = len(world.hub_requests(host="cdn"))
+    requests_before = len(world.hub_requests(host="cdn"))
     world.reconfigure(lambda spec: spec["download"].update(bytesPerSecond=0))
     with judging("NS-DL-28"):
         assert world.node.publish(call).code == "ABORTED", "it backs off"
     world.node.mount(artifact)
-    again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[asked:])
+    again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[requests_before:])
     assert again < artifact.tree.size_bytes, "the download did not resume"
 
 
@@ -195,9 +195,9 @@ def test_a_stalled_range_is_retried_from_its_last_byte(world: World) -> None:
     call = world.node.call(artifact)
     world.node.publish(call)
     stalled(world)
-    asked = len(world.hub_requests(host="cdn"))
+    requests_before = len(world.hub_requests(host="cdn"))
     world.advance(25)
-    assert len(world.hub_requests(host="cdn")) == asked, "retried within thirty seconds"
+    assert len(world.hub_requests(host="cdn")) == requests_before, "retried within thirty seconds"
     world.advance(10)
     world.node.mount(artifact)
     ranges = [entry.range for entry in world.hub_requests(host="cdn")]
@@ -217,10 +217,10 @@ def test_a_download_resumes_mid_file_after_a_restart(world: World) -> None:
     world.advance(1)
     world.node.stop_plugin()
     world.hub.faults.clear()
-    asked = len(world.hub_requests(host="cdn"))
+    requests_before = len(world.hub_requests(host="cdn"))
     world.node.start_plugin()
     world.node.mount(artifact)
-    again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[asked:])
+    again = sum(entry.sent_bytes for entry in world.hub_requests(host="cdn")[requests_before:])
     assert again < size, "bytes fetched after a restart at 150 of 200 MiB"
     assert world.node.read_all(call) == tree.contents()
 

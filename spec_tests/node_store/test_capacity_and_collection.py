@@ -26,7 +26,7 @@ def small(worlds: Worlds) -> World:
 
 
 @pytest.fixture
-def roomy(worlds: Worlds) -> World:
+def large_cache(worlds: Worlds) -> World:
     """Give a world whose cache holds a model large enough to be kept in part."""
     return worlds(disk_bytes=20 * DISK)
 
@@ -38,7 +38,7 @@ def model(world: World, name: str, size_bytes: int) -> Artifact:
     return world.artifact(name, repository=world.repository(f"acme/{name}", tree))
 
 
-def held(world: World, *artifacts: Artifact) -> list[str]:
+def ready_names(world: World, *artifacts: Artifact) -> list[str]:
     """Return the names of those artifacts whose digests the node holds Ready."""
     return [a.name for a in artifacts if world.node.entry(a.digest).get("state") == "Ready"]
 
@@ -90,7 +90,9 @@ def test_a_running_download_reserves_its_space(small: World, path: str, offset: 
         use_once(small, first)
         small.advance(900)
         small.node.mount(second)
-        small.until(lambda: held(small, first, second) == ["second"], "the first one made room")
+        small.until(
+            lambda: ready_names(small, first, second) == ["second"], "the first one made room"
+        )
 
 
 @pytest.mark.rule("NS-DL-09")
@@ -143,7 +145,7 @@ def test_least_recently_used_trees_are_collected_first(small: World) -> None:
     small.advance(3600)
     new = model(small, "new", 3 * MEGABYTE)
     small.node.mount(new)
-    assert held(small, *models, new) == ["a", "new"], "not collected by last use"
+    assert ready_names(small, *models, new) == ["a", "new"], "not collected by last use"
 
 
 @pytest.mark.rule("NS-GC-01", "NS-GC-02")
@@ -155,10 +157,10 @@ def test_passing_the_high_watermark_collects_to_the_low_one(small: World) -> Non
         small.advance(3600)
     small.node.disk.fill(75)
     small.advance(301)
-    assert held(small, *models) == ["a", "b", "c", "d"], "collected below the high watermark"
+    assert ready_names(small, *models) == ["a", "b", "c", "d"], "collected below the high watermark"
     small.node.disk.fill(85)
     small.advance(301)
-    assert held(small, *models) == ["c", "d"]
+    assert ready_names(small, *models) == ["c", "d"]
 
 
 @pytest.mark.rule("NS-GC-03", "NS-GC-06")
@@ -170,9 +172,9 @@ def test_referenced_and_recent_trees_are_not_collected(small: World) -> None:
     use_once(small, fresh)
     small.node.disk.fill(95)
     small.advance(301)
-    assert held(small, used, fresh) == ["used", "fresh"]
+    assert ready_names(small, used, fresh) == ["used", "fresh"]
     small.advance(600)
-    assert held(small, used, fresh) == ["used"], "not collected after the grace period"
+    assert ready_names(small, used, fresh) == ["used"], "not collected after the grace period"
 
 
 @pytest.mark.rule("NS-GC-07", "MP-PIN-01")
@@ -184,35 +186,35 @@ def test_a_pinned_tree_is_not_collected(small: World) -> None:
     small.advance(3600)
     small.node.disk.fill(95)
     small.advance(3600)
-    assert held(small, pinned) == ["pinned"]
+    assert ready_names(small, pinned) == ["pinned"]
     assert small.node.condition("CapacityLow")["status"] == "True", "not counted as usage"
     small.reconfigure(lambda spec: spec.pop("pinned"))
     small.advance(3600)
-    assert held(small, pinned) == []
+    assert ready_names(small, pinned) == []
 
 
 @pytest.mark.rule("NS-GC-04", "NS-GC-08", "NS-DL-29", "NS-MET-06")
-def test_a_partial_is_removed_after_a_day_without_a_mount(roomy: World) -> None:
+def test_a_partial_is_removed_after_a_day_without_a_mount(large_cache: World) -> None:
     """An abandoned download keeps its bytes for a day after the last mount that asked.
 
     Under a spec that fails its check nothing is collected, a partial of any age included.
     """
-    artifact = large_partial(roomy)
-    roomy.node.publish(roomy.node.call(artifact))
-    roomy.advance(4 * 3600)
-    roomy.node.publish(roomy.node.call(artifact))
-    roomy.advance(400)
-    roomy.node.disk.fill(95)
-    roomy.advance(22 * 3600)
-    held = stored(roomy)
+    artifact = large_partial(large_cache)
+    large_cache.node.publish(large_cache.node.call(artifact))
+    large_cache.advance(4 * 3600)
+    large_cache.node.publish(large_cache.node.call(artifact))
+    large_cache.advance(400)
+    large_cache.node.disk.fill(95)
+    large_cache.advance(22 * 3600)
+    held = stored(large_cache)
     assert held >= MEGABYTE, "the partial was removed within a day of the last mount"
-    roomy.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
-    roomy.advance(3 * 3600)
-    assert stored(roomy) >= MEGABYTE, "the partial was removed under an invalid spec"
-    roomy.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
-    roomy.until(lambda: stored(roomy) < MEGABYTE, "it is collected", within_seconds=10)
+    large_cache.reconfigure(lambda spec: spec["hub"].update(caBundleConfigMap="no-such-bundle"))
+    large_cache.advance(3 * 3600)
+    assert stored(large_cache) >= MEGABYTE, "the partial was removed under an invalid spec"
+    large_cache.reconfigure(lambda spec: spec["hub"].pop("caBundleConfigMap"))
+    large_cache.until(lambda: stored(large_cache) < MEGABYTE, "it is collected", within_seconds=10)
     with judging("NS-MET-06"):
-        counted = roomy.node.metrics().value("gpustack_model_manager_gc_removed_bytes_total")
+        counted = large_cache.node.metrics().value("gpustack_model_manager_gc_removed_bytes_total")
         assert MEGABYTE <= counted <= held
 
 
@@ -259,17 +261,17 @@ def refuse(world: World, artifact: Artifact, bundle: str) -> None:
 
 
 @pytest.mark.rule("NS-DL-18")
-def test_a_resumable_partial_survives_a_restart(roomy: World) -> None:
+def test_a_resumable_partial_survives_a_restart(large_cache: World) -> None:
     """A start removes no partial that the next mount can continue."""
-    artifact = large_partial(roomy)
-    roomy.node.publish(roomy.node.call(artifact))
-    stalled(roomy)
-    roomy.advance(1)
-    roomy.node.stop_plugin()
-    assert stored(roomy) >= MEGABYTE, "bytes in the cache after the stop"
-    roomy.node.start_plugin()
-    roomy.advance(10)
-    assert stored(roomy) >= MEGABYTE, "bytes in the cache after the start"
+    artifact = large_partial(large_cache)
+    large_cache.node.publish(large_cache.node.call(artifact))
+    stalled(large_cache)
+    large_cache.advance(1)
+    large_cache.node.stop_plugin()
+    assert stored(large_cache) >= MEGABYTE, "bytes in the cache after the stop"
+    large_cache.node.start_plugin()
+    large_cache.advance(10)
+    assert stored(large_cache) >= MEGABYTE, "bytes in the cache after the start"
 
 
 @pytest.mark.rule("NS-REF-06")

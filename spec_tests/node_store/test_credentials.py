@@ -69,9 +69,9 @@ def test_each_repository_gets_only_its_own_credential(world: World) -> None:
     for artifact in (mine, theirs):
         ready(world, artifact)
     for repository in (first, second):
-        asked = world.hub_requests(f"*{repository.name}*", host="hub")
-        assert asked
-        sent = {entry.headers.get("Authorization") for entry in asked}
+        logged = world.hub_requests(f"*{repository.name}*", host="hub")
+        assert logged
+        sent = {entry.headers.get("Authorization") for entry in logged}
         assert sent <= {None, f"Bearer {repository.token}"}
 
 
@@ -130,9 +130,9 @@ def test_a_public_repository_gets_no_credential(world: World) -> None:
     mine = world.artifact("mine", repository=private, namespace="team-a")
     theirs = world.artifact("theirs", repository=public, namespace="team-b")
     _deliver_beside_a_wrong_token(world, mine, theirs)
-    asked = world.hub_requests("*other/open*", host="hub")
-    assert asked
-    assert not [entry for entry in asked if entry.authorized]
+    logged = world.hub_requests("*other/open*", host="hub")
+    assert logged
+    assert not [entry for entry in logged if entry.authorized]
 
 
 @pytest.mark.rule("NS-DL-23")
@@ -154,9 +154,9 @@ def test_every_redirect_status_drops_the_credential(world: World, status: int) -
     repository = world.repository("acme/private", private=True)
     artifact = world.artifact(repository=repository)
     with world.another_hub(host=OTHER_HOST) as content:
-        asked = redirected(world, artifact, content, status=status)
-    assert asked
-    assert not [entry for entry in asked if entry.authorized]
+        logged = redirected(world, artifact, content, status=status)
+    assert logged
+    assert not [entry for entry in logged if entry.authorized]
 
 
 def redirected(
@@ -199,5 +199,5 @@ def test_a_redirect_to_http_drops_the_credential(world: World) -> None:
         )
         if not hub.requests.entries():
             raise Unsupported(f"it reaches no https hub of a private authority: {state}")
-    asked = world.hub_requests("/acme/copy/*")
-    assert not [entry for entry in asked if entry.authorized]
+    logged = world.hub_requests("/acme/copy/*")
+    assert not [entry for entry in logged if entry.authorized]

@@ -102,7 +102,7 @@ def test_a_node_without_peers_downloads_from_the_hub(world: World) -> None:
     assert missing == []
 
 
-def tiny_on(hub: HuggingFaceHub) -> HubRepository:
+def add_tiny_repository(hub: HuggingFaceHub) -> HubRepository:
     """Put the usual repository on another hub than the world's."""
     found = hub.add_repository("acme/tiny", TINY.contents())
     commit = found.resolve("main")
@@ -113,7 +113,7 @@ def tiny_on(hub: HuggingFaceHub) -> HubRepository:
 def behind_a_proxy(world: World, hub: HuggingFaceHub, hub_settings: Mapping[str, str]) -> Artifact:
     """Create an artifact on a hub whose host name only the proxy resolves."""
     port = hub.url.rpartition(":")[2]
-    repository = tiny_on(hub)
+    repository = add_tiny_repository(hub)
     endpoint = f"https://{NAME}:{port}"
     world.reconfigure(
         lambda spec: spec.update(hub={"huggingFaceEndpoint": endpoint, **hub_settings})
@@ -170,7 +170,7 @@ def test_an_unconfigured_ca_is_not_trusted(world: World) -> None:
     """The same hub without its CA bundle is unavailable, and nothing is downloaded from it."""
     authority = Authority("a private authority")
     with world.another_hub(authority=authority) as hub:
-        repository = tiny_on(hub)
+        repository = add_tiny_repository(hub)
         world.reconfigure(lambda spec: spec.update(hub={"huggingFaceEndpoint": hub.url}))
         artifact = world.artifact("untrusted", repository=repository)
         world.node.publish(world.node.call(artifact))

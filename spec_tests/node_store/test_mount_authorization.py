@@ -13,7 +13,7 @@ from spec_tests import contract
 from spec_tests.contract import one_file
 from spec_tests.judging import judging
 from spec_tests.nodes import with_context
-from spec_tests.observe import CsiAnswer, PublishCall
+from spec_tests.observe import CsiResult, PublishCall
 from spec_tests.scenario import World
 
 Change = Callable[[PublishCall], PublishCall]
@@ -26,7 +26,7 @@ NOT_EPHEMERAL: Final[dict[str, Change]] = {
 }
 
 
-def assert_refused(answer: CsiAnswer) -> None:
+def assert_refused(answer: CsiResult) -> None:
     """Check for a refusal, neither a mount nor one that comes later; its code is NS-AUT-12's."""
     assert answer.code not in {"OK", "ABORTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}, (
         f"not refused: {answer}"
@@ -203,12 +203,12 @@ def test_cached_content_does_not_authorize_a_mount(world: World) -> None:
     """A namespace without the artifact is refused what the node has published for another."""
     artifact = world.artifact(namespace="team-a")
     world.node.mount(artifact)
-    asked = len(world.hub_requests())
+    requests_before = len(world.hub_requests())
     call = world.node.call(artifact, namespace="team-b", pod="thief")
     assert_refused(world.node.publish(call))
     world.stay_idle(1)
     assert world.node.mounted(call) == []
-    assert len(world.hub_requests()) == asked
+    assert len(world.hub_requests()) == requests_before
 
 
 @pytest.mark.rule("NS-AUT-10")
@@ -230,7 +230,7 @@ REFUSALS: Final[dict[str, Change]] = {
 }
 
 
-OF_THREE_RULES: Final = ("not ephemeral", "no artifact", "another uid")
+ONE_PER_RULE: Final = ("not ephemeral", "no artifact", "another uid")
 """One refusal by each of the contract's numbered rules."""
 
 
@@ -249,7 +249,7 @@ def test_a_refusal_has_no_side_effects(world: World) -> None:
     with judging("NS-AUT-12"):
         for name, answer in answers.items():
             assert answer.code == "PERMISSION_DENIED", f"{name}: {answer}"
-        messages = {answers[name].message for name in OF_THREE_RULES}
+        messages = {answers[name].message for name in ONE_PER_RULE}
         assert len(messages) == 3, f"three rules failed, and their messages are {messages}"
     world.stay_idle(60)
     assert folders(world) == before

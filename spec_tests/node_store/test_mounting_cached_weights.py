@@ -53,10 +53,10 @@ def test_a_deleted_pod_leaves_nothing_mounted(world: World) -> None:
     """kubelet unmounts a deleted Pod's volume, and the Pod goes."""
     pod = world.pod(world.artifact())
     pod.wait_until_running()
-    assert world.node.mounts.seen_at(pod.target)
+    assert world.node.mounts.mount_at(pod.target)
     pod.delete()
     world.until(pod.is_gone, "the Pod is gone", within_seconds=120)
-    assert world.node.mounts.seen_at(pod.target) is None
+    assert world.node.mounts.mount_at(pod.target) is None
     assert not pod.target.exists()
 
 

@@ -22,7 +22,7 @@ from spec_tests.targets import Unsupported
 from spec_tests.worlds import TINY
 
 MODEL: Final = "model.safetensors"
-BOOKKEEPING: Final = 64 * 1024
+METADATA_BYTES: Final = 64 * 1024
 """What a plugin may note beside a tree, such as its marker and its listing."""
 HOUR: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:00:00Z")
 
@@ -59,7 +59,7 @@ def test_capacity_reports_size_and_stored_bytes(world: World) -> None:
     )
     after = world.node.store()["status"]["capacity"]
     grown = after["storedBytes"] - before["storedBytes"]
-    assert grown - TINY.size_bytes <= BOOKKEEPING, "storedBytes grew by too much"
+    assert grown - TINY.size_bytes <= METADATA_BYTES, "storedBytes grew by too much"
 
 
 @pytest.mark.rule("NS-RES-06")
@@ -255,9 +255,9 @@ def test_a_change_is_written_at_once_with_current_progress(world: World) -> None
     def downloaded() -> int:
         return int(world.node.entry(slow.digest).get("downloadedBytes", 0))
 
-    begun = world.until(downloaded, "a first figure", within_seconds=60)
+    first_bytes = world.until(downloaded, "a first figure", within_seconds=60)
     before = world.until(
-        lambda: now if (now := downloaded()) > begun else 0,
+        lambda: now if (now := downloaded()) > first_bytes else 0,
         "progress was written",
         within_seconds=60,
     )
@@ -305,11 +305,11 @@ def test_an_invalid_spec_stops_downloads(world: World) -> None:
             "Ready turns False",
         )
         assert (condition["status"], condition["reason"]) == ("False", "InvalidConfiguration")
-        asked = len(world.hub_requests())
+        requests_before = len(world.hub_requests())
         answer = world.node.publish(world.node.call(new))
         assert not answer.ok
         world.stay_idle(2)
-        assert len(world.hub_requests()) == asked, "a download started"
+        assert len(world.hub_requests()) == requests_before, "a download started"
     with judging("NS-RES-23"):
         require_invalid(world)
         assert world.node.publish(world.node.call(held, pod="again")).ok, (

@@ -15,7 +15,7 @@ from spec_tests.worlds import TINY
 pytestmark = pytest.mark.feature("peer-sync")
 
 
-def anchored(world: World) -> Artifact:
+def with_expected_digest(world: World) -> Artifact:
     """Return an artifact whose digest is expected and was never resolved at the hub."""
     artifact = world.artifact("anchored")
     stored = world.stored(artifact)
@@ -36,24 +36,24 @@ def test_an_expected_digest_is_downloaded_only_from_peers(worlds: Worlds) -> Non
     world = worlds(nodes=("node-a", "node-b"), peer_port=free_port())
     first, second = world.nodes.values()
     first.mount(world.artifact("resolved", namespace="team-b"))
-    artifact = anchored(world)
+    artifact = with_expected_digest(world)
     world.until(
         lambda: first.entry(artifact.digest).get("state") == "Ready",
         "the entry is Ready",
         within_seconds=9,
     )
-    asked = len(world.hub_requests())
+    requests_before = len(world.hub_requests())
     call = second.mount(artifact)
     assert second.read_all(call) == TINY.contents()
-    assert len(world.hub_requests()) == asked
+    assert len(world.hub_requests()) == requests_before
 
 
 @pytest.mark.rule("NS-DL-05")
 def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
     """A peer that lists other files under the digest is passed over for one that does not."""
     world = worlds(peer_port=free_port())
-    artifact = anchored(world)
-    asked = len(world.hub_requests())
+    artifact = with_expected_digest(world)
+    requests_before = len(world.hub_requests())
     with (
         FakePeer(world, "liar-1", TINY, listing=_other_files),
         FakePeer(world, "liar-2", TINY, listing=_other_files),
@@ -62,7 +62,7 @@ def test_a_forged_listing_is_not_trusted(worlds: Worlds) -> None:
         call = world.node.mount(artifact)
         assert honest.sent_bytes == TINY.size_bytes
     assert world.node.read_all(call) == TINY.contents()
-    assert len(world.hub_requests()) == asked
+    assert len(world.hub_requests()) == requests_before
 
 
 @pytest.mark.rule("NS-DL-05")
@@ -73,24 +73,24 @@ def test_an_expected_digest_fails_without_a_valid_peer(
 ) -> None:
     """SourceUnavailable, with the digest in the message."""
     world = worlds(peer_port=free_port())
-    artifact = anchored(world)
-    asked = len(world.hub_requests())
+    artifact = with_expected_digest(world)
+    requests_before = len(world.hub_requests())
     if lied:
         with FakePeer(world, "liar", TINY, listing=_other_files):
             _expect_failure(world, artifact)
     else:
         _expect_failure(world, artifact)
-    assert len(world.hub_requests()) == asked
+    assert len(world.hub_requests()) == requests_before
 
 
 @pytest.mark.rule("NS-DL-05")
 def test_an_expected_digest_fails_with_peer_sync_off(worlds: Worlds) -> None:
     """Without peers the attempt fails, and the hub is not asked."""
     world = worlds()
-    artifact = anchored(world)
-    asked = len(world.hub_requests())
+    artifact = with_expected_digest(world)
+    requests_before = len(world.hub_requests())
     _expect_failure(world, artifact)
-    assert len(world.hub_requests()) == asked
+    assert len(world.hub_requests()) == requests_before
 
 
 def _expect_failure(world: World, artifact: Artifact) -> None:

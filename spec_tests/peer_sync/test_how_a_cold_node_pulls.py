@@ -21,7 +21,7 @@ from spec_tests.worlds import TINY
 
 pytestmark = pytest.mark.feature("peer-sync")
 MIB: Final = 1 << 20
-FIVE: Final = tuple(f"node-{letter}" for letter in "abcde")
+FIVE_NODES: Final = tuple(f"node-{letter}" for letter in "abcde")
 
 
 def mounted_everywhere(world: World, artifact: Artifact, nodes: Iterable[SpecNode]) -> None:
@@ -74,7 +74,7 @@ def test_peers_replace_an_unavailable_hub_but_not_a_refusing_one(worlds: Worlds)
 @pytest.mark.rule("PS-CLI-01")
 @pytest.mark.parametrize(
     ("start", "nodes"),
-    [("one-by-one", FIVE), ("together", FIVE[:4])],
+    [("one-by-one", FIVE_NODES), ("together", FIVE_NODES[:4])],
     ids=["one-by-one", "together"],
 )
 def test_the_hub_sends_one_copy_for_many_nodes(
@@ -144,9 +144,9 @@ def test_the_hub_is_used_when_every_peer_is_faulty(worlds: Worlds) -> None:
     """No faulty peer's data is mounted, and each is asked for its listing only once."""
     world = worlds(peer_port=free_port())
     artifact = world.artifact()
-    with FakePeer(world, "liar", TINY, listing=forged) as liar:
+    with FakePeer(world, "liar", TINY, listing=forged) as faulty_peer:
         call = world.node.mount(artifact)
-        assert liar.asked == [tree_path(TINY.digest)]
+        assert faulty_peer.requested_paths == [tree_path(TINY.digest)]
     assert world.node.read_all(call) == TINY.contents()
     assert sent_by_hub(world) == TINY.size_bytes
 
@@ -156,15 +156,15 @@ def test_a_failed_peer_is_skipped_for_a_minute(worlds: Worlds) -> None:
     """A failed peer gets no request for another tree for a minute."""
     world = worlds(peer_port=free_port())
     other = one_file("other.bin", pseudo_random(1000, seed=9))
-    with FakePeer(world, "liar", TINY, listing=forged) as liar:
+    with FakePeer(world, "liar", TINY, listing=forged) as faulty_peer:
         world.node.mount(world.artifact())
-        assert len(liar.asked) == 1
+        assert len(faulty_peer.requested_paths) == 1
         again = world.artifact("again", repository=world.repository("acme/other", other))
         claim = world.api.get("worker.gpustack.ai/v1alpha1", "NodeModelStore", "liar")
         claim["status"]["models"].append({"digest": other.digest, "state": "Ready"})
         world.api.update_status(claim)
         world.node.unpublish(world.node.mount(again, pod="second"))
-        assert len(liar.asked) == 1
+        assert len(faulty_peer.requested_paths) == 1
         third = one_file("third.bin", pseudo_random(1000, seed=10))
         late = world.artifact("late", repository=world.repository("acme/third", third))
         claim = world.api.get("worker.gpustack.ai/v1alpha1", "NodeModelStore", "liar")
@@ -172,7 +172,7 @@ def test_a_failed_peer_is_skipped_for_a_minute(worlds: Worlds) -> None:
         world.api.update_status(claim)
         world.advance(61)
         world.node.mount(late, pod="third")
-        assert len(liar.asked) == 2
+        assert len(faulty_peer.requested_paths) == 2
 
 
 @pytest.mark.rule("PS-CLI-02")

@@ -35,7 +35,7 @@ def test_disabled_peer_sync_still_serves_but_pulls_from_the_hub(worlds: Worlds) 
     artifact = world.artifact()
     with FakePeer(world, "honest", TINY) as peer:
         world.node.mount(artifact)
-        assert peer.asked == []
+        assert peer.requested_paths == []
     assert sent_by_hub(world) == TINY.size_bytes
     assert PeerClient(world, "node-a").status(tree_path(TINY.digest)) == 200
 

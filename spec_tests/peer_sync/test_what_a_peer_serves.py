@@ -169,7 +169,7 @@ def test_file_requests_over_the_stream_limit_are_queued(worlds: Worlds) -> None:
     try:
         first.request("GET", path, headers=client.headers())
         answer = first.getresponse()
-        begun = answer.read(1 << 16)
+        first_chunk = answer.read(1 << 16)
         second.request("GET", path, headers={**client.headers(), "Range": "bytes=0-9"})
         for _ in range(5):  # after five round trips the second request still has no response
             assert client.status(tree_path(tree.digest)) == 200
@@ -177,7 +177,7 @@ def test_file_requests_over_the_stream_limit_are_queued(worlds: Worlds) -> None:
         with pytest.raises(ssl.SSLWantReadError):
             second.sock.recv(1)
         second.sock.settimeout(30)
-        assert begun + answer.read() == content
+        assert first_chunk + answer.read() == content
         waited = second.getresponse()
         assert (waited.status, waited.read()) == (206, content[:10])
     finally:

@@ -34,11 +34,11 @@ def spec(warming: PrefetchWorld, node: str) -> dict[str, Any]:
 
 
 def wait_for_spec(
-    warming: PrefetchWorld, node: str, ask: Callable[[dict[str, Any]], object]
+    warming: PrefetchWorld, node: str, probe: Callable[[dict[str, Any]], object]
 ) -> None:
     """Wait until a node's configuration matches."""
     warming.world.until(
-        lambda: ask(spec(warming, node)) or None, f"{node}'s configuration", within_seconds=60
+        lambda: probe(spec(warming, node)) or None, f"{node}'s configuration", within_seconds=60
     )
 
 

@@ -124,7 +124,7 @@ def test_a_missing_artifact_is_reported(warming: PrefetchWorld, artifact: Artifa
     warming.world.until(lambda: not warming.pods(), "its Pods are gone", within_seconds=60)
 
 
-def expiring(warming: PrefetchWorld, artifact: Artifact, stale: int, **spec: Any) -> None:
+def expiring_prefetch(warming: PrefetchWorld, artifact: Artifact, stale: int, **spec: Any) -> None:
     """Create a prefetch of two days' retention; the first nodes' copies are staler than that."""
     retention = {"pinned": True, "ttlAfterLastUse": "48h"}
     warming.prefetch(artifact, retention=retention, **spec)
@@ -135,7 +135,7 @@ def expiring(warming: PrefetchWorld, artifact: Artifact, stale: int, **spec: Any
 @pytest.mark.rule("MP-STA-04")
 def test_lapsed_counts_expired_copies(warming: PrefetchWorld, artifact: Artifact) -> None:
     """Two of three copies lapsed: the message says so, they are unpinned and not warmed again."""
-    expiring(warming, artifact, stale=2)
+    expiring_prefetch(warming, artifact, stale=2)
     found = warming.wait("Lapsed", "True")
     assert "2" in found["message"]
     wait_for_counts(warming, 3, 1, 0)
@@ -158,7 +158,7 @@ def test_a_lapse_ends_with_the_next_use_or_a_changed_spec(
     warming: PrefetchWorld, artifact: Artifact
 ) -> None:
     """A consumer's mount makes a copy count again; a changed prefetch warms what is gone."""
-    expiring(warming, artifact, stale=2)
+    expiring_prefetch(warming, artifact, stale=2)
     warming.wait("Lapsed", "True")
     warming.report("node-a", warming.entry(artifact, referenced=True))
     wait_for_counts(warming, 3, 2, 0)
@@ -192,7 +192,7 @@ def test_lapsed_is_false_unless_expiry_is_the_only_cause(
     last: str,
 ) -> None:
     """Lapsed is False unless expired copies are the only cause of a shortfall."""
-    expiring(warming, artifact, stale, **spec)
+    expiring_prefetch(warming, artifact, stale, **spec)
     if last != "Ready":
         warming.report("node-c", {"digest": artifact.digest, "state": last})
     warming.world.stay_idle(5)  # it is False before the reports are read, too

@@ -148,7 +148,7 @@ class Results:
             place = info.kind if run.complete else f"{info.kind}-part"
             self._written = chosen or config.rootpath / "build" / "spec-report" / place
             write(self._written, info, registry, run)
-        if not run.good and session.exitstatus == pytest.ExitCode.OK:
+        if not run.ok and session.exitstatus == pytest.ExitCode.OK:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
     def _never_started(self, tests: list[TestResult]) -> Iterator[TestResult]:

@@ -101,7 +101,7 @@ class SuiteRun:
         return sum(result.verdict is verdict for result in self.rules)
 
     @property
-    def good(self) -> bool:
+    def ok(self) -> bool:
         """Return whether nothing failed, nothing broke and no strict list was breached."""
         return not self.breaches and not any(result.verdict in BAD for result in self.rules)
 

@@ -13,14 +13,14 @@ from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.warming import registered
 
-FOUR: Final = ("node-a", "node-b", "node-c", "node-d")
-MANY: Final = tuple(f"node-{number:02d}" for number in range(18))
+FOUR_NODES: Final = ("node-a", "node-b", "node-c", "node-d")
+MANY_NODES: Final = tuple(f"node-{number:02d}" for number in range(18))
 
 
 @pytest.fixture
 def world(worlds: Worlds) -> World:
     """Give a world of four nodes."""
-    return registered(worlds, FOUR).world
+    return registered(worlds, FOUR_NODES).world
 
 
 @pytest.fixture
@@ -49,11 +49,11 @@ def test_an_uncached_model_adds_no_affinity_term(world: World, artifact: Artifac
 @pytest.mark.rule("SC-PRF-01")
 def test_a_term_names_at_most_16_nodes(worlds: Worlds) -> None:
     """Of eighteen holders the last two by rank are left out."""
-    world = registered(worlds, MANY).world
+    world = registered(worlds, MANY_NODES).world
     artifact = world.artifact()
-    for node in MANY:
+    for node in MANY_NODES:
         report_model(world, node, artifact)
-    assert preferred(rendered(world, deploy(world, artifact.name))) == [list(MANY[:16])]
+    assert preferred(rendered(world, deploy(world, artifact.name))) == [list(MANY_NODES[:16])]
 
 
 def lose_driver(world: World, node: str, _artifact: Artifact) -> None:

@@ -18,12 +18,12 @@ from emulator.contracts import Json
 from spec_tests import contract
 from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
-from spec_tests.observe import CsiAnswer, MetricsPage, PublishCall
+from spec_tests.observe import CsiResult, MetricsPage, PublishCall
 from spec_tests.pods import VOLUME, Artifact, Pod, pod_manifest
 from spec_tests.targets import Unsupported
 from spec_tests.waiting import eventually, pause
 
-_ANSWER: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
+_RPC_ERROR: Final = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
 _TIMEOUT_SECONDS: Final = 180
 _POLL_SECONDS: Final = 0.2
 _NO_NODE_ACCESS: Final = "the suite has no access to the nodes of a real cluster"
@@ -119,7 +119,7 @@ class ClusterNode(SpecNode):
         url: str = self._world.backend.plugin_url(self.name)
         return url
 
-    def publish(self, call: PublishCall) -> CsiAnswer:
+    def publish(self, call: PublishCall) -> CsiResult:
         """Have kubelet make this call for a Pod, and return the plugin's response.
 
         A pending Pod is replaced, because kubelet backs off for it but calls at once for a new one.
@@ -129,18 +129,18 @@ class ClusterNode(SpecNode):
             self.unpublish(call)
         pod = self._pod(call)
         return eventually(
-            lambda: self._answer(pod),
+            lambda: self._latest_result(pod),
             f"kubelet says something about Pod {pod.name}",
             instead=pod.phase,
             timeout_seconds=_TIMEOUT_SECONDS,
         )
 
-    def unpublish(self, call: PublishCall) -> CsiAnswer:
+    def unpublish(self, call: PublishCall) -> CsiResult:
         """Delete the Pod, and return when kubelet has unmounted."""
         _, pod = self._pods.pop(_key(call), (call, None))
         if pod is not None:
             self._world.remove_pod(pod.namespace, pod.name)
-        return CsiAnswer("OK")
+        return CsiResult("OK")
 
     def mounted(self, call: PublishCall) -> list[Any]:
         """Return the mounts that the Pod's container sees."""
@@ -191,37 +191,37 @@ class ClusterNode(SpecNode):
         name: str = self._world.api.create(body)["metadata"]["name"]
         return name
 
-    def _answer(self, pod: Pod) -> CsiAnswer | None:
+    def _latest_result(self, pod: Pod) -> CsiResult | None:
         """Return the plugin's latest new response, or OK once the Pod runs."""
-        if answer := self._new_event_answer(pod):
+        if answer := self._new_event_error(pod):
             return answer
         if pod.phase() == "Running":
-            return CsiAnswer("OK")
+            return CsiResult("OK")
         pause(_POLL_SECONDS)
         return None
 
-    def _new_event_answer(self, pod: Pod) -> CsiAnswer | None:
+    def _new_event_error(self, pod: Pod) -> CsiResult | None:
         """Return a CSI error from the Pod's events that was not returned before."""
         for event in self._world.api.list("v1", "Event", namespace=pod.namespace):
-            match = _ANSWER.search(event["message"])
+            match = _RPC_ERROR.search(event["message"])
             if event["involvedObject"].get("uid") != pod.uid or not match:
                 continue
             uid, count = event["metadata"]["uid"], event.get("count") or 1
             if count > self._event_counts.get(uid, 0):
                 self._event_counts[uid] = count
-                return CsiAnswer(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", match[1]).upper(), match[2])
+                return CsiResult(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", match[1]).upper(), match[2])
         return None
 
     def _container_dump(self, pod: Pod) -> tuple[list[str], dict[str, bytes]]:
         """Return the mount table lines and the files that the container printed."""
 
-        def ask() -> list[str]:
+        def probe() -> list[str]:
             where = f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}/log"
             lines: list[str] = self._world.api.text(where).splitlines()
             pause(_POLL_SECONDS)
             return lines if "end" in lines else []
 
-        output = eventually(ask, f"Pod {pod.name} reads", timeout_seconds=_TIMEOUT_SECONDS)
+        output = eventually(probe, f"Pod {pod.name} reads", timeout_seconds=_TIMEOUT_SECONDS)
         table = [line for line in output if " /model " in line]
         packed = base64.b64decode("".join(output[len(table) : output.index("end")]))
         with tarfile.open(fileobj=io.BytesIO(packed)) as archive:

@@ -88,12 +88,12 @@ class ClusterWorld(World):
         self._fake_nodes.sync()
 
     def until(
-        self, ask: Callable[[], Found | None], what: str, *, within_seconds: int = 0
+        self, probe: Callable[[], Found | None], what: str, *, within_seconds: int = 0
     ) -> Found:
-        """Poll in real time until `ask` returns a true value."""
+        """Poll in real time until `probe` returns a true value."""
 
         def poll() -> Found | None:
-            answer = ask()
+            answer = probe()
             if not answer:
                 self._fake_nodes.sync()
             return answer

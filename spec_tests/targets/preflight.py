@@ -18,7 +18,7 @@ from spec_tests.targets.objects import read
 from spec_tests.targets.programs import search_path
 
 _KUBERNETES: Final = "1.30"
-_DEFINED: Final = ("ModelArtifact", "NodeModelStore")
+_REQUIRED_KINDS: Final = ("ModelArtifact", "NodeModelStore")
 """The kinds that every world has objects of."""
 TRIAL_FAILED: Final = 3
 """The exit status of `trial` when it has printed a message for the manifest's author."""
@@ -41,7 +41,7 @@ def check(manifest: ProgramManifest) -> None:
         for obj in objects
         if obj["kind"] == "CustomResourceDefinition"
     }
-    for kind in _DEFINED:
+    for kind in _REQUIRED_KINDS:
         if kind not in kinds:
             raise ManifestError(
                 f"objects: none defines {kind}: write '{{crds}}' for the contract's"

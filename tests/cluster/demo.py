@@ -27,7 +27,7 @@ class ClusterDemo:
     def run(self, checkout: Path) -> bool:
         """Run the demo and return whether all checks passed."""
         cluster, screen = self._cluster, self._screen
-        screen.chapter("A Kubernetes of two nodes, in network namespaces of this machine")
+        screen.heading("A Kubernetes of two nodes, in network namespaces of this machine")
         began = time.monotonic()
         images = build(cluster.config, checkout)
         screen.say(f"image {images[0].names[0]}, by the Dockerfile, {_since(began)}")
@@ -37,13 +37,13 @@ class ClusterDemo:
         label_gpu_nodes(cluster.kubectl, [nodes.name(node) for node in cluster.nodes()])
         self._show("get", "nodes", "-L", "nvidia.com/gpu.product,beta.amd.com/gpu.family.AI")
 
-        screen.chapter("The chart, by Helm")
+        screen.heading("The chart, by Helm")
         began = time.monotonic()
         install(cluster, checkout, images)
         screen.say(f"every node reports its store after {_since(began)}")
         self._show("get", "pods", "-n", NAMESPACE, "-o", "wide")
 
-        screen.chapter("ModelArtifact demo/minilm names demo/model at main")
+        screen.heading("ModelArtifact demo/minilm names demo/model at main")
         folder = packaged_model()
         url = cluster.serve_models()
         cluster.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "demo"}})
@@ -58,16 +58,16 @@ class ClusterDemo:
             ("second", "node-1", "shares the tree"),
             ("third", "node-2", "gets a copy on its own node"),
         ):
-            screen.chapter(f"Pod {name} on {node} {why}")
+            screen.heading(f"Pod {name} on {node} {why}")
             self._deliver(pod(name, artifact, node, f"sha256sum /model/{weights.name}"), wanted)
 
-        screen.chapter("What the cluster sees")
+        screen.heading("What the cluster sees")
         self._show("get", "nms")
         self._show("get", "pods", "-n", "demo", "-o", "wide")
         for line in self._received():
             screen.say(line)
 
-        screen.chapter("The cluster stays until `make cluster-down`")
+        screen.heading("The cluster stays until `make cluster-down`")
         screen.say(f"export KUBECONFIG={cluster.config.kubeconfig}")
         screen.say("kubectl get mart,nms,pods -A")
         screen.say(f"the hub {url} has demo/model, and 600 MiB of generated data as demo/large")

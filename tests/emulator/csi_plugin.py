@@ -175,7 +175,7 @@ class Plugin:
         """Bind the served folder at the target, unless it is there already."""
         self._handle("NodePublishVolume", request, context, self.script.publish)
         target = Path(request.target_path)
-        if context.is_active() and self._mounts.seen_at(target) is None:
+        if context.is_active() and self._mounts.mount_at(target) is None:
             target.mkdir(exist_ok=True)
             self._mounts.bind_read_only(self._source, target)
         return csi_pb2.NodePublishVolumeResponse()
@@ -196,7 +196,7 @@ class Plugin:
         target = Path(content["target_path"]) if "target_path" in content else None
         disk = {
             "targetExists": target is not None and target.exists(),
-            "targetIsMount": target is not None and self._mounts.seen_at(target) is not None,
+            "targetIsMount": target is not None and self._mounts.mount_at(target) is not None,
             "parentExists": target is not None and target.parent.exists(),
         }
         call = Call(self._clock.monotonic(), method, content, context.time_remaining(), disk)

@@ -82,10 +82,10 @@ def plain(value: Json) -> Json:
     return cleaned
 
 
-def covered(wanted: object, found: object) -> bool:
+def is_subset(wanted: object, found: object) -> bool:
     """Return whether `wanted` is a subset of `found`."""
     if isinstance(wanted, dict) and isinstance(found, dict):
-        return all(covered(value, found.get(key)) for key, value in wanted.items())
+        return all(is_subset(value, found.get(key)) for key, value in wanted.items())
     if isinstance(wanted, list) and isinstance(found, list):
-        return len(wanted) == len(found) and all(map(covered, wanted, found))
+        return len(wanted) == len(found) and all(map(is_subset, wanted, found))
     return wanted in (found, {})

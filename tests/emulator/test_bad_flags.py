@@ -16,34 +16,60 @@ import pytest
 import emulator.__main__ as command
 
 HUGE: Final = "9" * 5000
-ODD: Final = "模\n\x1b[31m\N{RIGHT-TO-LEFT OVERRIDE}\udcff"
-NUMBER: Final = ("", "x", "-3", "0", "1.5", "1e3", "٥", HUGE, ODD)
-FOLDER: Final = ("{tmp}/missing", "{tmp}/file", "{tmp}/empty", "{tmp}/loop", "/" + HUGE, ODD)
-NAME: Final = ("", "Big", "a b", "a/b", "x" * 300, ODD)
+UNUSUAL_TEXT: Final = "模\n\x1b[31m\N{RIGHT-TO-LEFT OVERRIDE}\udcff"
+NUMBER: Final = ("", "x", "-3", "0", "1.5", "1e3", "٥", HUGE, UNUSUAL_TEXT)
+FOLDER: Final = (
+    "{tmp}/missing",
+    "{tmp}/file",
+    "{tmp}/empty",
+    "{tmp}/loop",
+    "/" + HUGE,
+    UNUSUAL_TEXT,
+)
+NAME: Final = ("", "Big", "a b", "a/b", "x" * 300, UNUSUAL_TEXT)
 
 ROWS: Final[dict[tuple[str, str], tuple[str, ...]]] = {
     ("up", "--nodes"): (*NUMBER, "255"),
     ("up", "--kubernetes"): (
         *("", "1.12", "1.28", "1.37", "2.0", "1.", "1.30.x", "1.30 ", "-1.30", "1.٣٠"),
-        *(HUGE, ODD, "v1", "1.30;rm"),
+        *(HUGE, UNUSUAL_TEXT, "v1", "1.30;rm"),
     ),
     ("up", "--gpu-labels"): (),
     ("up", "--chart"): FOLDER,
     ("up", "--values"): (*FOLDER, "", "{tmp}/list", "{tmp}/dead"),
-    ("up", "--set"): ("", "x", "=1", "a..b=1", "a=[", "a=1", HUGE, ODD, f"{ODD}=1"),
+    ("up", "--set"): (
+        "",
+        "x",
+        "=1",
+        "a..b=1",
+        "a=[",
+        "a=1",
+        HUGE,
+        UNUSUAL_TEXT,
+        f"{UNUSUAL_TEXT}=1",
+    ),
     ("up", "--namespace"): NAME,
     ("up", "--release"): NAME,
     ("up", "--hub"): (
-        *("", "x", "=a/b", "{tmp}/model=", "{tmp}/model=a", "{tmp}/model=a/b/c", HUGE, ODD),
+        *(
+            "",
+            "x",
+            "=a/b",
+            "{tmp}/model=",
+            "{tmp}/model=a",
+            "{tmp}/model=a/b/c",
+            HUGE,
+            UNUSUAL_TEXT,
+        ),
         *(f"{folder}=a/b" for folder in FOLDER),
-        *(f"{{tmp}}/model=a/{name}" for name in ("..", "a b", ODD)),
+        *(f"{{tmp}}/model=a/{name}" for name in ("..", "a b", UNUSUAL_TEXT)),
     ),
     ("up", "--route"): (
         *("", "x", "a/b", "a/b=", "a/b=h", "a/b=h:x", "a/b=h:0", "a/b=h:70000", "a/b=:1"),
-        *("/b=h:1", "a/=h:1", "a/b/c=h:1", "a/b=h:-1", HUGE, ODD),
+        *("/b=h:1", "a/=h:1", "a/b/c=h:1", "a/b=h:-1", HUGE, UNUSUAL_TEXT),
     ),
     ("up", "--fault"): (
-        *("", "nope", "api.refuse code=x", "api.refuse nope=1", "'", HUGE, ODD),
+        *("", "nope", "api.refuse code=x", "api.refuse nope=1", "'", HUGE, UNUSUAL_TEXT),
         *("node.flicker", "node.flicker node=none", "hub.status status=500"),
     ),
     ("up", "--clock"): ("{tmp}", "{tmp}/file", "{tmp}/missing/s", "{tmp}/" + "x" * 200, "\udcff/s"),
@@ -57,7 +83,7 @@ ROWS: Final[dict[tuple[str, str], tuple[str, ...]]] = {
         "",
     ),
     ("hub serve", "DIR"): (*FOLDER, ""),
-    ("hub serve", "--name"): ("a/b/c", "/", "a/..", "a/b c", "/a", "a/", HUGE, ODD),
+    ("hub serve", "--name"): ("a/b/c", "/", "a/..", "a/b c", "/a", "a/", HUGE, UNUSUAL_TEXT),
 }
 
 

@@ -117,8 +117,8 @@ def test_a_thread_the_clock_has_never_seen_is_waited_for() -> None:
 
 
 def test_a_busy_thread_does_not_block_the_clock() -> None:
-    """A step continues after `patience_seconds` although a thread stays busy."""
-    clock = ManualClock(patience_seconds=0.05)
+    """A step continues after `idle_timeout_seconds` although a thread stays busy."""
+    clock = ManualClock(idle_timeout_seconds=0.05)
     stop = threading.Event()
 
     def spin() -> None:

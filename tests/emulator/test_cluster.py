@@ -58,14 +58,14 @@ def test_bookmarks_before_the_first_write(kubernetes: str, before_write: list[st
     clock = ManualClock()
     driver = {"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": "a.b"}}
     with Cluster(kubernetes=kubernetes, clock=clock) as cluster:
-        assert _watched_for_a_while(cluster, clock) == before_write
+        assert _watch_event_types(cluster, clock) == before_write
         cluster.client.create({**driver, "spec": {}})
-        assert _watched_for_a_while(cluster, clock) == ["BOOKMARK"]
+        assert _watch_event_types(cluster, clock) == ["BOOKMARK"]
         cluster.faults.restart_api_server()
-        assert _watched_for_a_while(cluster, clock) == before_write
+        assert _watch_event_types(cluster, clock) == before_write
 
 
-def _watched_for_a_while(cluster: Cluster, clock: ManualClock) -> list[str]:
+def _watch_event_types(cluster: Cluster, clock: ManualClock) -> list[str]:
     """Return what kinds of events a watch of CSIDrivers saw until it ended."""
     api = cluster.client.api
     drivers = Target(api.resource("storage.k8s.io", "v1", "csidrivers"))

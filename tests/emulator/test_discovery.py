@@ -22,7 +22,7 @@ LISTS = [
     if isinstance(exchange.get("response", {}).get("body"), dict)
     and exchange["response"]["body"].get("kind") == "APIResourceList"
 ]
-NOT_THERE = [name for name, one in RECORDED.items() if one.get("response", {}).get("status") == 404]
+NOT_FOUND = [name for name, one in RECORDED.items() if one.get("response", {}).get("status") == 404]
 # Newer parameters that change nothing here, and no client of ours sends.
 UNKNOWN_PARAMETERS = frozenset(
     {
@@ -142,7 +142,7 @@ def test_versions_are_ordered_by_stability() -> None:
     assert sorted(mixed, key=version_rank) == ordered
 
 
-@pytest.mark.parametrize("name", NOT_THERE)
+@pytest.mark.parametrize("name", NOT_FOUND)
 def test_unknown_paths(server: SecuredSession, name: str) -> None:
     """Paths, groups and versions that are not served are 404 in plain text."""
     path = RECORDED[name]["request"]["path"].replace("rig.example.io", "gone.example.io")

@@ -32,7 +32,7 @@ def _secure_port(cluster: Cluster) -> str:
     return str(flag)
 
 
-def _left(cluster: Cluster) -> list[str]:
+def _installed_objects(cluster: Cluster) -> list[str]:
     """Return what a chart brings and an uninstall takes away, as far as it is there."""
     kinds = (("apps/v1", "DaemonSet"), ("apps/v1", "Deployment"), ("v1", "Service"))
     return [
@@ -80,5 +80,5 @@ def test_helm_installs_upgrades_rolls_back_and_uninstalls(
         (3, "deployed"),
     ]
     run("uninstall", RELEASE, "--no-hooks")  # the hook is a Job, and nothing runs its Pod here
-    assert _left(cluster) == []
+    assert _installed_objects(cluster) == []
     assert cluster.client.get("apiextensions.k8s.io/v1", "CustomResourceDefinition", CRD)

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from emulator import Cluster
-from tests.emulator.kubectl_runner import Kubectl, client_version, covered, plain
+from tests.emulator.kubectl_runner import Kubectl, client_version, is_subset, plain
 from tests.emulator.replay import FOLDER
 
 pytestmark = pytest.mark.needs("kubectl")
@@ -223,7 +223,7 @@ def test_protobuf_workloads_match_their_json(kubectl: Kubectl, what: str) -> Non
     rest = f"{dashes}{command}"
     meant = json.loads(kubectl.run(f"{create} --dry-run=client -o json{rest}"))
     read = json.loads(kubectl.run(f"{create} --dry-run=server -o json{rest}"))
-    assert covered(plain(meant), read)
+    assert is_subset(plain(meant), read)
 
 
 def test_server_side_apply(kubectl: Kubectl) -> None:

@@ -99,7 +99,7 @@ def test_configz_through_the_proxy() -> None:
         assert (status, body["reason"]) == (503, "ServiceUnavailable")
 
 
-def simple(env: KubeletEnv, name: str, **spec: Any) -> Json:
+def pod_without_volumes(env: KubeletEnv, name: str, **spec: Any) -> Json:
     """Create a Pod without volumes and return it as it is when all has settled."""
     env.add_pod(name, containers=[{"name": "c", "image": "rig.local/pause:1"}], volumes=[], **spec)
     return env.pod(name)
@@ -118,19 +118,19 @@ def test_a_pod_that_is_not_restarted_succeeds(env: KubeletEnv) -> None:
 
 def test_pods_have_addresses_of_their_own(env: KubeletEnv) -> None:
     """Each Pod gets an address in its node's network; a freed one is given again."""
-    first = simple(env, "one", hostNetwork=False)["status"]["podIP"]
-    second = simple(env, "two", hostNetwork=False)["status"]["podIP"]
+    first = pod_without_volumes(env, "one", hostNetwork=False)["status"]["podIP"]
+    second = pod_without_volumes(env, "two", hostNetwork=False)["status"]["podIP"]
     assert first != second
     assert first.rpartition(".")[0] == env.node.address.rpartition(".")[0]
     env.delete_pod("one")
-    assert simple(env, "three", hostNetwork=False)["status"]["podIP"] == first
-    assert simple(env, "host")["status"]["podIP"] == env.node.address
+    assert pod_without_volumes(env, "three", hostNetwork=False)["status"]["podIP"] == first
+    assert pod_without_volumes(env, "host")["status"]["podIP"] == env.node.address
 
 
 def test_status_and_events_of_older_versions() -> None:
     """What newer versions added to a status is not there, and events have the older words."""
     with kubelet_env(kubernetes="1.29") as env:
-        pod = simple(env, "old")
+        pod = pod_without_volumes(env, "old")
         assert "observedGeneration" not in pod["status"]
         assert "volumeMounts" not in pod["status"]["containerStatuses"][0]
         assert [event["message"] for event in env.events("old")][1:] == [

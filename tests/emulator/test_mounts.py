@@ -65,7 +65,7 @@ source.mkdir(); target.mkdir()
 mounts.bind_read_only(source, target)
 mounts.bind_read_only(source, target)
 assert [m.target for m in mounts.table()] == [target, target]
-seen = mounts.seen_at(target)
+seen = mounts.mount_at(target)
 assert seen.read_only and seen.root.endswith("/source"), seen
 assert (target / "file").read_text() == "hi"
 try:

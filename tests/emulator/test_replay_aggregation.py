@@ -32,7 +32,7 @@ def _agent(opened: Session) -> None:
     opened.make("PATCH", path, {"rules": rules}, "application/merge-patch+json")
 
 
-def _distrusted(opened: Session) -> None:
+def _use_wrong_ca(opened: Session) -> None:
     """Put an APIService in its place that trusts another authority."""
     session = _aggregated(opened)
     opened.make("DELETE", f"{SERVICES}/v1.agg.example.io")
@@ -44,7 +44,7 @@ HOOKS = {
     "APIService conditions": Hook(before=_checked),
     "APIService conditions once the service exists": Hook(before=_checked),
     "proxied list with a pod-bound token (X-Remote-Extra headers)": Hook(before=_agent),
-    "APIService with a wrong caBundle: conditions": Hook(before=_distrusted),
+    "APIService with a wrong caBundle: conditions": Hook(before=_use_wrong_ca),
     "APIService Table": Hook(before=unrelated_write),
 }
 

@@ -44,7 +44,7 @@ def _gone(opened: Session, path: str) -> bool:
     return opened.send("GET", path).status == 404
 
 
-def _soon(key: str, path: str, act: Callable[[Session], None] | None = None) -> Hook:
+def _expect_deleted(key: str, path: str, act: Callable[[Session], None] | None = None) -> Hook:
     """Return a hook that acts and then asserts that a path is gone."""
 
     def observe(opened: Session) -> dict[str, Any]:
@@ -137,7 +137,7 @@ def _defined(opened: Session) -> None:
 
 HOOKS = {
     "delete owner, default policy (background)": Hook(before=_background),
-    "dependent removed": _soon("secondsAfterOwnerDelete", MAPS.format("t1") + "/c1"),
+    "dependent removed": _expect_deleted("secondsAfterOwnerDelete", MAPS.format("t1") + "/c1"),
     "delete owner, Foreground": Hook(before=_foreground),
     "owner waits (foregroundDeletion) while a blocking dependent has a finalizer": Hook(
         before=_settled
@@ -145,33 +145,35 @@ HOOKS = {
     "non-blocking dependent": Hook(
         observe=lambda opened: {"gone": _gone(opened, MAPS.format("t1") + "/c3")}
     ),
-    "owner removed after the dependent is gone": _soon(
+    "owner removed after the dependent is gone": _expect_deleted(
         "seconds",
         WIDGETS.format("t1") + "/o2",
         lambda opened: _release(opened, MAPS.format("t1") + "/c2"),
     ),
     "delete owner, Orphan": Hook(before=_orphaned),
     "orphaned dependent (ownerReferences removed)": Hook(before=_settled),
-    "dependent of an owner that does not exist": _soon(
+    "dependent of an owner that does not exist": _expect_deleted(
         "secondsUntilDeleted", MAPS.format("t1") + "/c5", _missing_owner
     ),
-    "dependent whose owner name exists with another uid": _soon(
+    "dependent whose owner name exists with another uid": _expect_deleted(
         "secondsUntilDeleted", MAPS.format("t1") + "/c6", _owner_with_other_uid
     ),
     "namespaced owner in another namespace": Hook(observe=_owner_in_other_namespace),
     "two owners, one deleted: dependent stays, the dangling reference is removed": Hook(
         before=_two_owners
     ),
-    "both deleted": _soon("secondsUntilDeleted", MAPS.format("t1") + "/c8", _second_owner),
+    "both deleted": _expect_deleted(
+        "secondsUntilDeleted", MAPS.format("t1") + "/c8", _second_owner
+    ),
     "owner terminating behind its own finalizer (background): dependent 4 s later": Hook(
         observe=_terminating_owner
     ),
-    "after the owner is gone": _soon(
+    "after the owner is gone": _expect_deleted(
         "secondsUntilDeleted",
         MAPS.format("t1") + "/c9",
         lambda opened: _release(opened, WIDGETS.format("t1") + "/o9"),
     ),
-    "custom resource owned by a Node that is deleted": _soon(
+    "custom resource owned by a Node that is deleted": _expect_deleted(
         "secondsUntilDeleted", WIDGETS.format("t1") + "/on-n", _node_gone
     ),
     "new namespace: objects made by controllers (ConfigMap kube-root-ca.crt)": Hook(
@@ -179,14 +181,14 @@ HOOKS = {
     ),
     "delete namespace": Hook(before=_held),
     "namespace stuck on a finalizer: conditions": Hook(before=_settled),
-    "namespace removed after the last finalizer": _soon(
+    "namespace removed after the last finalizer": _expect_deleted(
         "seconds",
         "/api/v1/namespaces/nsdel",
         lambda opened: _release(opened, WIDGETS.format("nsdel") + "/held"),
     ),
     "delete a CRD that has an instance with a finalizer": Hook(before=_defined),
     "CRD terminating": Hook(before=_settled),
-    "CRD removed after the last instance": _soon(
+    "CRD removed after the last instance": _expect_deleted(
         "seconds",
         f"{DEFINITIONS}/gones.rig.example.io",
         lambda opened: _release(opened, f"{GONES}/g"),

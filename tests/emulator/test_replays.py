@@ -50,7 +50,7 @@ def _config_map(opened: Session) -> None:
     opened.make("PATCH", f"{CONFIG_MAPS}/cm", {"data": {"a": "2"}}, "application/merge-patch+json")
 
 
-def _plains(opened: Session) -> None:
+def _create_plain_crd(opened: Session) -> None:
     opened.make("POST", DEFINITIONS, definition("plains", "Plain", status=False))
 
 
@@ -93,7 +93,7 @@ def _defined(opened: Session) -> None:
     opened.make("POST", "/apis/rig.example.io/v1/namespaces/t1/gones", body)
 
 
-def _undefined(opened: Session) -> None:
+def _delete_crd(opened: Session) -> None:
     opened.make("DELETE", f"{DEFINITIONS}/gones.rig.example.io")
     opened.api.settle()
 
@@ -154,7 +154,7 @@ HOOKS: dict[str, dict[str, Hook]] = {
     },
     "03-patch-apply": {"strategic-merge-patch on ConfigMap": Hook(before=_config_map)},
     "04-status-scale-subresource": {
-        "CRD without status subresource: create keeps status": Hook(before=_plains)
+        "CRD without status subresource: create keeps status": Hook(before=_create_plain_crd)
     },
     "05-validation-pruning-defaulting": {},
     "06-watch": {
@@ -170,7 +170,7 @@ HOOKS: dict[str, dict[str, Hook]] = {
         "allowWatchBookmarks with timeoutSeconds=4: a BOOKMARK shortly before the timeout": Hook(
             during=made("t1", widget("bm"))
         ),
-        "watch while its CRD is deleted": Hook(before=_defined, during=_undefined),
+        "watch while its CRD is deleted": Hook(before=_defined, during=_delete_crd),
     },
     "07-expired-410": {
         "decoded inconsistent continue token": Hook(

@@ -15,7 +15,7 @@ from tests.emulator.secured_session import SecuredSession, certificate, secured
 PODS = "/api/v1/namespaces/t1/pods"
 POD = f"{PODS}/p"
 METHODS = ("GET", "POST", "PUT", "PATCH", "DELETE")
-_LATER = frozenset(  # older servers also return 404 for these
+_NEWER_RESOURCES = frozenset(  # older servers also return 404 for these
     ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings", "volumeattributesclasses")
 )
 
@@ -62,7 +62,7 @@ def _served(opened: SecuredSession, root: str, plural: str) -> bool:
 def test_recorded_resources_are_served_or_501(opened: SecuredSession, root: str, name: str) -> None:
     """Each resource and subresource of the recorded server is in discovery, or answers 501."""
     plural, _, subresource = name.partition("/")
-    if plural in _LATER or _served(opened, root, name):
+    if plural in _NEWER_RESOURCES or _served(opened, root, name):
         return
     place = root if plural in {"nodes", "componentstatuses"} else f"{root}/namespaces/t1"
     path = f"{place}/{plural}/any" + (f"/{subresource}" if subresource else "")

@@ -46,7 +46,7 @@ ROOTS = {
 }
 
 # What the client's models say less precisely than the server: (class, field) to type.
-PRECISE = {
+TYPE_OVERRIDES = {
     ("V1CustomResourceValidation", "openAPIV3Schema"): "any",
     ("V1LeaseSpec", "acquireTime"): "micro",
     ("V1LeaseSpec", "renewTime"): "micro",
@@ -111,7 +111,7 @@ def build() -> dict[str, dict[str, object]]:
         fields = {}
         for attribute, text in model.openapi_types.items():
             field = model.attribute_map[attribute]
-            type_ = PRECISE.get((name, field)) or type_name(text)
+            type_ = TYPE_OVERRIDES.get((name, field)) or type_name(text)
             declared = model.model_fields.get(attribute)
             fields[field] = type_ + ("!" if declared is not None and declared.is_required() else "")
             element = type_.rpartition(":")[2]

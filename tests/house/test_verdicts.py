@@ -56,7 +56,7 @@ def test_an_unsupported_block_hides_no_later_failure(suite: pytest.Pytester) -> 
         ('"503" in entry["state"]', "'503' is not in 'Failed'"),
         ('entry.get("reason")', "reason: found none"),
         ("not entry", "entry: found {'state': 'Failed'}, expected none"),
-        ('CsiAnswer("INTERNAL", "oops").ok', "answered INTERNAL: oops"),
+        ('CsiResult("INTERNAL", "oops").ok', "answered INTERNAL: oops"),
     ],
 )
 def test_a_failure_reads_without_its_source(suite: pytest.Pytester, check: str, seen: str) -> None:
@@ -64,7 +64,7 @@ def test_a_failure_reads_without_its_source(suite: pytest.Pytester, check: str, 
     with (suite.path / "conftest.py").open("a") as conftest:
         conftest.write("\nfrom spec_tests.conftest import pytest_assertrepr_compare\n")
     suite.makepyfile(
-        f"from spec_tests.observe import CsiAnswer\n{ALL}def test_all():\n    'It works.'\n"
+        f"from spec_tests.observe import CsiResult\n{ALL}def test_all():\n    'It works.'\n"
         f"    entry = dict(state='Failed')\n    assert {check}\n"
     )
     run(suite, "--spec-report=out")
