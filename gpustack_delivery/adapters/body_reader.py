@@ -12,19 +12,15 @@ from __future__ import annotations
 import io
 import select
 import socket
-import ssl
-import threading
 from typing import Any, Final
+
+from gpustack_delivery.adapters.tls_records import RECORD_BYTES, TlsRecords
 
 READ_BYTES: Final = 4 << 20
 """The maximum number of bytes that one call returns."""
 
 _BATCH_BYTES: Final = 1 << 20
 _BATCH_MILLISECONDS: Final = 20
-_RECORD_BYTES: Final = 16 << 10
-# Threads that decrypt concurrently hand the GIL back and forth for every record, which costs more
-# than taking turns. Nothing waits for the network under this lock.
-_decrypting: Final = threading.Lock()
 
 
 class BodyReader:
@@ -40,7 +36,7 @@ class BodyReader:
         self._connection = connection
         self._buffered = True
         self._drained = False
-        self._failure: OSError | None = None
+        self._records = TlsRecords.of(connection)
 
     def read_into(self, view: memoryview) -> int:
         """Block until data arrives and return the number of bytes read; 0 at EOF.
@@ -48,8 +44,11 @@ class BodyReader:
         Raises:
             OSError: the connection failed; all earlier bytes have been returned.
         """
-        if self._failure is not None:
-            raise self._failure
+        records = self._records
+        if records and records.closed:
+            if records.failure:
+                raise records.failure
+            return 0
         if self._buffered:
             # Bytes received with the headers are in the reader's buffer. A larger view would get
             # them only together with a read that may block forever.
@@ -57,14 +56,15 @@ class BodyReader:
             self._buffered = len(view) < io.DEFAULT_BUFFER_SIZE
             return int(self._reader.readinto1(view))
         view = view[:READ_BYTES]
-        if self._drained and len(view) > _RECORD_BYTES:
-            # OpenSSL may have taken a part of the next record from the socket already.
-            self._wait_for(min(len(view) - _RECORD_BYTES, _BATCH_BYTES))
-        count = int(self._connection.recv_into(view))
-        if 0 < count < len(view) and isinstance(self._connection, ssl.SSLSocket):
-            with _decrypting:
-                count += self._read_arrived(view[count:])
-        return count
+        if records and len(view) > RECORD_BYTES:
+            if self._drained:
+                # OpenSSL may have taken a part of the next record from the socket already.
+                self._wait_for(min(len(view) - RECORD_BYTES, _BATCH_BYTES))
+            count = records.read_into(view)
+            self._drained = count < len(view)
+            if count or records.closed:
+                return count or self.read_into(view)
+        return int(self._connection.recv_into(view))
 
     def _wait_for(self, size_bytes: int) -> None:
         """Wait briefly until `size_bytes` are readable or the socket is closed."""
@@ -73,20 +73,3 @@ class BodyReader:
         self._connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size_bytes)
         readable.poll(_BATCH_MILLISECONDS)
         self._connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
-
-    def _read_arrived(self, view: memoryview) -> int:
-        """Decrypt the whole records that the socket has, without waiting."""
-        connection, total, wanted = self._connection, 0, len(view)
-        timeout = connection.gettimeout()
-        connection.settimeout(0.0)
-        try:
-            while total < wanted and (count := connection.read(wanted - total, view[total:])):
-                total += count
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            pass
-        except OSError as error:
-            self._failure = error
-        finally:
-            connection.settimeout(timeout)
-        self._drained = total < wanted
-        return total
