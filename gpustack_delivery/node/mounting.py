@@ -256,7 +256,8 @@ class Mounter:
 
     def _mount(self, request: MountRequest, digest: str, tree: Path) -> None:
         references, target = self.cache.references, Path(request.resolved_target)
-        self._clear(target)
+        if not _is_missing(target):
+            self._clear(target)
         references.record(
             Reference(
                 target=str(target),
@@ -297,7 +298,7 @@ class Mounter:
 
     def _is_mounted(self, target: Path, digest: str) -> bool:
         """Say whether the topmost mount of a target is a digest's tree, read-only."""
-        found = self._mounts_at(target)
+        found = [] if _is_missing(target) else self._mounts_at(target)
         return bool(found) and self.cache.references.is_own_mount(found[-1], digest)
 
     def _clear(self, target: Path) -> None:
@@ -311,6 +312,15 @@ class Mounter:
                 return
             self.mounts.unmount(target)
         raise HostFault("the target has too many stacked mounts")
+
+
+def _is_missing(target: Path) -> bool:
+    """Say whether a target does not exist yet, which saves reading the node's mount table."""
+    try:
+        target.lstat()
+    except (OSError, ValueError) as error:
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 def resolve_target(target: str) -> str:
