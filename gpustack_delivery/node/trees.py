@@ -32,7 +32,7 @@ from gpustack_delivery.node.links import place_links
 from gpustack_delivery.node.markers import Marker, read_listing, read_marker
 from gpustack_delivery.node.occupancy import TreeSizes
 from gpustack_delivery.node.partials import partial_digests
-from gpustack_delivery.node.records import raise_if_exhausted
+from gpustack_delivery.node.records import log_host_fault, raise_if_exhausted
 from gpustack_delivery.node.sealing import seal
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.vocabulary.manifest import Manifest
@@ -162,20 +162,20 @@ class Trees:
             workspace.parent.rmdir()
 
     def publish_imported(self) -> None:
-        """Publish the sealed trees that `import` has left.
+        """Publish the sealed trees that `import` has left; one that cannot be moved is logged.
 
         Raises:
-            HostFault: a filesystem call failed.
+            HostFault: they cannot be read.
         """
         for directory in subdirectories(self._root.imported):
             digest = digest_of(directory.name)
             marker = read_marker(directory, digest) if digest else None
             if marker is None:  # an import that is under way
                 continue
-            with as_host_fault("an imported tree cannot be published"):
+            with log_host_fault(f"import of {digest} not published"), as_host_fault("rename"):
                 self._move_in(directory, marker)
-            self._sizes.linked()
-            _log.info("imported: digest=%s", marker.digest)
+                self._sizes.linked()
+                _log.info("imported: digest=%s", marker.digest)
 
     def remove(self, digest: str, *, in_use: Callable[[str], bool]) -> bool:
         """Remove a tree unless it is held or `in_use`; say whether it was removed.

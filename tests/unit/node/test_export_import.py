@@ -9,6 +9,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -120,6 +121,25 @@ def test_an_import_repairs_a_tree_whose_marker_was_removed(
     assert run("import", offline, tmp_path) == 0
     offline.plugin._cache.trees.publish_imported()
     assert offline.publish(digest, "next", name="one") == ("OK", "")
+
+
+def test_an_import_that_cannot_be_moved_blocks_no_other_tree(
+    node: NodeHarness, digests: list[str], offline: NodeHarness, tmp_path: Path
+) -> None:
+    """The fault is logged, so that reports, collection and other imports go on."""
+    offline.plugin._reporter.stop()
+    assert run("export", node, tmp_path) == 0
+    assert run("import", offline, tmp_path) == 0
+    move_in = Trees._move_in
+
+    def refuse_one(self: Trees, workspace: Path, marker: Marker) -> None:
+        if marker.digest == digests[0]:
+            raise PermissionError
+        move_in(self, workspace, marker)
+
+    with patch.object(Trees, "_move_in", refuse_one):
+        offline.plugin._cache.trees.publish_imported()
+    assert [offline.tree(digest).is_dir() for digest in digests] == [False, True]
 
 
 def test_an_import_stays_when_the_download_ends(
@@ -243,7 +263,7 @@ def test_unlisted_archive_members_are_ignored(offline: NodeHarness, tmp_path: Pa
     ("target", "expected"),
     [
         ("models.tar.gz", "archives are not compressed"),
-        ("file", "file is no folder"),
+        ("file", "file is not a folder"),
         ("-", "standard output is a terminal"),
     ],
 )
