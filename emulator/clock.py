@@ -177,7 +177,7 @@ class ManualClock:
         Gives up after `idle_timeout_seconds`, so that a busy thread cannot stop time for good.
         """
         wait_until_idle(
-            self._any_active, patience_seconds=self._idle_timeout_seconds, asleep=self.asleep
+            self._any_active, timeout_seconds=self._idle_timeout_seconds, asleep=self.asleep
         )
 
     def asleep(self) -> frozenset[int]:

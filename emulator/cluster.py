@@ -310,7 +310,7 @@ class Cluster:
             return before != seen or not self.api.idle()
 
         wait = partial(
-            wait_until_idle, patience_seconds=timeout_seconds, quiet_seconds=_QUIET_SECONDS
+            wait_until_idle, timeout_seconds=timeout_seconds, quiet_seconds=_QUIET_SECONDS
         )
         if isinstance(clock := self.clock, ManualClock):
             clock.wait_idle()

@@ -32,7 +32,7 @@ _RUNNABLE = frozenset((b"R", b"D"))
 def wait_until_idle(
     busy: Callable[[], bool],
     *,
-    patience_seconds: float,
+    timeout_seconds: float,
     quiet_seconds: float = 0.0,
     asleep: Callable[[], Collection[int]] = frozenset,
 ) -> bool:
@@ -41,7 +41,7 @@ def wait_until_idle(
     The process must stay idle for `quiet_seconds`. `asleep` returns the native ids of threads that
     `busy` already covers.
     """
-    deadline = time.monotonic() + patience_seconds
+    deadline = time.monotonic() + timeout_seconds
     pause = _PAUSE_SECONDS
     cpu_time = _others_cpu_seconds()
     while time.monotonic() < deadline:

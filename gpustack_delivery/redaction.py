@@ -1,11 +1,11 @@
 """Keeps tokens, headers and signed URLs out of messages and logs.
 
-A `Token` cannot be printed by accident: `str`, `repr`, `format` and pickling all withhold it, and
+A `Token` cannot be printed by accident: `str`, `repr`, `format` and pickling all redact it, and
 only `reveal()` gives it out, at the one place that writes an Authorization header. `redacted_url`
 is the only way a URL enters a message or a log line.
 
 Libraries may put secrets into exceptions and logs, so `terminal.guard_streams` also filters all of
-standard error through `withhold`.
+standard error through `redact`.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def redacted_url(url: str) -> str:
     return f"{parts.scheme}://{host}{parts.path}"
 
 
-def withhold(text: str) -> str:
+def redact(text: str) -> str:
     """Redact the value of every live Token, and anything that looks like a credential."""
     for pattern, replacement in _PATTERNS:
         text = pattern.sub(replacement, text)
@@ -100,6 +100,6 @@ def describe_defect(error: BaseException) -> str:
 
     The text ends at its first quote: a value that it cites may be the content of a Secret.
     """
-    text = withhold(_QUOTED.sub(WITHHELD, str(error)))
+    text = redact(_QUOTED.sub(WITHHELD, str(error)))
     stack = "".join(traceback.format_tb(error.__traceback__))
     return f"{type(error).__name__} at\n{stack}{text}"

@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn, Self, TextIO
 
 import yaml
 
-from gpustack_delivery.redaction import withhold
+from gpustack_delivery.redaction import redact
 
 _LONGEST_LINE: Final = 1000
 
@@ -154,7 +154,7 @@ class _RedactingStream:
 
     def write(self, text: str) -> int:
         """Write redacted text."""
-        self._stream.write(withhold(text))
+        self._stream.write(redact(text))
         return len(text)
 
     def writelines(self, lines: Iterable[str]) -> None:

@@ -58,7 +58,9 @@ def stalled(world: World) -> None:
 def served(world: World, path: str) -> World:
     """Wait until the API server serves a path of an aggregated API; return the world."""
     admin = world.admin
-    world.until(lambda: admin.ask("GET", path)[0] == 200, f"{path} is served", within_seconds=60)
+    world.until(
+        lambda: admin.request("GET", path)[0] == 200, f"{path} is served", within_seconds=60
+    )
     return world
 
 

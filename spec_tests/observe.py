@@ -176,22 +176,22 @@ class UserClient:
 
     def put(self, path: str, body: Mapping[str, Any]) -> tuple[int, str]:
         """Replace an object; return the HTTP status, and the Status message of a refusal."""
-        status, answer = self.ask("PUT", path, body)
+        status, answer = self.request("PUT", path, body)
         return status, str(answer.get("message", ""))
 
     def create(self, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Create an object or a review, and return the response."""
-        status, answer = self.ask("POST", path, body)
+        status, answer = self.request("POST", path, body)
         assert status == 201, f"POST {path} answered {status}: {answer}"
         return answer
 
     def read(self, path: str, accept: str = "application/json") -> dict[str, Any]:
         """Return the body of a successful GET."""
-        status, answer = self.ask("GET", path, accept=accept)
+        status, answer = self.request("GET", path, accept=accept)
         assert status == 200, f"GET {path} answered {status}: {answer}"
         return answer
 
-    def ask(
+    def request(
         self,
         method: str,
         path: str,
@@ -207,7 +207,7 @@ class UserClient:
         with _open(request, self._context, _AnyStatus()) as response:
             return response.status, StrictDict(_decoded(response.read()), f"{method} {path}")
 
-    def watched(
+    def watch_events(
         self, path: str, count: int, accept: str = "application/json"
     ) -> list[dict[str, Any]]:
         """Return the first events of a watch; `path` includes the watch query."""

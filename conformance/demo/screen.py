@@ -42,7 +42,7 @@ class Screen:
         self._console.print(Text.assemble("   ", (mark, style), " ", text), soft_wrap=True)
 
     @contextmanager
-    def meter(self, label: str) -> Iterator[ProgressBar]:
+    def progress_bar(self, label: str) -> Iterator[ProgressBar]:
         """Show a progress bar while the block runs."""
         columns = (
             TextColumn("   {task.description}"),

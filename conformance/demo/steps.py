@@ -231,15 +231,15 @@ class _Steps:
     def _watch_download(self, pod: Json, node: str, artifact: ResolvedArtifact) -> None:
         """Show the node's live figures until the Pod runs."""
         before = self._mounts()
-        with self._screen.meter(node) as meter:
+        with self._screen.progress_bar(node) as progress_bar:
 
             def running() -> bool:
                 for download in self._demo.downloads(node):
-                    meter(download["downloadedBytes"], download["sizeBytes"])
+                    progress_bar(download["downloadedBytes"], download["sizeBytes"])
                 return self._is_running(pod)
 
             self._until_running(pod, running, artifact)
-            meter(artifact.size_bytes, artifact.size_bytes)
+            progress_bar(artifact.size_bytes, artifact.size_bytes)
         self._count_mount("materialized", before)
 
     def _read_mount(self, pod: Json, node: str) -> None:

@@ -116,9 +116,9 @@ class _Race:
         connection.settimeout(0.0)
         self._track(*(running for running, _ in self._running.values()))
         self._poll.register(number, select.POLLOUT)
-        begun = connection.connect_ex(address.sockaddr)
-        if begun not in {0, errno.EINPROGRESS}:
-            self._fail(number, begun)
+        error_number = connection.connect_ex(address.sockaddr)
+        if error_number not in {0, errno.EINPROGRESS}:
+            self._fail(number, error_number)
 
     def _wait(self, seconds: float) -> _Attempt | None:
         """Wait until an attempt ends or the timeout passes; return the one that connected."""

@@ -131,7 +131,7 @@ class KernelMounts:
             except OSError as error:
                 if error.errno != errno.ENOSYS:
                     raise
-                kernel.attach_by_stages(source, target)
+                kernel.attach_via_temporary_mount(source, target)
         if not _has_required_flags(target):
             self.unmount(target)
             raise HostFault(

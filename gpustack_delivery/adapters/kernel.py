@@ -82,7 +82,7 @@ def attach_read_only(source: Path, target: Path) -> None:
         os.close(tree)
 
 
-def attach_by_stages(source: Path, target: Path) -> None:
+def attach_via_temporary_mount(source: Path, target: Path) -> None:
     """Do what `attach_read_only` does with `mount(2)`, by way of a temporary mount.
 
     Raises:

@@ -148,7 +148,7 @@ def _read(file: str) -> Mapping[str, Any]:
         return {}
     if not isinstance(content, dict):
         raise _KubeconfigError(
-            f"{file} is no kubeconfig: it holds no `clusters`, `contexts` and `users`"
+            f"{file} is not a kubeconfig: it holds no `clusters`, `contexts` and `users`"
         )
     return content
 
@@ -232,7 +232,7 @@ def _validate_files(file: str, entry: Mapping[str, Any]) -> None:
         if entry.get(key) and f"{key}-data" not in entry:
             path = Path(file).parent / entry[key]
             if not path.is_file():
-                raise _KubeconfigError(f"{file} names a `{key}` that is no file: {path}")
+                raise _KubeconfigError(f"{file} names a `{key}` that is not a file: {path}")
     for key in _DATA:
         try:
             base64.b64decode(entry.get(key, ""))

@@ -24,6 +24,7 @@ _BIO_NOCLOSE: Final = 0
 _BIO_FLAGS_SHOULD_RETRY: Final = 0x08
 _UNEXPECTED_EOF: Final = 0x0A000126  # SSL_R_UNEXPECTED_EOF_WHILE_READING in ERR_LIB_SSL
 _OLDEST_OPENSSL: Final = 0x30000020  # before 3.0.2, freeing a filter may shut its connection down
+_SOCKET_TYPE: Final = getattr(_ssl, "_SSLSocket", None)
 _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
     "BIO_f_buffer": (c_void_p,),
     "BIO_f_ssl": (c_void_p,),
@@ -74,13 +75,13 @@ class TlsRecords:
     def of(cls, connection: Any) -> Self | None:
         """Return a reader for a TLS socket with a timeout; None if it cannot be read this way."""
         owner = getattr(connection, "_sslobj", None)
-        if _openssl is None or type(owner) is not _ssl._SSLSocket or not connection.gettimeout():
+        if _openssl is None or type(owner) is not _SOCKET_TYPE or not connection.gettimeout():
             return None
         # CPython has no accessor for the `SSL *`. Its neighbours in PySSLSocket confirm the layout.
         socket, pointer, context = (c_void_p * 3).from_address(id(owner) + object.__basicsize__)
         if socket != id(weakref.ref(connection)) or context != id(connection.context):
             return None
-        return cls(owner, pointer)
+        return cls(owner, pointer) if pointer else None
 
     def read_into(self, view: memoryview) -> int:
         """Decrypt whole records into a view of more than `RECORD_BYTES`; return the byte count."""

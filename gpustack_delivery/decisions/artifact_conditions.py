@@ -9,7 +9,7 @@ from gpustack_delivery.decisions.outcomes import StepFailure
 from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ArtifactStatus
 from gpustack_delivery.vocabulary.conditions import TRUE, UNKNOWN, Condition, assign, find
 
-REACHED: Final = "; the hub answers, so the expected digest does not stand in for it"
+HUB_REACHABLE_NOTE: Final = "; the hub answers, so the expected digest does not stand in for it"
 _MAX_SKEW_SECONDS: Final = 600.0
 
 
@@ -65,7 +65,7 @@ def with_local_failure(status: ArtifactStatus, refusal: StepFailure, now: float)
 
 
 def _is_reached(condition: Condition) -> bool:
-    return condition.message.endswith(REACHED)
+    return condition.message.endswith(HUB_REACHABLE_NOTE)
 
 
 def _with_condition(status: ArtifactStatus, wanted: Condition, now: float) -> ArtifactStatus:

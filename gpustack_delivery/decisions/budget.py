@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.decisions.reporting import amount
+from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.vocabulary.artifact import DigestSource, ModelArtifact
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, UNKNOWN, Condition, assign
 from gpustack_delivery.vocabulary.node_store import ModelEntry
@@ -118,14 +118,14 @@ def _ready(missing: Sequence[str], footprint: Footprint) -> Condition:
         return Condition(READY, FALSE, "StoreMissing", message)
     if footprint.used_bytes is None:
         return Condition(READY, FALSE, "Unmeasured", footprint.unmeasured)
-    message = f"the namespace's content takes {amount(footprint.used_bytes)} on nodes"
+    message = f"the namespace's content takes {format_size(footprint.used_bytes)} on nodes"
     return Condition(READY, TRUE, "Accounted", message)
 
 
 def _over_quota(binding: ModelStoreBinding, footprint: Footprint) -> Condition:
     if footprint.used_bytes is None:
         return Condition(OVER_QUOTA, UNKNOWN, "Unmeasured", footprint.unmeasured)
-    quota = amount(binding.spec.quota_bytes)
+    quota = format_size(binding.spec.quota_bytes)
     if footprint.used_bytes > binding.spec.quota_bytes:
         message = (
             f"the content takes more than the quota of {quota}: remove a prefetch, or have "

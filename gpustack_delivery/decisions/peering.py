@@ -22,7 +22,7 @@ from gpustack_delivery.decisions.reporting import PROGRESS_PERCENT
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 from gpustack_delivery.vocabulary.plugin_pods import PluginPod
 
-PATIENCE_SECONDS: Final = 300.0
+STALL_TIMEOUT_SECONDS: Final = 300.0
 SLOWEST_BYTES_PER_SECOND: Final = 4 << 20
 """A slower download is not worth waiting for."""
 
@@ -97,13 +97,13 @@ def fast_enough(ready: Sequence[Peer], rates: Mapping[Peer, float]) -> list[Peer
     return [peer for peer in ready if peer not in rates or rates[peer] * 3 > best] or list(ready)
 
 
-def awaited(
-    digest: str, own_node: str, states: PeerStates, *, begun: bool, stuck: Collection[str]
+def node_to_wait_for(
+    digest: str, own_node: str, states: PeerStates, *, has_listing: bool, stuck: Collection[str]
 ) -> str:
     """Return the node whose download to wait for, or "" to download from the hub.
 
     Args:
-        begun: whether this node already has its listing, e.g. after losing a peer mid-download.
+        has_listing: whether this node has its listing, e.g. after losing a peer mid-download.
         stuck: stalled nodes, which are ignored.
     """
     running = {
@@ -112,7 +112,7 @@ def awaited(
         if entry.state is ModelState.DOWNLOADING and node in states.peers and node not in stuck
     }
     ahead = {node for node, entry in running.items() if entry.size_bytes}
-    candidates = ahead | {own_node} if begun else ahead or {*running, own_node}
+    candidates = ahead | {own_node} if has_listing else ahead or {*running, own_node}
     first = min(candidates, key=lambda node: _rank(digest, node))
     return "" if first == own_node else first
 
@@ -177,7 +177,7 @@ def choose_downloading(
     return min(ahead, key=load, default="")
 
 
-def must_ask_all(
+def must_query_all(
     digest: str, own_node: str, choice: str, queried: Mapping[str, DownloadState]
 ) -> bool:
     """Return whether a choice among the nearest nodes has to be repeated among all.
@@ -202,13 +202,13 @@ def reads_from(node: str, source: str, states: Mapping[str, DownloadState]) -> b
     return False
 
 
-def patience_seconds(entry: ModelEntry) -> float:
+def stall_timeout_seconds(entry: ModelEntry) -> float:
     """Return how long to wait for a node whose status does not change.
 
     A status reports progress in steps of 5%, which take long for a large tree.
     """
     step_bytes = entry.size_bytes * PROGRESS_PERCENT / 100
-    return max(PATIENCE_SECONDS, step_bytes / SLOWEST_BYTES_PER_SECOND)
+    return max(STALL_TIMEOUT_SECONDS, step_bytes / SLOWEST_BYTES_PER_SECOND)
 
 
 def _rank(salt: str, node: str) -> bytes:

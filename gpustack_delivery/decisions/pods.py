@@ -35,7 +35,7 @@ from gpustack_delivery.vocabulary.resources import (
 from gpustack_delivery.vocabulary.wire import optional_time, present
 
 ATTEMPT: Final = "worker.gpustack.ai/model-prefetch-attempt"
-RENDERING: Final = "worker.gpustack.ai/model-prefetch-rendering"
+FINGERPRINT_ANNOTATION: Final = "worker.gpustack.ai/model-prefetch-rendering"
 _VOLUME: Final = "model"
 _MOUNT_PATH: Final = "/model"
 _SCRIPT: Final = f"cd {_MOUNT_PATH} && find . -type f -exec sha256sum {{}} +"
@@ -136,7 +136,7 @@ class WarmUpPod:
             _mounted_digest(spec),
             int(attempt) if attempt.isascii() and attempt.isdigit() else 1,
             phase,
-            annotations.get(RENDERING, ""),
+            annotations.get(FINGERPRINT_ANNOTATION, ""),
             _finished_at(body) if phase in _FINISHED else None,
         )
 
@@ -193,7 +193,7 @@ def warm_up(prefetch: ModelPrefetch, node: str, attempt: int, template: WarmUpTe
                 **_NO_SIDECAR,
                 **template.additions.annotations,
                 ATTEMPT: str(attempt),
-                RENDERING: template.fingerprint,
+                FINGERPRINT_ANNOTATION: template.fingerprint,
             },
             "ownerReferences": [owner.to_wire()],
         },

@@ -17,7 +17,7 @@ from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.budget import PrefetchDemand, project
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.placement import Nodes, fault_of
-from gpustack_delivery.decisions.reporting import amount
+from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.vocabulary.prefetch import PrefetchSpec
 from gpustack_delivery.vocabulary.quantity import parse
 from gpustack_delivery.vocabulary.resources import Json
@@ -25,7 +25,7 @@ from gpustack_delivery.vocabulary.stores import BindingSpec, StoreSpec
 
 IMMUTABLE: Final = "is immutable"
 SHRINKS: Final = "cannot shrink"
-STAYS_ON: Final = "cannot go back to false"
+CANNOT_DISABLE: Final = "cannot go back to false"
 PIN_NOT_ALLOWED: Final = "pinning is an admin-granted capability"
 OUTSIDE: Final = "the target set leaves the grant"
 TOO_MANY: Final = "asks for more ready nodes than"
@@ -70,7 +70,7 @@ def validate_binding_update(old: Json, new: Json) -> tuple[Denial, ...]:
         message = f"{SHRINKS}: it is {_quota(old)}, and prefetches were admitted under it"
         found.append(Denial("spec.quota.bytes", message))
     if old.get("allowPinned") and not new.get("allowPinned"):
-        message = f"{STAYS_ON}: prefetches may have been admitted under it"
+        message = f"{CANNOT_DISABLE}: prefetches may have been admitted under it"
         found.append(Denial("spec.allowPinned", message))
     return tuple(found)
 
@@ -140,8 +140,9 @@ def validate_budget(
     if reached <= binding.quota_bytes:
         return ()
     message = (
-        f"{OVER_BUDGET} {amount(reached)}, more than the {amount(binding.quota_bytes)} that the "
-        f"binding {binding_name} allows: target fewer nodes, or have its quota raised"
+        f"{OVER_BUDGET} {format_size(reached)}, more than the "
+        f"{format_size(binding.quota_bytes)} that the binding {binding_name} allows: "
+        "target fewer nodes, or have its quota raised"
     )
     return (Denial("spec", message),)
 

@@ -30,7 +30,7 @@ NEXT_BATCH_SECONDS: Final = 5.0
 INITIAL_BACKOFF_SECONDS: Final = 10.0
 MAX_BACKOFF_SECONDS: Final = 1800.0
 STALL_SECONDS: Final = 7200.0
-USE_GRAIN_SECONDS: Final = 3600.0
+LAST_USED_RESOLUTION_SECONDS: Final = 3600.0
 
 ProgressSnapshot: TypeAlias = tuple[str, str, int, str]
 
@@ -126,7 +126,7 @@ def pinned_nodes(facts: PrefetchFacts, states: Mapping[str, TargetState]) -> fro
 
 
 def _target_states(facts: PrefetchFacts, now: float) -> dict[str, TargetState]:
-    remembered = _remembered(facts)
+    remembered = _lapsed_nodes(facts)
     return {
         name: _target_state(facts, name, now, gone=name in remembered) for name in facts.targets
     }
@@ -142,7 +142,7 @@ def _target_state(facts: PrefetchFacts, name: str, now: float, *, gone: bool) ->
     return TargetState.FAILED if entry.state is ModelState.FAILED else TargetState.WAITING
 
 
-def _remembered(facts: PrefetchFacts) -> frozenset[str]:
+def _lapsed_nodes(facts: PrefetchFacts) -> frozenset[str]:
     """Return the nodes whose copies lapsed under the prefetch's current generation."""
     prefetch = facts.prefetch
     same = prefetch.status.observed_generation == prefetch.metadata.generation
@@ -156,7 +156,7 @@ def _lapses_in(facts: PrefetchFacts, entry: ModelEntry, now: float) -> float | N
     ttl = facts.prefetch.spec.retention.ttl_seconds
     if ttl is None or entry.last_used_time is None or entry.referenced:
         return None
-    return max(entry.last_used_time + USE_GRAIN_SECONDS + ttl - now, 0.0)
+    return max(entry.last_used_time + LAST_USED_RESOLUTION_SECONDS + ttl - now, 0.0)
 
 
 def _lapse_waits(facts: PrefetchFacts, summary: TargetSummary, now: float) -> Iterable[float]:

@@ -33,7 +33,7 @@ PROGRESS_PERCENT: Final = 5
 _HOUR: Final = 3600
 _UNITS: Final = ("KiB", "MiB", "GiB", "TiB", "PiB", "EiB")
 
-MEANING: Final = {
+REASON_DESCRIPTIONS: Final = {
     FailureReason.INVALID_REQUEST: "the node's configuration cannot be executed",
     FailureReason.ACCESS_DENIED: (
         "the hub refused the credential, or does not show the content to it"
@@ -72,7 +72,7 @@ class ReportFacts:
 
 def failure_message(reason: FailureReason, detail: str) -> str:
     """Return the public text of a failure: what its reason means, and a tenant-free detail."""
-    return f"{MEANING[reason]}: {detail}" if detail else MEANING[reason]
+    return f"{REASON_DESCRIPTIONS[reason]}: {detail}" if detail else REASON_DESCRIPTIONS[reason]
 
 
 def progress_message(digest: str, received_bytes: int, size_bytes: int | None) -> str:
@@ -82,7 +82,7 @@ def progress_message(digest: str, received_bytes: int, size_bytes: int | None) -
     """
     if size_bytes is None:
         return f"materializing {_short(digest)}: listing the files"
-    received, size = amount(received_bytes), amount(size_bytes)
+    received, size = format_size(received_bytes), format_size(size_bytes)
     return f"materializing {_short(digest)}: {received} of {size} received"
 
 
@@ -98,7 +98,7 @@ def _short(digest: str) -> str:
     return digest[: len("sha256:") + 12]
 
 
-def amount(size_bytes: int) -> str:
+def format_size(size_bytes: int) -> str:
     """Format a size in binary units, rounded down so as not to overstate progress."""
     if size_bytes < 1024:
         return f"{size_bytes} B"
@@ -131,7 +131,7 @@ def should_write(
         return False
     if _without_progress(new) != _without_progress(stored):
         return True
-    return seconds_since_write >= PROGRESS_SECONDS and _moved(stored, new.models)
+    return seconds_since_write >= PROGRESS_SECONDS and _has_progressed(stored, new.models)
 
 
 def _cut(entry: ModelEntry) -> ModelEntry:
@@ -184,7 +184,7 @@ def _without_progress(status: NodeStoreStatus) -> NodeStoreStatus:
     return replace(status, models=models, capacity=capacity)
 
 
-def _moved(stored: NodeStoreStatus, models: Sequence[ModelEntry]) -> bool:
+def _has_progressed(stored: NodeStoreStatus, models: Sequence[ModelEntry]) -> bool:
     """Return whether some download moved by the threshold since the stored status."""
     before = {entry.digest: entry.downloaded_bytes for entry in stored.models}
     return any(

@@ -20,7 +20,7 @@ from enum import Enum, auto
 from typing import Final
 
 from gpustack_delivery.decisions.artifact_conditions import (
-    REACHED,
+    HUB_REACHABLE_NOTE,
     held_seconds,
     resolved_message,
     with_degraded,
@@ -63,13 +63,13 @@ _REVOKING: Final = _KEEPABLE | {ResolutionReason.DIGEST_MISMATCH}
 class ResolutionAction(Enum):
     """What to do with an artifact next."""
 
-    ANNOUNCE = auto()  # set Resolved=Unknown
+    MARK_RESOLVING = auto()  # set Resolved=Unknown
     RESOLVE = auto()  # resolve the revision and list its tree
     PROBE = auto()  # check that the credential still reads the commit
     RELIST = auto()  # list the commit again and compare its digest
     FIND_CLAIM = auto()  # check whether the claim exists
-    SETTLE = auto()  # conclude with `Step.outcome`, without a request
-    REST = auto()  # nothing before `Step.wait_seconds`; None waits for a change
+    CONCLUDE = auto()  # conclude with `Step.outcome`, without a request
+    WAIT = auto()  # nothing before `Step.wait_seconds`; None waits for a change
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class Schedule:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The next action; SETTLE comes with its outcome, REST with how long."""
+    """The next action; CONCLUDE comes with its outcome, WAIT with how long."""
 
     action: ResolutionAction
     outcome: Outcome | None = None
@@ -114,15 +114,15 @@ def plan(
         interval_seconds: how often a healthy artifact is revalidated.
     """
     if find(artifact.status.conditions, RESOLVED) is None:
-        return Step(ResolutionAction.ANNOUNCE)
+        return Step(ResolutionAction.MARK_RESOLVING)
     match artifact.spec.source:
         case None:
             message = "this version knows no source of this kind; upgrade the worker"
             return Step(
-                ResolutionAction.SETTLE, StepFailure(ResolutionReason.UNSUPPORTED_SOURCE, message)
+                ResolutionAction.CONCLUDE, StepFailure(ResolutionReason.UNSUPPORTED_SOURCE, message)
             )
         case ImageSource():
-            return Step(ResolutionAction.SETTLE, StepSuccess())
+            return Step(ResolutionAction.CONCLUDE, StepSuccess())
         case ClaimSource():
             return Step(ResolutionAction.FIND_CLAIM)
     return _plan_hub(artifact, credential, schedule, now, interval_seconds)
@@ -136,13 +136,13 @@ def _plan_hub(
     interval_seconds: float,
 ) -> Step:
     if credential.refusal is not None:
-        return Step(ResolutionAction.SETTLE, credential.refusal)
+        return Step(ResolutionAction.CONCLUDE, credential.refusal)
     due = _due(artifact.status, credential, schedule, interval_seconds)
     # A due time beyond the longest interval means that the clock was set back or the status was
     # cleared.
     longest = max(REFUSED_SECONDS, interval_seconds if artifact.status.is_resolved else 0.0)
     if due is None or 0 < due - now <= longest:
-        return Step(ResolutionAction.REST, wait_seconds=None if due is None else due - now)
+        return Step(ResolutionAction.WAIT, wait_seconds=None if due is None else due - now)
     return _hub_step(artifact.spec, artifact.status)
 
 
@@ -170,7 +170,7 @@ def _hub_step(spec: ArtifactSpec, status: ArtifactStatus) -> Step:
         return Step(ResolutionAction.RESOLVE)
     if resolved.digest_source is DigestSource.EXPECTED:
         # An expected digest has no commit to revalidate.
-        return Step(ResolutionAction.SETTLE, StepSuccess())
+        return Step(ResolutionAction.CONCLUDE, StepSuccess())
     # Becoming resolved again needs a listing, to report the patterns that match nothing.
     listed = spec.expected_digest or (spec.patterns != Patterns() and not status.is_resolved)
     return Step(ResolutionAction.RELIST if listed else ResolutionAction.PROBE)
@@ -214,7 +214,7 @@ def conclude(
     return Conclusion(_healthy(status, resolved, now, message), again)
 
 
-def announce(artifact: ModelArtifact, now: float) -> ArtifactStatus:
+def mark_resolving(artifact: ModelArtifact, now: float) -> ArtifactStatus:
     """Return the initial status, Resolved=Unknown."""
     status = replace(artifact.status, observed_generation=artifact.metadata.generation)
     return with_resolved(status, UNKNOWN, "Resolving", "the source has not been asked yet", now)
@@ -254,7 +254,7 @@ def _refused(
 ) -> Conclusion:
     reason = refusal.reason
     if reason is ResolutionReason.SECRET_NOT_FOUND or not isinstance(spec.source, HubSource):
-        return _refused_outside(spec, status, refusal, now)
+        return _local_failure(spec, status, refusal, now)
     if status.resolved is not None:
         return _revalidation_refused(status, refusal, now)
     if reason is not ResolutionReason.SOURCE_UNAVAILABLE:
@@ -274,7 +274,7 @@ def _unavailable(
         return Conclusion(with_local_failure(status, refusal, now), UNAVAILABLE_SECONDS)
     since = held_seconds(status, (DEGRADED, RESOLVED), refusal.reason, now)
     if refusal.answered and spec.expected_digest:
-        refusal = replace(refusal, message=refusal.message + REACHED)
+        refusal = replace(refusal, message=refusal.message + HUB_REACHABLE_NOTE)
     if refusal.answered or not spec.expected_digest or since is None:
         return Conclusion(_revoke(status, refusal, now), _retry_delay(refusal))
     if since < CONFIRM_SECONDS:
@@ -287,7 +287,7 @@ def _unavailable(
     return Conclusion(_healthy(status, expected, now), interval_seconds)
 
 
-def _refused_outside(
+def _local_failure(
     spec: ArtifactSpec, status: ArtifactStatus, refusal: StepFailure, now: float
 ) -> Conclusion:
     """Conclude a failure without a hub: a missing Secret or claim, or an unknown source."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-USUAL_SECONDS: Final = 30.0
+DEFAULT_WAIT_SECONDS: Final = 30.0
 CALL_SECONDS: Final = 120.0
 """kubelet's timeout for a call."""
 RESPONSE_SECONDS: Final = 5.0
@@ -47,7 +47,7 @@ class WaitingCall:
             needed: the estimated remaining download time in seconds; None if unknown.
         """
         left = min(self.deadline_seconds, CALL_SECONDS) - RESPONSE_SECONDS - waited
-        usual = min(max(USUAL_SECONDS - waited, 0.0), left)
+        usual = min(max(DEFAULT_WAIT_SECONDS - waited, 0.0), left)
         if needed is None:
             return usual
         if needed <= left:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from gpustack_delivery.errors import ApiFault, ConfigurationFault, DeliveryError, Forbidden
-from gpustack_delivery.redaction import withhold
+from gpustack_delivery.redaction import redact
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class Problem(Exception):
 def check(name: str, run: Callable[[], str]) -> Finding:
     """Run a check and turn its message, or any exception, into a finding."""
     try:
-        return Finding(name, ok=True, message=withhold(run()))
+        return Finding(name, ok=True, message=redact(run()))
     except Problem as problem:
         message, remedy = str(problem), problem.remedy
     except Forbidden as fault:
@@ -46,4 +46,4 @@ def check(name: str, run: Callable[[], str]) -> Finding:
     except Exception as error:  # noqa: BLE001 - the other checks are still worth making
         message = f"internal error in this check: {type(error).__name__}"
         remedy = "report it"
-    return Finding(name, ok=False, message=withhold(message), remedy=remedy)
+    return Finding(name, ok=False, message=redact(message), remedy=remedy)

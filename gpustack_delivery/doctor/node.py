@@ -11,7 +11,7 @@ from typing import Final
 
 from gpustack_delivery.adapters.host import KernelDisk, KernelMounts
 from gpustack_delivery.adapters.kube import KubeClient
-from gpustack_delivery.decisions.reporting import amount
+from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.doctor.cluster import check_clock, store_problem
 from gpustack_delivery.doctor.finding import Finding, Problem, check
 from gpustack_delivery.doctor.hubs import check_hubs
@@ -161,7 +161,7 @@ def _watermarks(store: NodeModelStore, kubelet: Path, cache: Path) -> str:
     disk = KernelDisk()
     usage, marks = disk.usage(cache), effective_watermarks(store.spec, disk, kubelet, cache)
     percent = 100 * usage.used_bytes / max(usage.total_bytes, 1)
-    facts = f"{percent:.1f}% of {amount(usage.total_bytes)} used"
+    facts = f"{percent:.1f}% of {format_size(usage.total_bytes)} used"
     if percent > marks.high_percent:
         raise Problem(
             f"{facts}, above the high watermark of {marks.high_percent}%",

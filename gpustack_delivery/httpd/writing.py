@@ -106,12 +106,15 @@ def _head(response: Response, framing: Iterable[tuple[str, str]]) -> bytes:
 
 
 def transmit(
-    sock: socket.socket, response: Response, framed: ResponseFraming, begun: Callable[[], None]
+    sock: socket.socket,
+    response: Response,
+    framed: ResponseFraming,
+    on_head_sent: Callable[[], None],
 ) -> None:
     """Send head and body. The caller closes the body.
 
     Args:
-        begun: called after the head of a large body was sent.
+        on_head_sent: called after the head of a large body was sent.
 
     Raises:
         IncompleteBody: the body failed or has the wrong length; the connection must be reset.
@@ -121,7 +124,7 @@ def transmit(
     if framed.silent:
         sock.sendall(framed.head)
     elif isinstance(body, bytes):
-        _send_bytes(sock, framed.head, body, begun)
+        _send_bytes(sock, framed.head, body, on_head_sent)
     elif isinstance(body, FileSlice):
         if isinstance(sock, ssl.SSLSocket):
             # Otherwise TCP_NODELAY passes every TLS record through the network stack on its own.
@@ -142,12 +145,14 @@ def transmit(
             _send_measured(sock, pieces, framed.length)
 
 
-def _send_bytes(sock: socket.socket, head: bytes, body: bytes, begun: Callable[[], None]) -> None:
+def _send_bytes(
+    sock: socket.socket, head: bytes, body: bytes, on_head_sent: Callable[[], None]
+) -> None:
     if len(body) <= _SMALL_BYTES:
         sock.sendall(head + body)
         return
     sock.sendall(head)
-    begun()
+    on_head_sent()
     _send_piece(sock, body)
 
 

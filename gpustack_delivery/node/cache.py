@@ -145,7 +145,7 @@ class CacheRoot:
         foreign = sorted({entry.name for entry in self.path.iterdir()} - _IGNORED_NAMES)
         if foreign:
             raise ConfigurationFault(
-                f"the cache root {self.path} is not empty and is no model cache (it holds "
+                f"the cache root {self.path} is not empty and is not a model cache (it holds "
                 f"{foreign[0]!r}); it is left untouched: name an empty directory"
             )
         write_durably(layout, LAYOUT, self._disk, mode=0o644)

@@ -27,7 +27,7 @@ from gpustack_delivery.decisions.collection import (
     choose_trees,
     last_use,
 )
-from gpustack_delivery.decisions.reporting import amount
+from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.cache import hex_of
 from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
@@ -130,9 +130,9 @@ class Collector:
             if not fits(usage, need + others, high):
                 raise AttemptFault(
                     FailureReason.INSUFFICIENT_CAPACITY,
-                    f"{amount(need)} more do not fit under {high} percent of "
-                    f"{amount(usage.total_bytes)}, of which {amount(usage.used_bytes)} are used "
-                    f"and {amount(others)} reserved",
+                    f"{format_size(need)} more do not fit under {high} percent of "
+                    f"{format_size(usage.total_bytes)}, of which {format_size(usage.used_bytes)} "
+                    f"are used and {format_size(others)} reserved",
                 )
             self._reservations[digest] = reservation
 

@@ -240,7 +240,7 @@ class Delivery:
         self, search: PeerSearch, manifest: Manifest, targets: Sequence[TargetFile], hub: Hub | None
     ) -> bool:
         """Download from one peer after the other; say whether all files are complete."""
-        search.begun(manifest, self.workspace, resumable(targets, self.workspace.state))
+        search.start_sharing(manifest, self.workspace, resumable(targets, self.workspace.state))
         while (peer := search.next_peer(wait=hub is not None)) is not None:
             fetch = partial(search.fetch, peer, manifest, self.workspace)
             try:

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from gpustack_delivery.adapters.hashing import Hashing
-from gpustack_delivery.decisions.reporting import amount
+from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.node.exporting import TreeRemoved, export_tree
 from gpustack_delivery.node.locations import add_cache_root
@@ -47,7 +47,7 @@ def run(args: argparse.Namespace) -> int:
             for digest in digests:
                 try:
                     manifest = export_tree(root, digest, medium, hashing)
-                    sys.stderr.write(f"exported {digest}, {amount(manifest.size_bytes)}\n")
+                    sys.stderr.write(f"exported {digest}, {format_size(manifest.size_bytes)}\n")
                 except TreeRemoved as fault:
                     if args.digest:
                         raise

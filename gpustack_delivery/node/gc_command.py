@@ -16,7 +16,7 @@ from gpustack_delivery.adapters.cluster_flags import add_kubeconfig_argument, ku
 from gpustack_delivery.adapters.host import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.adapters.kube import connect
 from gpustack_delivery.decisions.addresses import object_name_fault
-from gpustack_delivery.decisions.reporting import amount
+from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.errors import ConfigurationFault, NotFound
 from gpustack_delivery.node.cache import CacheRoot
 from gpustack_delivery.node.locations import add_cache_root, add_kubelet_dir
@@ -100,11 +100,11 @@ def _checked(high: int, low: int) -> Watermarks:
 def _show_text(verdicts: Sequence[Verdict], inputs: CollectionInputs) -> None:
     for verdict in verdicts:
         action = "remove" if verdict.removed else "keep  "
-        size = amount(verdict.freed_bytes if verdict.removed else verdict.size_bytes)
+        size = format_size(verdict.freed_bytes if verdict.removed else verdict.size_bytes)
         say(f"{action} {verdict.digest} {verdict.kind}, {size}: {verdict.reason}")
     usage, marks = inputs.usage, inputs.watermarks
     used = usage.used_bytes * 100 / usage.total_bytes
-    freed = amount(sum(verdict.freed_bytes for verdict in verdicts))
+    freed = format_size(sum(verdict.freed_bytes for verdict in verdicts))
     count = sum(verdict.removed for verdict in verdicts)
     say(
         f"{used:.1f}% used, watermarks {marks.high_percent}% and {marks.low_percent}%: "

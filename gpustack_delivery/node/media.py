@@ -115,7 +115,7 @@ def write_medium(target: str) -> Iterator[MediumWriter]:
             Path(target).mkdir(parents=True, exist_ok=True)
         except (FileExistsError, NotADirectoryError):
             raise ConfigurationFault(
-                f"{target} is no folder: name one, or NAME.tar for an archive"
+                f"{target} is not a folder: name one, or NAME.tar for an archive"
             ) from None
         yield _FolderWriter(Path(target))
 
@@ -181,5 +181,5 @@ def read_medium(source: str) -> Iterator[MediumReader]:
         ):
             yield _ArchiveReader(archive)
     except tarfile.TarError as error:
-        message = f"{source} is no tar archive, or ends too early: {error}"
+        message = f"{source} is not a tar archive, or ends too early: {error}"
         raise ConfigurationFault(message) from error

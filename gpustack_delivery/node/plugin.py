@@ -173,7 +173,7 @@ class Plugin:
         if not os.path.isdir(kubelet := self._options.kubelet_dir):  # noqa: PTH112 - never raises
             # Do not create it: a wrong path would go unnoticed, and every mount be refused.
             raise ConfigurationFault(
-                f"--kubelet-dir {kubelet} is no folder here: name kubelet's root directory, and "
+                f"--kubelet-dir {kubelet} is not a folder here: name kubelet's root directory, and "
                 "mount it where it has the same path"
             )
         self._metrics.count_waiting(self._cache.waiting.count_pods)

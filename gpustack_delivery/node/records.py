@@ -91,7 +91,7 @@ def content_of(path: Path) -> bytes:
 
 
 def read_record(path: Path) -> Json | None:
-    """Return a record, or None if it is missing or is no JSON object.
+    """Return a record, or None if it is missing or is not a JSON object.
 
     Raises:
         HostFault: the process is out of file descriptors or memory.

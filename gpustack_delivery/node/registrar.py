@@ -52,7 +52,7 @@ class Registrar:
         if not os.path.isdir(self._registry_dir):  # noqa: PTH112 - never raises
             # Do not create it: kubelet would not be watching it.
             raise ConfigurationFault(
-                f"--plugins-registry {self._registry_dir} is no folder here: mount kubelet's "
+                f"--plugins-registry {self._registry_dir} is not a folder here: mount kubelet's "
                 "plugins_registry there"
             )
         name = driver_name(self._csi_address, timeout_seconds=DRIVER_SECONDS)

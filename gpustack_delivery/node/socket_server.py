@@ -135,7 +135,7 @@ def _prepare_path(path: Path) -> None:
             return
         if not stat.S_ISSOCK(path.lstat().st_mode):
             raise ConfigurationFault(
-                f"{path} exists and is no socket; it is left untouched: remove it, or name another"
+                f"{path} exists and is not a socket: remove it, or name another path"
             )
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
             if probe.connect_ex(os.fspath(path)) == 0:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.adapters.hashing import Hashing
-from gpustack_delivery.decisions.reporting import amount
+from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.node.locations import add_cache_root
 from gpustack_delivery.node.verifying import TreeReport, VerifiedLinks, select_digests, verify_tree
 from gpustack_delivery.terminal import Progress, add_output_argument, say, write_data
@@ -53,7 +53,7 @@ def run(args: argparse.Namespace) -> int:
         write_data([_to_wire(report) for report in reports], args.output)
         return 1 if damaged else 0
     files, size = sum(r.file_count for r in reports), sum(r.size_bytes for r in reports)
-    totals = f"{_counted(len(reports), 'tree')}, {_counted(files, 'file')}, {amount(size)}"
+    totals = f"{_counted(len(reports), 'tree')}, {_counted(files, 'file')}, {format_size(size)}"
     say(f"{totals}: {damaged} damaged")
     return 1 if damaged else 0
 

@@ -52,7 +52,7 @@ def published_digests(cache_root: Path) -> tuple[str, ...]:
     """Return the digests under `published/`, with or without a marker.
 
     Raises:
-        ConfigurationFault: the directory is no model cache, or cannot be read.
+        ConfigurationFault: the directory is not a model cache, or cannot be read.
     """
     try:
         cache_root.lstat()
@@ -70,7 +70,9 @@ def published_digests(cache_root: Path) -> tuple[str, ...]:
     except HostFault as fault:
         raise ConfigurationFault(f"{cache_root} cannot be read: {fault}") from fault
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
-        raise ConfigurationFault(f"{cache_root} is no model cache: it has no layout file") from None
+        raise ConfigurationFault(
+            f"{cache_root} is not a model cache: it has no layout file"
+        ) from None
     except OSError as error:
         raise ConfigurationFault(f"{cache_root} cannot be read: {error.strerror}") from error
     return tuple(digest for path in found if (digest := digest_of(path.name)))
@@ -225,7 +227,7 @@ def compare(
     with os.fdopen(open_nofollow(path), "rb", buffering=0) as file:
         info = os.fstat(file.fileno())
         if not stat.S_ISREG(info.st_mode):
-            return "it is no regular file"
+            return "it is not a regular file"
         if info.st_size != entry.size_bytes:
             return f"it has {info.st_size} bytes in place of {entry.size_bytes}"
         hasher = hashing.start(entry.algorithm, entry.size_bytes)

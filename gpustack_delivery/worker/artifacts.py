@@ -220,12 +220,12 @@ class Artifacts:
     ) -> ReconcileResult:
         """Perform a step, including its hub request."""
         record = self._record(artifact)
-        if step.action is ResolutionAction.REST:
+        if step.action is ResolutionAction.WAIT:
             return self._with_counts(
                 artifact, ReconcileResult(artifact.status, step.wait_seconds, record.schedule)
             )
-        if step.action is ResolutionAction.ANNOUNCE:
-            status = resolution.announce(artifact, self._clock.now())
+        if step.action is ResolutionAction.MARK_RESOLVING:
+            status = resolution.mark_resolving(artifact, self._clock.now())
             return ReconcileResult(status, 0.0, record.schedule)
         access = self._access
         outcome: Outcome = step.outcome or self._sources.run(

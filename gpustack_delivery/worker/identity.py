@@ -18,7 +18,7 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.resources import SELF_SUBJECT_REVIEWS, TOKEN_REVIEWS
 
 
-def learn_identity(kube: Kube, own_token: Callable[[], Token | None]) -> str:
+def discover_username(kube: Kube, own_token: Callable[[], Token | None]) -> str:
     """Return the worker's own username.
 
     Args:

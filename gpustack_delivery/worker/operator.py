@@ -34,7 +34,7 @@ from gpustack_delivery.worker.certificates import (
 )
 from gpustack_delivery.worker.fence import FencedKube
 from gpustack_delivery.worker.hubs import OpenHub, open_hub
-from gpustack_delivery.worker.identity import learn_identity
+from gpustack_delivery.worker.identity import discover_username
 from gpustack_delivery.worker.leader import Elector
 from gpustack_delivery.worker.leader_term import LeaderTerm
 from gpustack_delivery.worker.lookups import Lookups
@@ -101,7 +101,7 @@ class Worker:
         options = self._options
         for unknown in unknown_seeds(options.environment):
             _log.warning("%s", unknown)
-        username = self._with_retries(lambda: learn_identity(self._kube, options.own_token))
+        username = self._with_retries(lambda: discover_username(self._kube, options.own_token))
         certificate = self._with_retries(lambda: ServingCertificate(self._source, self._trust))
         self._certificate = certificate
         self._prefetch_admission.start()

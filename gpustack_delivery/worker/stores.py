@@ -28,7 +28,7 @@ CAPACITY_SECONDS: Final = 30.0
 # Changed overrides come to all of a pool's nodes within seconds.
 SPEC_SECONDS: Final = 1.0
 # The batching delay for each ten nodes of a pool.
-TEN_NODES_SECONDS: Final = 1.0
+BATCH_SECONDS_PER_TEN_NODES: Final = 1.0
 _THREADS: Final = 2
 
 
@@ -99,7 +99,9 @@ class Stores:
 
     def _enqueue(self, name: str, delay_seconds: float = 0.0) -> None:
         """Requeue a store after the given delay or its batching delay, whichever is longer."""
-        batch_seconds = min(self._pools.size_of(name) // 10 * TEN_NODES_SECONDS, CAPACITY_SECONDS)
+        batch_seconds = min(
+            self._pools.size_of(name) // 10 * BATCH_SECONDS_PER_TEN_NODES, CAPACITY_SECONDS
+        )
         self._controller.enqueue(("", name), max(delay_seconds, batch_seconds))
 
     def _reconcile(self, key: Key) -> None:

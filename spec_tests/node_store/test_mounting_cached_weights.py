@@ -28,7 +28,7 @@ def test_a_hand_written_pod_mounts_under_the_same_rules(world: World) -> None:
 
 
 @pytest.mark.rule("NS-MNT-03", "NS-OWN-01", "AR-HF-01", "NS-DL-02")
-def test_the_whole_way_from_an_artifact_to_a_file(worlds: Worlds) -> None:
+def test_end_to_end_from_artifact_to_mounted_file(worlds: Worlds) -> None:
     """With worker and plugin: resolved, configured, downloaded once, mounted on two nodes."""
     world = worlds(nodes=("node-a", "node-b"), worker=True)
     artifact = world.artifact()

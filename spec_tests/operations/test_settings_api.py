@@ -40,7 +40,7 @@ def world(worlds: Worlds) -> World:
 def patch(world: World, name: str, value: str | None) -> tuple[int, dict[str, Any]]:
     """Patch a Setting's value as the admin; return the status and the body."""
     body = {"spec": {"value": value}}
-    return world.admin.ask("PATCH", f"{SETTINGS}/{name}", body, content_type=MERGE)
+    return world.admin.request("PATCH", f"{SETTINGS}/{name}", body, content_type=MERGE)
 
 
 def value_of(world: World, name: str) -> str:

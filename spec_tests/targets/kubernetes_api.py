@@ -32,13 +32,13 @@ class ProxyUserClient(UserClient):
         self._context = None
         self._headers = {"Content-Type": _JSON, **impersonation_headers(user, extra or {})}
 
-    def watched(self, path: str, count: int, accept: str = _JSON) -> list[Json]:
+    def watch_events(self, path: str, count: int, accept: str = _JSON) -> list[Json]:
         """Return the first events of a watch.
 
         Raises:
             Unsupported: etcd is older than 3.4.25, and its API server begins no such watch.
         """
-        events = super().watched(path, count, accept)
+        events = super().watch_events(path, count, accept)
         message = str(events[0]["object"].get("message", ""))
         if "RequestWatchProgress" in message or "Too large resource version" in message:
             raise Unsupported("the cluster's etcd is too old for a watch without a version")
@@ -209,7 +209,7 @@ class KubernetesClient:
                 include_running or metadata.get("deletionTimestamp")
             ):
                 path = self._path("v1", "Pod", metadata["namespace"], metadata["name"])
-                self._api.ask("DELETE", path, {"gracePeriodSeconds": 0})
+                self._api.request("DELETE", path, {"gracePeriodSeconds": 0})
 
     def clean(self) -> None:
         """Delete what was created, the newest first, and wait until all of it is gone."""
@@ -250,7 +250,7 @@ class KubernetesClient:
     def _wait_until_gone(self, api_version: str, kind: str, namespace: str, name: str) -> None:
         path = self._path(api_version, kind, namespace, name)
         eventually(
-            lambda: self._api.ask("GET", path)[0] == 404,
+            lambda: self._api.request("GET", path)[0] == 404,
             f"{kind} {name} is gone",
             timeout_seconds=_GONE_SECONDS,
             interval_seconds=0.2,
@@ -259,7 +259,7 @@ class KubernetesClient:
     def _request(
         self, method: str, path: str, body: Any = None, kind: str = "application/json"
     ) -> Json:
-        status, answer = self._api.ask(method, path, body, content_type=kind)
+        status, answer = self._api.request(method, path, body, content_type=kind)
         if status >= 400:
             raise ApiError({"code": status, **answer})
         return answer

@@ -97,9 +97,9 @@ def test_progress_is_read_only(world: World) -> None:
     assert world.stored(artifact) == before
     admin = world.admin
     for method in ("PUT", "PATCH", "DELETE", "POST"):
-        code, _ = admin.ask(method, path_of(artifact), {"ready": 9})
+        code, _ = admin.request(method, path_of(artifact), {"ready": 9})
         assert code == 405, method
-    assert admin.ask("GET", path_of(artifact).replace(artifact.name, "other"))[0] == 404
+    assert admin.request("GET", path_of(artifact).replace(artifact.name, "other"))[0] == 404
 
 
 @pytest.mark.rule("VW-PRG-03")
@@ -132,13 +132,13 @@ def test_progress_requires_its_own_permission(world: World) -> None:
     reader = world.as_user("reader", {})
     world.allow("reader", "modelartifacts", "get")
     own = path_of(artifact).removesuffix("/progress")
-    assert reader.ask("GET", own)[0] == 200
-    code, refused = reader.ask("GET", path_of(artifact))
+    assert reader.request("GET", own)[0] == 200
+    code, refused = reader.request("GET", path_of(artifact))
     assert (code, refused.get("reason")) == (403, "Forbidden")
     watcher = world.as_user("watcher", {})
     world.allow("watcher", "modelartifacts/progress", "get")
-    assert watcher.ask("GET", path_of(artifact))[0] == 200
-    assert watcher.ask("GET", own)[0] == 403
+    assert watcher.request("GET", path_of(artifact))[0] == 200
+    assert watcher.request("GET", own)[0] == 403
 
 
 @pytest.mark.rule("VW-PRG-02", "NS-MET-09")

@@ -100,7 +100,7 @@ class PublicObject:
     def change(self) -> None:
         """Patch its labels, replace it with others, and find them in the list."""
         patch = {"apiVersion": PUBLIC, "metadata": {"labels": {"team": "a"}}}
-        code, patched = self.admin.ask("PATCH", self.path, patch, content_type=MERGE)
+        code, patched = self.admin.request("PATCH", self.path, patch, content_type=MERGE)
         assert (code, patched["apiVersion"]) == (200, PUBLIC), patched
         self.world.until(self._replaced, "the object is replaced")
         listed = self.admin.read(self.everywhere)
@@ -115,13 +115,13 @@ class PublicObject:
         # The worker writes the status meanwhile: on a conflict, read again and retry.
         current = self.admin.read(self.path)
         current["metadata"]["labels"]["team"] = "b"
-        return bool(self.admin.ask("PUT", self.path, current)[0] == 200)
+        return bool(self.admin.request("PUT", self.path, current)[0] == 200)
 
     def remove(self) -> None:
         """Delete it, and find it in neither version."""
-        assert self.admin.ask("DELETE", self.path)[0] == 200
+        assert self.admin.request("DELETE", self.path)[0] == 200
         self.world.until(
-            lambda: self.admin.ask("GET", self.path)[0] == 404, "it is gone", within_seconds=60
+            lambda: self.admin.request("GET", self.path)[0] == 404, "it is gone", within_seconds=60
         )
         assert self.world.api.list(contract.API, self.kind, namespace=self.namespace) == []
 
@@ -134,10 +134,10 @@ def test_a_watch_resumes_from_a_lists_resource_version(world: World) -> None:
     version = admin.read(ARTIFACTS)["metadata"]["resourceVersion"]
     world.unresolved("two", world.default_repository())
     path = f"{ARTIFACTS}?watch=1&resourceVersion={version}&fieldSelector=metadata.name%3Dtwo"
-    event = admin.watched(path, 1)[0]
+    event = admin.watch_events(path, 1)[0]
     seen = (event["type"], event["object"]["metadata"]["name"], event["object"]["apiVersion"])
     assert seen == ("ADDED", "two", PUBLIC)
-    first = admin.watched(f"{ARTIFACTS}?watch=1&timeoutSeconds=5", 1)[0]
+    first = admin.watch_events(f"{ARTIFACTS}?watch=1&timeoutSeconds=5", 1)[0]
     assert first["object"]["metadata"]["name"] == artifact.name
 
 
@@ -152,17 +152,17 @@ def test_a_protobuf_metadata_request_gets_json(world: World) -> None:
     )
     listed = admin.read(ARTIFACTS, many)
     assert listed["kind"] == "PartialObjectMetadataList"
-    event = admin.watched(f"{ARTIFACTS}?watch=1", 1, one)[0]
+    event = admin.watch_events(f"{ARTIFACTS}?watch=1", 1, one)[0]
     read = admin.read(path, one)
     patch = {"metadata": {"labels": {"by": "go"}}}
-    code, patched = admin.ask("PATCH", path, patch, content_type=MERGE, accept=one)
+    code, patched = admin.request("PATCH", path, patch, content_type=MERGE, accept=one)
     assert code == 200, patched
     for found in (listed["items"][0], event["object"], read, patched):
         assert found["kind"] == "PartialObjectMetadata"
         assert found["metadata"]["name"] == artifact.name
         assert "spec" not in found
     whole = "application/vnd.kubernetes.protobuf,application/json"
-    code, deleted = admin.ask("DELETE", path, accept=whole)
+    code, deleted = admin.request("DELETE", path, accept=whole)
     assert code == 200, deleted
 
 
@@ -181,16 +181,16 @@ def test_an_update_keeps_the_status_and_cannot_write_it(world: World) -> None:
     forged = {"resolved": {"manifestDigest": "sha256:" + "ab" * 32}}
     changed = {**before, "status": forged}
     changed["metadata"]["labels"] = {"touched": "yes"}
-    code, answer = admin.ask("PUT", f"{ARTIFACTS}/{artifact.name}", changed)
+    code, answer = admin.request("PUT", f"{ARTIFACTS}/{artifact.name}", changed)
     assert code == 200, answer
     assert answer["metadata"]["labels"] == {"touched": "yes"}
     assert world.resolved(artifact)["manifestDigest"] == artifact.digest
     patch = {"status": forged}
     path = f"{ARTIFACTS}/{artifact.name}"
-    assert admin.ask("PATCH", path, patch, content_type=MERGE)[0] == 200
+    assert admin.request("PATCH", path, patch, content_type=MERGE)[0] == 200
     assert world.resolved(artifact)["manifestDigest"] == artifact.digest
     for method in ("GET", "PUT", "PATCH"):
-        code, _ = admin.ask(method, f"{path}/status", changed, content_type=MERGE)
+        code, _ = admin.request(method, f"{path}/status", changed, content_type=MERGE)
         assert code in {404, 405}, method
 
 
@@ -199,18 +199,18 @@ def test_every_verb_requires_its_own_permission(world: World) -> None:
     """A user with only `list` is refused the other verbs."""
     world.namespace("team-a")
     reader = world.as_user("reader", {})
-    assert reader.ask("GET", ARTIFACTS)[0] == 403
+    assert reader.request("GET", ARTIFACTS)[0] == 403
     world.allow("reader", "modelartifacts", "list")
-    assert reader.ask("GET", ARTIFACTS)[0] == 200
-    assert reader.ask("GET", f"{ARTIFACTS}?watch=1")[0] == 403
+    assert reader.request("GET", ARTIFACTS)[0] == 200
+    assert reader.request("GET", f"{ARTIFACTS}?watch=1")[0] == 403
     body = {
         "apiVersion": PUBLIC,
         "kind": "ModelArtifact",
         "metadata": {"name": "model"},
         "spec": artifact_spec(world),
     }
-    assert reader.ask("POST", ARTIFACTS, body)[0] == 403
-    assert reader.ask("DELETE", f"{ARTIFACTS}/model")[0] == 403
+    assert reader.request("POST", ARTIFACTS, body)[0] == 403
+    assert reader.request("DELETE", f"{ARTIFACTS}/model")[0] == 403
     assert world.api.list(contract.API, "ModelArtifact", namespace="team-a") == []
 
 
@@ -224,14 +224,14 @@ def test_a_node_store_can_be_read_and_deleted_and_nothing_else(world: World) -> 
     assert body["apiVersion"] == PUBLIC
     assert "node-a" in [item["metadata"]["name"] for item in admin.read(path)["items"]]
     changed = {**body, "spec": {**body["spec"], "pinned": ["sha256:" + "ab" * 32]}}
-    assert admin.ask("PUT", f"{path}/node-a", changed)[0] == 405
-    code, _ = admin.ask("PATCH", f"{path}/node-a", {"spec": {}}, content_type=MERGE)
+    assert admin.request("PUT", f"{path}/node-a", changed)[0] == 405
+    code, _ = admin.request("PATCH", f"{path}/node-a", {"spec": {}}, content_type=MERGE)
     assert code == 405
-    assert admin.ask("POST", path, {**body, "metadata": {"name": "node-z"}})[0] == 405
-    assert admin.ask("DELETE", path)[0] == 405
+    assert admin.request("POST", path, {**body, "metadata": {"name": "node-z"}})[0] == 405
+    assert admin.request("DELETE", path)[0] == 405
     assert world.nodes["node-a"].store()["spec"] == body["spec"]
     uid = body["metadata"]["uid"]
-    assert admin.ask("DELETE", f"{path}/node-a")[0] == 200
+    assert admin.request("DELETE", f"{path}/node-a")[0] == 200
     world.until(
         lambda: world.nodes["node-a"].store().get("metadata", {}).get("uid", uid) != uid,
         "the worker made another one",

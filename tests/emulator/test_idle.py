@@ -20,7 +20,7 @@ def test_work_between_two_checks_is_detected() -> None:
 
     worker = threading.Thread(target=work)
     worker.start()
-    assert wait_until_idle(lambda: False, patience_seconds=_TIMEOUT_SECONDS, quiet_seconds=0.05)
+    assert wait_until_idle(lambda: False, timeout_seconds=_TIMEOUT_SECONDS, quiet_seconds=0.05)
     assert len(bursts) == 40
     worker.join()
 
@@ -33,10 +33,10 @@ def test_busy_callback() -> None:
         left[0] -= 1
         return left[0] > 0
 
-    assert wait_until_idle(busy, patience_seconds=_TIMEOUT_SECONDS)
+    assert wait_until_idle(busy, timeout_seconds=_TIMEOUT_SECONDS)
     assert left[0] <= 0
 
 
 def test_timeout() -> None:
     """The wait returns False on timeout."""
-    assert not wait_until_idle(lambda: True, patience_seconds=0.01)
+    assert not wait_until_idle(lambda: True, timeout_seconds=0.01)

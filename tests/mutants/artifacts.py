@@ -40,14 +40,14 @@ def delays_revocation_for_a_missing_secret(patch: Patch) -> None:
     patch.setattr(
         resolution, "_REVOKING", resolution._REVOKING | {ResolutionReason.SECRET_NOT_FOUND}
     )
-    outside = resolution._refused_outside
+    outside = resolution._local_failure
 
     def refused(spec: Any, status: Any, refusal: Any, now: float) -> Any:
         if status.resolved is None:
             return outside(spec, status, refusal, now)
         return resolution._revalidation_refused(status, refusal, now)
 
-    patch.setattr(resolution, "_refused_outside", refused)
+    patch.setattr(resolution, "_local_failure", refused)
 
 
 @breaks("AR-ANC-01")

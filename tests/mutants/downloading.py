@@ -85,7 +85,7 @@ def ignores_markers(patch: Patch) -> None:
 
 
 @breaks("NS-DL-01")
-@replacing(reporting, "amount")
+@replacing(reporting, "format_size")
 def counts_in_thousands(size_bytes: int) -> str:
     """Show progress in decimal units under binary names."""
     power = min((len(str(size_bytes)) - 1) // 3, len(reporting._UNITS))

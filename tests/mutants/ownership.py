@@ -11,7 +11,7 @@ from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.vocabulary.metadata import OwnerReference
 from gpustack_delivery.vocabulary.resources import CSI_DRIVERS, CSI_NODES, DRIVER_NAME
 from gpustack_delivery.worker import informers, node_stores, operator, webhooks
-from gpustack_delivery.worker.identity import learn_identity
+from gpustack_delivery.worker.identity import discover_username
 from gpustack_delivery.worker.node_stores import NodeStores
 from tests.mutants.seams import Patch, breaks, do_nothing, replacing, wrapping
 
@@ -117,11 +117,11 @@ def lets_anybody_resolve(*_: Any) -> tuple[()]:
 
 
 @breaks("NS-OWN-19")
-@replacing(operator, "learn_identity")
+@replacing(operator, "discover_username")
 def starts_without_a_name(*given: Any) -> str:
     """Start although the API server does not report the worker's identity."""
     try:
-        return learn_identity(*given)
+        return discover_username(*given)
     except ConfigurationFault:
         return "system:anonymous"
 

@@ -68,7 +68,7 @@ def follows_links_out_of_a_tree(tree: Any, part: Any) -> int:
 def ignores_downloading_peers(patch: Patch) -> None:
     """Neither read from nor wait for peers that are still downloading."""
     patch.setattr(chain, "choose_downloading", lambda *_, **__: "")
-    patch.setattr(searching, "awaited", lambda *_, **__: "")
+    patch.setattr(searching, "node_to_wait_for", lambda *_, **__: "")
 
 
 @breaks("PS-CLI-01")

@@ -119,7 +119,7 @@ def never_lapses(patch: Patch) -> None:
 @breaks("MP-STA-04")
 def forgets_lapses(patch: Patch) -> None:
     """Warm a lapsed copy again as soon as collection has taken it."""
-    patch.setattr(prefetching, "_remembered", lambda _: frozenset())
+    patch.setattr(prefetching, "_lapsed_nodes", lambda _: frozenset())
 
 
 @breaks("MP-STA-05")

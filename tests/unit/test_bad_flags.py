@@ -215,7 +215,7 @@ def flags_of(parser: Parser) -> Iterator[str]:
 ROWS: Final = [(command, flag) for command, rows in FLAGS.items() for flag in rows]
 
 
-def test_every_flag_has_its_row() -> None:
+def test_every_flag_has_test_cases() -> None:
     """The table and the parsers name the same flags."""
     assert {name: sorted(flags_of(parser_of(name))) for name in COMMANDS} == {
         name: sorted(rows) for name, rows in FLAGS.items()
@@ -290,7 +290,7 @@ def exit_status(given: list[str]) -> int:
 
 
 @pytest.mark.parametrize(("command", "flag"), ROWS, ids=[" ".join(row) for row in ROWS])
-def test_a_wrong_value_is_one_line(
+def test_an_invalid_value_prints_a_one_line_error(
     workdir: Path, capsys: pytest.CaptureFixture[str], command: str, flag: str
 ) -> None:
     """The line names the command and the flag; the status is not 0 and the disk is untouched."""

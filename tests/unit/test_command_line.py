@@ -123,7 +123,7 @@ def test_control_characters_are_escaped(tmp_path: Path) -> None:
     assert done.returncode == 2
     assert done.stderr.startswith(f"gpustack-delivery manifest: '{shown}' holds no file")
     done = run("verify", "--cache-root", str(folder), encoding="utf-8")
-    assert done.stderr.startswith(f"gpustack-delivery verify: {shown} is no model cache")
+    assert done.stderr.startswith(f"gpustack-delivery verify: {shown} is not a model cache")
 
 
 def test_unencodable_characters_are_escaped(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 OURS = ROOT / "conformance" / "gpustack-delivery.toml"
 END_TO_END = (
     "spec_tests/node_store/test_mounting_cached_weights.py"
-    "::test_the_whole_way_from_an_artifact_to_a_file"
+    "::test_end_to_end_from_artifact_to_mounted_file"
 )
 
 

@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.redaction import Token, describe_defect, withhold
+from gpustack_delivery.redaction import Token, describe_defect, redact
 from gpustack_delivery.worker import manifest_command, operator
 from tests.unit.fakes import refusing_address, write_kubeconfig
 from tests.unit.origin import Origin
@@ -177,21 +177,21 @@ def test_a_crash_prints_no_token() -> None:
 )
 def test_harmless_text_is_not_redacted(text: str) -> None:
     """Text that only resembles a credential is unchanged."""
-    assert withhold(text) == text
+    assert redact(text) == text
 
 
 def test_a_proxys_password_may_hold_a_slash() -> None:
     """It is redacted even if the slash is not escaped."""
-    assert withhold("http://ann:a/b@proxy:3128 refused") == "http://(withheld)@proxy:3128 refused"
+    assert redact("http://ann:a/b@proxy:3128 refused") == "http://(withheld)@proxy:3128 refused"
 
 
 def test_redaction_does_not_keep_tokens_alive() -> None:
     """A value is forgotten when its Token is garbage-collected."""
     value = "forgotten-4711"  # what the tests above hold may be waiting for the garbage collector
     token = Token(value)
-    assert withhold(value) == "(withheld)"
+    assert redact(value) == "(withheld)"
     del token
-    assert withhold(value) == value
+    assert redact(value) == value
 
 
 def assert_fails_without_leak(capfd: pytest.CaptureFixture[str], *arguments: str) -> None:

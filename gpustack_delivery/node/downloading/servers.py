@@ -7,12 +7,24 @@ faster server sends more of a file.
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import Protocol
 
 from gpustack_delivery.errors import AttemptFault
-from gpustack_delivery.node.downloading.limits import RequestSlots
 from gpustack_delivery.ports import Clock
+
+
+class ServerSlots(Protocol):
+    """Limits the concurrent requests to one server; see `limits.RequestSlots`."""
+
+    count: int
+
+    def hold(self, aborted: Callable[[], bool]) -> AbstractContextManager[None]:
+        """Wait for a slot and hold it."""
+
+    def wake(self) -> None:
+        """Make waiting threads check their `aborted` again."""
 
 
 class FileServer:
@@ -23,7 +35,7 @@ class FileServer:
         slots: limits the requests of all downloads to this server.
     """
 
-    def __init__(self, clock: Clock, base_url: str, slots: RequestSlots) -> None:
+    def __init__(self, clock: Clock, base_url: str, slots: ServerSlots) -> None:
         self.base_url = base_url
         self.slots = slots
         self.fault: AttemptFault | None = None

@@ -13,7 +13,7 @@ from gpustack_delivery.decisions.peering import (
     DownloadState,
     Peer,
     choose_downloading,
-    must_ask_all,
+    must_query_all,
     nearest_before,
     reads_from,
 )
@@ -63,7 +63,7 @@ class DownloadChain:
         responses = self._prepared_states(nearest[:QUERIED_NODES])
         node, downloads = self._choose(responses)
         prepared = not self._own.state.preparing
-        if prepared and (previous or must_ask_all(digest, own, node, downloads)):
+        if prepared and (previous or must_query_all(digest, own, node, downloads)):
             rest = (peer for peer in nearest[QUERIED_NODES:] if not self._cancellation.requested)
             responses |= self._peers.download_states(rest, digest)
             node, downloads = self._choose(responses)

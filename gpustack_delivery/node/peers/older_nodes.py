@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from gpustack_delivery.decisions.peering import patience_seconds
+from gpustack_delivery.decisions.peering import stall_timeout_seconds
 from gpustack_delivery.node.downloading import Cancellation
 from gpustack_delivery.node.peers.discovery import PeerDirectory
 from gpustack_delivery.ports import Clock
@@ -38,7 +38,7 @@ def await_download(
         now = clock.monotonic()
         if entry != last_entry:
             last_entry, changed_at = entry, now
-        elif now - changed_at >= patience_seconds(entry):
+        elif now - changed_at >= stall_timeout_seconds(entry):
             _log.warning("not waiting for %s any more: digest=%s", node, digest)
             return False
         elif now - max(changed_at, looked_up_at) >= GONE_SECONDS:

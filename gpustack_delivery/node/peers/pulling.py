@@ -54,7 +54,7 @@ _UNREADABLE: Final = (
 _log = logging.getLogger(__name__)
 
 
-class _SlotShare(RequestSlots):
+class _SlotShare:
     """A peer's request slots, of which one download may hold at most `share()`.
 
     A request to a downloading peer holds one of the node's slots while it waits for data. If such
@@ -62,7 +62,7 @@ class _SlotShare(RequestSlots):
     """
 
     def __init__(self, clock: Clock, slots: RequestSlots, share: Callable[[], int]) -> None:
-        super().__init__(clock, slots.count)
+        self.count = slots.count
         self._peer_slots = slots
         self._own_slots = RequestSlots(clock, share())
         self._share = share
@@ -172,10 +172,9 @@ class PeerClients:
         for peer in peers:
             slots = RequestSlots(self._clock, self._options.streams_per_source)
             slots = self._slots.setdefault(peer.url, slots)
-            if peer.partial:
-                slots = _SlotShare(self._clock, slots, self._share)
+            share = _SlotShare(self._clock, slots, self._share) if peer.partial else slots
             url = _tree_url(peer, digest, partial=peer.partial)
-            servers[peer] = FileServer(self._clock, url, slots)
+            servers[peer] = FileServer(self._clock, url, share)
         return servers
 
     def _share(self) -> int:

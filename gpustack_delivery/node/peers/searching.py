@@ -18,9 +18,9 @@ from typing import Final
 from gpustack_delivery.decisions.peering import (
     Peer,
     PeerStates,
-    awaited,
     downloading,
     holders,
+    node_to_wait_for,
 )
 from gpustack_delivery.errors import AttemptFault, DiskFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation
@@ -83,7 +83,9 @@ class PeerSearch:
         self._failed: set[str] = set()
         self._stuck: set[str] = set()
 
-    def begun(self, manifest: Manifest, workspace: Workspace, held: Mapping[str, int]) -> None:
+    def start_sharing(
+        self, manifest: Manifest, workspace: Workspace, held: Mapping[str, int]
+    ) -> None:
         """Let peers read the attempt's files, now that it has its manifest.
 
         Args:
@@ -114,12 +116,14 @@ class PeerSearch:
                 self._gathered = True
                 self._cancellation.sleep(self._clock, GATHER_SECONDS)
                 continue
-            ahead, unreadable = self._ahead(states, self._previous)
+            ahead, unreadable = self._predecessor(states, self._previous)
             if ahead or ready:
                 return ahead or ready
             skipped = states.entries.keys() - (unreadable - self._stuck)
-            begun = not self._own.state.preparing
-            node = awaited(self._digest, own, states, begun=begun, stuck=skipped)
+            has_listing = not self._own.state.preparing
+            node = node_to_wait_for(
+                self._digest, own, states, has_listing=has_listing, stuck=skipped
+            )
             if not node:
                 return None
             if not await_download(
@@ -142,7 +146,7 @@ class PeerSearch:
 
         def has_better() -> bool:
             states = self._directory.states(self._digest)
-            return bool(self._holder(states) or self._ahead(states)[0])
+            return bool(self._holder(states) or self._predecessor(states)[0])
 
         trial, check = self._hub_switch.due, self._hub_switch.hub_check(held_bytes, has_better)
         self._own.at_hub = True
@@ -161,7 +165,7 @@ class PeerSearch:
         self._ready.update([peer for peer in ready if peer.url not in self._failed])
         return self._ready.first()
 
-    def _ahead(self, states: PeerStates, previous: str = "") -> tuple[Peer | None, set[str]]:
+    def _predecessor(self, states: PeerStates, previous: str = "") -> tuple[Peer | None, set[str]]:
         """Return the result of `DownloadChain.predecessor` for the peers that have not failed."""
         self._others = list(states.peers.values())
         running = {n: p for n, p in downloading(states).items() if p.url not in self._failed}

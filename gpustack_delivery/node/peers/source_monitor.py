@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from gpustack_delivery.adapters.threads import start
 from gpustack_delivery.decisions.peering import (
-    PATIENCE_SECONDS,
+    STALL_TIMEOUT_SECONDS,
     DownloadState,
     Peer,
     precedes,
@@ -31,7 +31,7 @@ CHECK_SECONDS: Final = 3.0
 COMPARED_BYTES: Final = 256 << 20
 """What the source's source receives before speeds are compared: smaller samples are noise."""
 _MISSED_CHECKS: Final = 2
-_OTHERS_EVERY: Final = 5
+_CHECKS_PER_COMPARISON: Final = 5
 """Checks from one comparison with other nodes to the next."""
 
 
@@ -141,7 +141,7 @@ class SourceMonitor:
 
     def check(self, digest: str) -> AttemptFault | None:
         """Return why the source is to be left, None to stay."""
-        ask_upstream = not self._checks % _OTHERS_EVERY
+        ask_upstream = not self._checks % _CHECKS_PER_COMPARISON
         self._checks += 1
         states = self._states(digest, self._source)
         source, own_bytes = states.get(self._source.node), self._own.state.readable_bytes
@@ -188,7 +188,7 @@ class SourceMonitor:
         now = self._clock.monotonic()
         if own_bytes != self._own_bytes:
             self._own_bytes, self._progress_at = own_bytes, now
-        return now - self._progress_at >= PATIENCE_SECONDS
+        return now - self._progress_at >= STALL_TIMEOUT_SECONDS
 
     def _started_over(self, states: Mapping[str, DownloadState]) -> StartedOver | None:
         source = states.get(self._source.node)

@@ -30,5 +30,5 @@ def open_file(tree: Path, path: str) -> tuple[int, int]:
     facts = os.fstat(descriptor)
     if not stat.S_ISREG(facts.st_mode):
         os.close(descriptor)
-        raise OSError(f"it is no file: {path!r}")
+        raise OSError(f"it is not a file: {path!r}")
     return descriptor, facts.st_size

@@ -44,7 +44,7 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]
         wanted = msgspec.convert(body, type=_EditBody)
     except msgspec.ValidationError as error:
         hint = "; write every value in quotes, as text" if "spec.value" in str(error) else ""
-        raise bad_request(f"the edit is no Setting: {error}{hint}") from None
+        raise bad_request(f"the edit is not a Setting: {error}{hint}") from None
     warnings = _unknown(body, target)
     version, name = wanted.apiVersion, wanted.metadata.name
     if version not in {"", _RESOURCE.api_version} or name not in {"", target.name}:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from gpustack_delivery.decisions.reporting import amount
+from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.vocabulary.conditions import find, read_conditions
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import optional_time
@@ -127,7 +127,7 @@ def _artifact(body: Mapping[str, Any]) -> list[Any]:
         _object_name(body),
         _source((body.get("spec") or {}).get("source") or {}),
         str(resolved.get("revision", ""))[:_REVISION_LENGTH],
-        "" if size is None else amount(size),
+        "" if size is None else format_size(size),
         nodes.get("ready", 0),
         nodes.get("downloading", 0),
         _condition(status, "Resolved"),

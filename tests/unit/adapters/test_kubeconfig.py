@@ -64,7 +64,7 @@ def refusal(path: str) -> str:
         (lambda path: path.write_text("a: [\n"), "is not YAML (line 2)"),
         (lambda path: path.write_text("a: " + "[" * 500 + "]" * 500), "is not YAML"),
         (lambda path: path.write_bytes(b"\xff\xfe\x00"), "is not YAML"),
-        (lambda path: path.write_text("just words"), "is no kubeconfig"),
+        (lambda path: path.write_text("just words"), "is not a kubeconfig"),
         (lambda path: path.write_text("clusters: []"), "has no `current-context`"),
         (lambda path: path.symlink_to(path), "cannot be read: Too many levels"),
     ],

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from gpustack_delivery.redaction import WITHHELD, Token, withhold
+from gpustack_delivery.redaction import WITHHELD, Token, redact
 
 
 def test_withhold_survives_tokens_created_meanwhile() -> None:
@@ -13,7 +13,7 @@ def test_withhold_survives_tokens_created_meanwhile() -> None:
     before = sys.getprofile()
     sys.setprofile(lambda *_: tokens.append(Token("other")))
     try:
-        redacted = withhold("canary-4711")
+        redacted = redact("canary-4711")
     finally:
         sys.setprofile(before)
         tokens.clear()

@@ -15,8 +15,8 @@ from gpustack_delivery.decisions.resolution import (
     Conclusion,
     Schedule,
     Step,
-    announce,
     conclude,
+    mark_resolving,
     plan,
 )
 from gpustack_delivery.errors import ResolutionReason
@@ -70,9 +70,9 @@ class ArtifactLifecycle:
         """Return the next step."""
         return plan(self.artifact, self.credential, self.schedule, self.now, self.interval)
 
-    def announce(self) -> ArtifactLifecycle:
+    def mark_resolving(self) -> ArtifactLifecycle:
         """Store the announcement."""
-        self.artifact = replace(self.artifact, status=announce(self.artifact, self.now))
+        self.artifact = replace(self.artifact, status=mark_resolving(self.artifact, self.now))
         return self
 
     def conclude(self, outcome: Outcome) -> Conclusion:
@@ -104,6 +104,6 @@ HEALTHY = "True/Resolved False/Healthy"
 
 def settled(**facts: Any) -> ArtifactLifecycle:
     """Return an artifact the hub resolved at 1000."""
-    lifecycle = ArtifactLifecycle(**facts).announce()
+    lifecycle = ArtifactLifecycle(**facts).mark_resolving()
     lifecycle.conclude(LISTING)
     return lifecycle

@@ -28,7 +28,7 @@ from tests.unit.decisions.lifecycle import (
 
 def test_expected_digest_mismatch() -> None:
     """A listing that differs from the expected digest names both, and is retried later."""
-    lifecycle = ArtifactLifecycle(expected=OTHER).announce()
+    lifecycle = ArtifactLifecycle(expected=OTHER).mark_resolving()
     assert lifecycle.conclude(LISTING).requeue_seconds == 600
     assert lifecycle.condition_summary == "False/DigestMismatch True/DigestMismatch"
     condition = find(lifecycle.artifact.status.conditions, RESOLVED)
@@ -39,7 +39,7 @@ def test_expected_digest_mismatch() -> None:
 
 def test_the_expected_digest_is_used_if_the_hub_is_unreachable() -> None:
     """Two outages a minute apart make the expected digest the resolution, with nothing else."""
-    lifecycle = ArtifactLifecycle(expected=DIGEST).announce()
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     assert lifecycle.conclude(DOWN).requeue_seconds == 60
     lifecycle.now += 20
     assert lifecycle.conclude(DOWN).requeue_seconds == 40
@@ -49,14 +49,14 @@ def test_the_expected_digest_is_used_if_the_hub_is_unreachable() -> None:
     assert lifecycle.resolved == Resolved(1060, DIGEST, DigestSource.EXPECTED)
     lifecycle.now += DAY
     before = lifecycle.artifact.status
-    assert lifecycle.plan() == Step(ResolutionAction.SETTLE, StepSuccess())
+    assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, StepSuccess())
     lifecycle.conclude(StepSuccess())
     assert lifecycle.artifact.status == before
 
 
 def test_an_expected_digest_still_needs_its_secret() -> None:
     """A missing Secret revokes the artifact, and its return restores it."""
-    lifecycle = ArtifactLifecycle(expected=DIGEST).announce()
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     lifecycle.conclude(DOWN)
     lifecycle.now += 60
     lifecycle.conclude(DOWN)
@@ -64,7 +64,7 @@ def test_an_expected_digest_still_needs_its_secret() -> None:
     lifecycle.conclude(NO_SECRET)
     assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
     lifecycle.credential = SecretLookup("1")
-    assert lifecycle.plan() == Step(ResolutionAction.SETTLE, StepSuccess())
+    assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, StepSuccess())
     lifecycle.conclude(StepSuccess())
     assert lifecycle.condition_summary == HEALTHY
     assert lifecycle.resolved == before.resolved
@@ -72,7 +72,7 @@ def test_an_expected_digest_still_needs_its_secret() -> None:
 
 def test_a_rate_limit_is_not_an_outage() -> None:
     """A 429 is waited out and restarts the minute of unreachability."""
-    lifecycle = ArtifactLifecycle(expected=DIGEST).announce()
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=301
     )
@@ -99,14 +99,14 @@ def test_an_excessive_retry_after_is_capped() -> None:
     limited = StepFailure(
         ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=1e9
     )
-    for lifecycle in (ArtifactLifecycle().announce(), settled()):
+    for lifecycle in (ArtifactLifecycle().mark_resolving(), settled()):
         assert lifecycle.conclude(limited).requeue_seconds == 600
-        assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=600)
+        assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=600)
 
 
 def test_a_denial_restarts_the_outage_timer() -> None:
     """The hub must be unreachable for an uninterrupted minute."""
-    lifecycle = ArtifactLifecycle(expected=DIGEST).announce()
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     lifecycle.conclude(DOWN)
     lifecycle.now += 60
     lifecycle.conclude(DENIED)
@@ -121,7 +121,7 @@ def test_a_denial_restarts_the_outage_timer() -> None:
 
 def test_an_unreadable_secret_is_no_outage_of_the_hub() -> None:
     """A failure before any request does not count as the hub being unreachable."""
-    lifecycle = ArtifactLifecycle(expected=DIGEST).announce()
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     lifecycle.conclude(UNREADABLE)
     lifecycle.now += 3600
     lifecycle.conclude(DOWN)
@@ -148,7 +148,7 @@ def test_an_expected_digest_is_revalidated_by_listing() -> None:
 
 def test_claim() -> None:
     """A claim resolves by existing, is revoked by not existing, and has no digest."""
-    lifecycle = ArtifactLifecycle(CLAIM).announce()
+    lifecycle = ArtifactLifecycle(CLAIM).mark_resolving()
     assert lifecycle.plan() == Step(ResolutionAction.FIND_CLAIM)
     missing = StepFailure(
         ResolutionReason.CLAIM_NOT_FOUND, "the claim w does not exist", from_hub=False
@@ -164,15 +164,15 @@ def test_claim() -> None:
 
 def test_image() -> None:
     """A pinned image resolves without a request."""
-    lifecycle = ArtifactLifecycle(IMAGE).announce()
-    assert lifecycle.plan() == Step(ResolutionAction.SETTLE, StepSuccess())
+    lifecycle = ArtifactLifecycle(IMAGE).mark_resolving()
+    assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, StepSuccess())
     assert lifecycle.conclude(StepSuccess()).requeue_seconds is None
     assert lifecycle.resolved == Resolved(1000)
 
 
 def test_unknown_source() -> None:
     """A source of a newer version is reported, not guessed at."""
-    lifecycle = ArtifactLifecycle({"ftp": {}}).announce()
+    lifecycle = ArtifactLifecycle({"ftp": {}}).mark_resolving()
     step = lifecycle.plan()
     assert isinstance(step.outcome, StepFailure)
     assert lifecycle.conclude(step.outcome).requeue_seconds is None

@@ -5,17 +5,17 @@ from __future__ import annotations
 from itertools import pairwise
 
 from gpustack_delivery.decisions.peering import (
-    PATIENCE_SECONDS,
     SLOWEST_BYTES_PER_SECOND,
+    STALL_TIMEOUT_SECONDS,
     DownloadState,
     Peer,
     PeerStates,
-    awaited,
     choose_downloading,
     holders,
     nearest_before,
-    patience_seconds,
+    node_to_wait_for,
     peers,
+    stall_timeout_seconds,
 )
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 from gpustack_delivery.vocabulary.plugin_pods import PluginPod
@@ -95,11 +95,11 @@ def test_only_one_of_concurrent_nodes_uses_the_hub() -> None:
         at_hub = [
             own
             for own in names
-            if not awaited(
+            if not node_to_wait_for(
                 DIGEST,
                 own,
                 peer_states(**{n.replace("-", "_"): WAITING for n in names if n != own}),
-                begun=False,
+                has_listing=False,
                 stuck=(),
             )
         ]
@@ -110,30 +110,33 @@ def test_a_download_that_runs_is_waited_for_whatever_its_rank() -> None:
     """A late node does not download from the hub while another one does."""
     for other in NODES:
         found = peer_states(**{other.replace("-", "_"): RUNNING, "late": WAITING})
-        assert awaited(DIGEST, "own", found, begun=False, stuck=()) == other
+        assert node_to_wait_for(DIGEST, "own", found, has_listing=False, stuck=()) == other
 
 
 def test_nodes_that_lost_their_peer_half_way_agree_too() -> None:
     """Two downloads that have both begun do not wait for each other."""
-    named = awaited(DIGEST, "one", peer_states(two=RUNNING), begun=True, stuck=())
-    other = awaited(DIGEST, "two", peer_states(one=RUNNING), begun=True, stuck=())
+    named = node_to_wait_for(DIGEST, "one", peer_states(two=RUNNING), has_listing=True, stuck=())
+    other = node_to_wait_for(DIGEST, "two", peer_states(one=RUNNING), has_listing=True, stuck=())
     assert sorted([named, other]) in (["", "one"], ["", "two"])
 
 
 def test_nobody_waits_for_the_stuck_the_failed_or_the_unreachable() -> None:
     """Then this node downloads from the hub itself."""
-    assert awaited(DIGEST, "own", peer_states(a=RUNNING), begun=False, stuck={"a"}) == ""
-    assert awaited(DIGEST, "own", peer_states(a=FAILED), begun=False, stuck=()) == ""
+    assert (
+        node_to_wait_for(DIGEST, "own", peer_states(a=RUNNING), has_listing=False, stuck={"a"})
+        == ""
+    )
+    assert node_to_wait_for(DIGEST, "own", peer_states(a=FAILED), has_listing=False, stuck=()) == ""
     alone = PeerStates({}, {"a": RUNNING})
-    assert awaited(DIGEST, "own", alone, begun=False, stuck=()) == ""
+    assert node_to_wait_for(DIGEST, "own", alone, has_listing=False, stuck=()) == ""
 
 
 def test_the_stall_timeout_covers_one_progress_step() -> None:
     """The stall timeout grows with the size, to cover one progress step."""
     for size in (0, 1, 10**9, 10**11, 10**12):
         step_seconds = size * 0.05 / SLOWEST_BYTES_PER_SECOND
-        patience = patience_seconds(entry(ModelState.DOWNLOADING, size))
-        assert patience == max(PATIENCE_SECONDS, step_seconds)
+        patience = stall_timeout_seconds(entry(ModelState.DOWNLOADING, size))
+        assert patience == max(STALL_TIMEOUT_SECONDS, step_seconds)
     assert patience > 3 * 3600
 
 

@@ -8,7 +8,7 @@ from math import inf
 import pytest
 
 from gpustack_delivery.decisions.reporting import (
-    MEANING,
+    REASON_DESCRIPTIONS,
     ReportFacts,
     backoff_message,
     content,
@@ -131,8 +131,8 @@ def test_saturation_is_a_condition() -> None:
 @pytest.mark.parametrize("reason", list(FailureReason))
 def test_every_reason_has_a_meaning(reason: FailureReason) -> None:
     """With or without a detail."""
-    assert failure_message(reason, "") == MEANING[reason]
-    assert failure_message(reason, "HTTP 503") == f"{MEANING[reason]}: HTTP 503"
+    assert failure_message(reason, "") == REASON_DESCRIPTIONS[reason]
+    assert failure_message(reason, "HTTP 503") == f"{REASON_DESCRIPTIONS[reason]}: HTTP 503"
 
 
 def running(received: int, stored: int = 0, size: int = 1000) -> NodeStoreStatus:

@@ -29,8 +29,8 @@ from tests.unit.decisions.lifecycle import (
 def test_announcement_comes_first() -> None:
     """Before any contact the artifact says that it is being resolved, and nothing else."""
     lifecycle = ArtifactLifecycle()
-    assert lifecycle.plan().action is ResolutionAction.ANNOUNCE
-    lifecycle.announce()
+    assert lifecycle.plan().action is ResolutionAction.MARK_RESOLVING
+    lifecycle.mark_resolving()
     assert lifecycle.condition_summary == "Unknown/Resolving"
     assert lifecycle.artifact.status.observed_generation == 1
     assert lifecycle.plan() == Step(ResolutionAction.RESOLVE)
@@ -41,7 +41,7 @@ def test_first_resolution() -> None:
     lifecycle = settled()
     assert lifecycle.condition_summary == HEALTHY
     assert lifecycle.resolved == Resolved(1000, DIGEST, DigestSource.HUB, COMMIT, 10, 999, 1000)
-    assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=DAY)
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=DAY)
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def test_first_resolution() -> None:
 )
 def test_first_refusal(verdict: ResolutionReason) -> None:
     """An initial denial leaves it unresolved, and is retried in ten minutes."""
-    lifecycle = ArtifactLifecycle().announce()
+    lifecycle = ArtifactLifecycle().mark_resolving()
     conclusion = lifecycle.conclude(StepFailure(verdict, "why"))
     assert lifecycle.condition_summary == f"False/{verdict} True/{verdict}"
     assert conclusion.requeue_seconds == 600
@@ -67,7 +67,7 @@ def test_first_refusal(verdict: ResolutionReason) -> None:
 
 def test_first_outage_is_retried_every_minute() -> None:
     """Without an expected digest there is no fallback."""
-    lifecycle = ArtifactLifecycle().announce()
+    lifecycle = ArtifactLifecycle().mark_resolving()
     for _ in range(3):
         assert lifecycle.conclude(DOWN).requeue_seconds == 60
         assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
@@ -105,14 +105,14 @@ def test_refusal_revokes_only_when_confirmed() -> None:
     assert lifecycle.conclude(DENIED).requeue_seconds == 60
     assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
     lifecycle.now += 30
-    assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=30)
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=30)
     assert lifecycle.conclude(DENIED).requeue_seconds == 30
     assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
     lifecycle.now += 30
     assert lifecycle.plan().action is ResolutionAction.PROBE
     assert lifecycle.conclude(DENIED).requeue_seconds == 600
     assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
-    assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=600)
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=600)
     lifecycle.now += 600
     lifecycle.conclude(StepSuccess())
     assert lifecycle.condition_summary == HEALTHY
@@ -150,7 +150,7 @@ def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
     private = {"huggingFace": HUB["huggingFace"] | {"secretRef": {"name": "hf"}}}
     mismatch = StepFailure(ResolutionReason.DIGEST_MISMATCH, "other files")
     for source, refusal in ((private, DENIED), (HUB, mismatch)):
-        lifecycle = ArtifactLifecycle(source, keeps_refused=True).announce()
+        lifecycle = ArtifactLifecycle(source, keeps_refused=True).mark_resolving()
         lifecycle.conclude(LISTING)
         lifecycle.conclude(refusal)
         lifecycle.now += 60
@@ -194,7 +194,7 @@ def test_missing_secret_revokes_at_once() -> None:
     """A Secret that is gone needs no confirmation; its return is noticed at once."""
     lifecycle = settled(credential=SecretLookup("7"))
     lifecycle.credential = SecretLookup(refusal=NO_SECRET)
-    assert lifecycle.plan() == Step(ResolutionAction.SETTLE, NO_SECRET)
+    assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, NO_SECRET)
     assert lifecycle.conclude(NO_SECRET).requeue_seconds == 600
     assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
     lifecycle.credential = SecretLookup("9")
@@ -205,7 +205,7 @@ def test_missing_secret_revokes_at_once() -> None:
 
 def test_missing_secret_before_the_first_resolution() -> None:
     """A Secret may come later than its artifact."""
-    lifecycle = ArtifactLifecycle(credential=SecretLookup(refusal=NO_SECRET)).announce()
+    lifecycle = ArtifactLifecycle(credential=SecretLookup(refusal=NO_SECRET)).mark_resolving()
     lifecycle.conclude(NO_SECRET)
     assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
     lifecycle.credential = SecretLookup("1")
@@ -214,7 +214,7 @@ def test_missing_secret_before_the_first_resolution() -> None:
 
 def test_unreadable_secret_before_the_first_resolution() -> None:
     """A Kubernetes API failure leaves the artifact in Resolving."""
-    lifecycle = ArtifactLifecycle().announce()
+    lifecycle = ArtifactLifecycle().mark_resolving()
     assert lifecycle.conclude(UNREADABLE).requeue_seconds == 60
     assert lifecycle.condition_summary == "Unknown/Resolving True/SourceUnavailable"
 
@@ -222,7 +222,7 @@ def test_unreadable_secret_before_the_first_resolution() -> None:
 def test_a_changed_secret_is_used_at_once() -> None:
     """A new Secret version does not wait for the interval, nor for a pause after a refusal."""
     lifecycle = settled(credential=SecretLookup("7"))
-    assert lifecycle.plan().action is ResolutionAction.REST
+    assert lifecycle.plan().action is ResolutionAction.WAIT
     lifecycle.credential = SecretLookup("8")
     assert lifecycle.plan().action is ResolutionAction.PROBE
 
@@ -231,7 +231,7 @@ def test_after_a_restart() -> None:
     """Healthy public sources keep their schedule; private and unhealthy ones are checked now."""
     lifecycle = settled()
     lifecycle.schedule = None
-    assert lifecycle.plan() == Step(ResolutionAction.REST, wait_seconds=DAY)
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=DAY)
     lifecycle.conclude(DENIED)
     lifecycle.schedule = None
     assert lifecycle.plan().action is ResolutionAction.PROBE
@@ -242,9 +242,9 @@ def test_after_a_restart() -> None:
 
 def test_a_rested_artifact_without_due_time_waits_for_a_change() -> None:
     """A schedule without a due time causes no request."""
-    lifecycle = ArtifactLifecycle().announce()
+    lifecycle = ArtifactLifecycle().mark_resolving()
     lifecycle.schedule = Schedule(None, "")
-    assert lifecycle.plan() == Step(ResolutionAction.REST)
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT)
 
 
 def test_a_refusal_slightly_in_the_future_counts_as_new() -> None:
@@ -258,7 +258,7 @@ def test_a_refusal_slightly_in_the_future_counts_as_new() -> None:
 @pytest.mark.parametrize("last", [LISTING, DENIED, DOWN])
 def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
     """A check that is due years ahead is made now."""
-    lifecycle = ArtifactLifecycle(now=400 * DAY).announce()
+    lifecycle = ArtifactLifecycle(now=400 * DAY).mark_resolving()
     lifecycle.conclude(LISTING)
     lifecycle.conclude(last)
     lifecycle.now = DAY
@@ -277,14 +277,14 @@ def test_a_cleared_status_is_rebuilt_at_once(action: ResolutionAction, *, left: 
     lifecycle = settled()
     resolved = lifecycle.resolved if left else None
     lifecycle.artifact = replace(lifecycle.artifact, status=ArtifactStatus(resolved=resolved))
-    assert lifecycle.plan().action is ResolutionAction.ANNOUNCE
-    lifecycle.announce()
+    assert lifecycle.plan().action is ResolutionAction.MARK_RESOLVING
+    lifecycle.mark_resolving()
     assert lifecycle.plan().action is action
 
 
 def test_a_refusal_noted_ahead_of_the_clock_is_confirmed() -> None:
     """A transition time far in the future counts as past; a small skew is waited out."""
-    lifecycle = ArtifactLifecycle(now=400 * DAY).announce()
+    lifecycle = ArtifactLifecycle(now=400 * DAY).mark_resolving()
     lifecycle.conclude(LISTING)
     lifecycle.conclude(DENIED)
     lifecycle.now -= 30

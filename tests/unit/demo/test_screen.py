@@ -13,9 +13,9 @@ def test_a_bar_ends_with_the_average_speed() -> None:
     """The speed has the unit of the sizes, and covers the whole download."""
     now, output = [100.0], StringIO()
     screen = Screen(Console(file=output, width=100, get_time=lambda: now[0]))
-    with screen.meter("node-a") as meter:
+    with screen.progress_bar("node-a") as progress_bar:
         for seconds, mebibytes in ((0, 0), (1, 60), (4, 64)):
             now[0] = 100.0 + seconds
-            meter(mebibytes << 20, 64 << 20)
+            progress_bar(mebibytes << 20, 64 << 20)
         now[0] = 200.0
     assert output.getvalue().rstrip().endswith("64.0/64.0 MiB 16.0 MiB/s")

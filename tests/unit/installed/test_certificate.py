@@ -39,7 +39,7 @@ def both_ports_work(installation: Installation) -> bool:
     body = {"apiVersion": PUBLIC, "kind": "ModelArtifact", "metadata": {"name": "x"}}
     path = f"/apis/{PUBLIC}/namespaces/team-a/modelartifacts"
     admin = UserClient(installation.cluster.kubeconfig(), "", {})
-    return admin.ask("POST", path, {**body, "spec": {"source": source}})[0] == 422
+    return admin.request("POST", path, {**body, "spec": {"source": source}})[0] == 422
 
 
 def test_an_old_certificate_is_reissued_and_a_new_one_reloaded() -> None:

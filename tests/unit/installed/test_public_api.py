@@ -245,9 +245,9 @@ def test_settings_follow_the_api_conventions(installation: Installation) -> None
     name = "model-artifact-https-proxy"
     path = f"{settings}/{name}"
     before, version = admin.read(path), admin.read(settings)["metadata"]["resourceVersion"]
-    assert admin.ask("DELETE", path)[0] == admin.ask("POST", settings, before)[0] == 405
-    assert admin.ask("GET", f"{settings}/unknown")[0] == 404
-    assert reader.ask("GET", path)[0] == 403
+    assert admin.request("DELETE", path)[0] == admin.request("POST", settings, before)[0] == 405
+    assert admin.request("GET", f"{settings}/unknown")[0] == 404
+    assert reader.request("GET", path)[0] == 403
 
     status, message = admin.put(path, before | {"spec": {"value": "http://user:word@127.0.0.1"}})
     assert (status, name in message, "user:word" in message) == (422, True, False)
@@ -255,7 +255,7 @@ def test_settings_follow_the_api_conventions(installation: Installation) -> None
     assert admin.put(path, before | {"spec": {"value": "http://127.0.0.1:2"}})[0] == 409
 
     query = f"watch=1&resourceVersion={version}&fieldSelector=metadata.name%3D{name}"
-    (event,) = admin.watched(f"{settings}?{query}", 1)
+    (event,) = admin.watch_events(f"{settings}?{query}", 1)
     assert (event["type"], event["object"]["status"]["value"]) == ("MODIFIED", "http://127.0.0.1:1")
 
 

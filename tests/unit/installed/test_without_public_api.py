@@ -25,7 +25,7 @@ def assert_delivery_works(installation: Installation) -> None:
 
 def status(installation: Installation, path: str) -> int:
     """Return the HTTP status of an administrator's GET."""
-    return UserClient(installation.cluster.kubeconfig(), "", {}).ask("GET", path)[0]
+    return UserClient(installation.cluster.kubeconfig(), "", {}).request("GET", path)[0]
 
 
 def test_a_missing_front_proxy_affects_only_the_public_api() -> None:

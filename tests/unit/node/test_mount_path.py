@@ -71,11 +71,19 @@ def test_another_mount_at_the_target_is_replaced(
     assert (mount.read_only, mount.device) == (True, "8:1")
 
 
-@pytest.mark.parametrize("call", ["bind", "table"])
-def test_a_mount_that_fails_leaves_no_reference(node: NodeHarness, call: str) -> None:
+def test_only_an_existing_target_needs_the_mount_table(node: NodeHarness) -> None:
+    """Nothing can be mounted at a new one; an existing one is never mounted over blindly."""
+    digest = node.start_with_mount()
+    node.mounts.fail = "table"
+    codes = [node.publish(digest, "u2")[0] for _ in range(2)]
+    node.mounts.fail = ""
+    assert codes == ["OK", "INTERNAL"]
+
+
+def test_a_mount_that_fails_leaves_no_reference(node: NodeHarness) -> None:
     """The call is INTERNAL and leaves no target directory; the next call succeeds."""
     digest = node.start_with_mount()
-    node.mounts.fail = call
+    node.mounts.fail = "bind"
     assert node.publish(digest, "u2")[0] == "INTERNAL"
     node.mounts.fail = ""
     assert not node.target("u2").exists()

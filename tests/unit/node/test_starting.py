@@ -91,7 +91,7 @@ def test_a_regular_file_at_the_socket_path_is_not_removed(node: NodeHarness) -> 
     """The start fails instead."""
     node.socket.parent.mkdir(parents=True)
     node.socket.write_text("mine")
-    assert_start_fails(node, "is no socket")
+    assert_start_fails(node, "is not a socket")
     assert node.socket.read_text() == "mine"
 
 
@@ -196,7 +196,7 @@ def test_a_missing_kubelet_directory_is_not_created(node: NodeHarness) -> None:
     """A mistyped one would look like kubelet's, and every mount would be refused."""
     node.kubelet = node.root / "kubelte"
     before = all_paths(node.root)
-    assert_start_fails(node, "--kubelet-dir .*/kubelte is no folder")
+    assert_start_fails(node, "--kubelet-dir .*/kubelte is not a folder")
     assert all_paths(node.root) == before
 
 

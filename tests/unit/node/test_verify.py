@@ -108,7 +108,7 @@ def chmod_all(tree: Path, directory: int, file: int) -> None:
         (lambda d: (d / "tree/deep").mkdir(), "'deep': the directory is not listed"),
         (lambda d: (d / "tree/a\nb").write_text("x"), "'a\\nb': the file is not listed"),
         (lambda d: (d / "tree/l").symlink_to("w"), "'l': the file is not listed"),
-        (lambda d: replace(d / "tree/w/empty", os.mkfifo), "'w/empty': it is no regular file"),
+        (lambda d: replace(d / "tree/w/empty", os.mkfifo), "'w/empty': it is not a regular file"),
         (
             lambda d: replace(d / "tree/config.json", lambda p: p.symlink_to(d / "marker")),
             "'config.json': the file cannot be read",
@@ -193,8 +193,8 @@ def test_json_output(node: NodeHarness, digest: str, capsys: pytest.CaptureFixtu
     ("arguments", "expected"),
     [
         (["--cache-root", "{root}/missing"], "missing does not exist"),
-        (["--cache-root", "{root}/cache/layout"], "no model cache"),
-        (["--cache-root", "{root}"], "no model cache"),
+        (["--cache-root", "{root}/cache/layout"], "not a model cache"),
+        (["--cache-root", "{root}"], "not a model cache"),
         (["sha256:123"], "DIGEST must be sha256:"),
         (["sha256:" + "0" * 64], "not published"),
         (["../ledger"], "DIGEST must be sha256:"),

@@ -91,7 +91,7 @@ class ControllerHarness:
         def busy() -> bool:
             return not self.kube.watchers_idle or self.clock.waking
 
-        assert wait_until_idle(busy, patience_seconds=WAIT_SECONDS), "threads stay busy"
+        assert wait_until_idle(busy, timeout_seconds=WAIT_SECONDS), "threads stay busy"
 
     def until(self, condition: Callable[[], Any]) -> None:
         """Wait for a condition, then settle."""

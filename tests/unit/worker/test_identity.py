@@ -6,7 +6,7 @@ import pytest
 
 from gpustack_delivery.errors import ConfigurationFault, Forbidden
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.worker.identity import learn_identity
+from gpustack_delivery.worker.identity import discover_username
 from tests.unit.emulated_kube import EmulatedKube
 
 
@@ -19,5 +19,5 @@ def test_a_missing_username_is_a_configuration_fault(
     kube.reviews["tokenreviews"] = response
     for token in (Token("own"), None):
         with pytest.raises(ConfigurationFault, match="who this worker is") as fault:
-            learn_identity(kube, lambda token=token: token)  # type: ignore[misc]
+            discover_username(kube, lambda token=token: token)  # type: ignore[misc]
         assert "own'" not in str(fault.value)

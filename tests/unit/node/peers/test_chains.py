@@ -51,7 +51,7 @@ class FakeCluster:
         manifest: Any = SimpleNamespace(size_bytes=self.size_bytes)
         workspace: Any = SimpleNamespace()
         for node in nodes:
-            self.searches[node].begun(manifest, workspace, {"file": size_bytes})
+            self.searches[node].start_sharing(manifest, workspace, {"file": size_bytes})
 
     def choose(self, *nodes: str) -> None:
         """Let nodes choose their sources, one after the other."""

@@ -141,7 +141,7 @@ class Node:
         with self.sync.search(MANIFEST.digest, self.cancellation) as search:
             try:
                 search.next_peer(wait=True)
-                search.begun(MANIFEST, self.workspace, {})
+                search.start_sharing(MANIFEST, self.workspace, {})
                 self._fetch(search)
             except AttemptFault:
                 return

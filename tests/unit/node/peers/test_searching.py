@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 import pytest
 
 from gpustack_delivery.adapters.host import KernelDisk
-from gpustack_delivery.decisions.peering import PATIENCE_SECONDS, DownloadState, Peer
+from gpustack_delivery.decisions.peering import STALL_TIMEOUT_SECONDS, DownloadState, Peer
 from gpustack_delivery.errors import AttemptFault, FailureReason, Forbidden, HostFault
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, disk_fault
 from gpustack_delivery.node.peers.discovery import COOLDOWN_SECONDS, PeerDirectory
@@ -187,7 +187,7 @@ def test_progress_resets_the_stall_timeout(setup: SearchSetup) -> None:
     def get(*args: object, **kwargs: object) -> Json:
         nonlocal moves
         body = original_get(*args, **kwargs)  # type: ignore[arg-type]
-        if moves and setup.clock.monotonic() - began > (4 - moves) * (PATIENCE_SECONDS - 60):
+        if moves and setup.clock.monotonic() - began > (4 - moves) * (STALL_TIMEOUT_SECONDS - 60):
             moves -= 1
             entry = {"state": "Downloading", "sizeBytes": 100, "downloadedBytes": 4 - moves}
             setup.store("a", [{"digest": DIGEST, **entry}])
@@ -195,7 +195,9 @@ def test_progress_resets_the_stall_timeout(setup: SearchSetup) -> None:
 
     setup.kube.get = get  # type: ignore[method-assign]
     assert setup.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
-    assert setup.clock.monotonic() - began > 3 * (PATIENCE_SECONDS - 60) + PATIENCE_SECONDS
+    assert (
+        setup.clock.monotonic() - began > 3 * (STALL_TIMEOUT_SECONDS - 60) + STALL_TIMEOUT_SECONDS
+    )
 
 
 def test_the_stall_timeout_grows_with_the_size(
@@ -204,7 +206,7 @@ def test_the_stall_timeout_grows_with_the_size(
     """A status changes in steps of 5%, which take long for a large model."""
     setup.node("a", "127.0.0.9", state="Downloading", sizeBytes=40 << 30)
     assert setup.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
-    assert PATIENCE_SECONDS < 512 <= setup.clock.monotonic()
+    assert STALL_TIMEOUT_SECONDS < 512 <= setup.clock.monotonic()
 
 
 def test_an_unready_plugin_ends_the_wait(setup: SearchSetup) -> None:
@@ -218,7 +220,7 @@ def test_an_unready_plugin_ends_the_wait(setup: SearchSetup) -> None:
 
     setup.kube.get = die  # type: ignore[method-assign]
     assert setup.next_peer(wait=True) is None
-    assert setup.clock.monotonic() < PATIENCE_SECONDS
+    assert setup.clock.monotonic() < STALL_TIMEOUT_SECONDS
 
 
 def test_a_failed_pod_list_does_not_end_the_wait(setup: SearchSetup) -> None:
@@ -233,7 +235,7 @@ def test_a_failed_pod_list_does_not_end_the_wait(setup: SearchSetup) -> None:
 
     setup.kube.list_page = refuse  # type: ignore[method-assign]
     assert setup.next_peer(wait=True, step_seconds=POLL_SECONDS) is None
-    assert setup.clock.monotonic() >= PATIENCE_SECONDS
+    assert setup.clock.monotonic() >= STALL_TIMEOUT_SECONDS
 
 
 def test_cancellation_ends_the_wait(setup: SearchSetup) -> None:

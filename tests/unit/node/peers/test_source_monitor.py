@@ -10,7 +10,7 @@ import pytest
 
 from emulator.clock import ManualClock
 from gpustack_delivery.decisions.peering import (
-    PATIENCE_SECONDS,
+    STALL_TIMEOUT_SECONDS,
     DownloadState,
     Peer,
     nearest_before,
@@ -60,7 +60,7 @@ def test_claimed_progress_does_not_keep_a_reader() -> None:
     )
     monitor = SourceMonitor(client, clock, "b", own, Peer("a", ""), [])
     assert monitor.check("digest") is None
-    clock.advance(PATIENCE_SECONDS)
+    clock.advance(STALL_TIMEOUT_SECONDS)
     assert monitor.check("digest") is not None
 
 
