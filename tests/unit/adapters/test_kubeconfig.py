@@ -95,7 +95,7 @@ def test_an_unreadable_file_is_named(
         ),
         (
             {"users": [{"name": "u", "user": {"client-certificate": "gone.crt"}}]},
-            "names a `client-certificate` that is no file",
+            "names a `client-certificate` that is not a file",
         ),
     ],
 )

@@ -41,7 +41,7 @@ def test_an_exception_in_a_call_is_internal_and_its_text_is_withheld(
 ) -> None:
     """The text of an unknown error may hold anything, so neither kubelet nor the log gets it."""
     digest = node.start_with_mount()
-    with patch.object(node.mounts, "table", side_effect=ZeroDivisionError(CANARY)):
+    with patch.object(node.mounts, "bind_read_only", side_effect=ZeroDivisionError(CANARY)):
         code, message = node.publish(digest, "u2", token=CANARY)
     assert (code, CANARY in message) == ("INTERNAL", False)
     assert "ZeroDivisionError" in caplog.text

@@ -169,7 +169,7 @@ def test_an_unreadable_mount_table_delays_mounts_until_it_can_be_read(node: Node
     digest = node.add_artifact()
     node.mounts.fail = "table"
     node.start(wait=False)
-    assert node.publish(digest)[0] == "INTERNAL"
+    assert node.publish(digest)[0] == "UNAVAILABLE"
     eventually(lambda: "collection skipped" in node.condition("Ready").get("message", ""))
     assert node.https("/readyz")[0] == 503
     node.mounts.fail = ""
