@@ -26,6 +26,7 @@ def evicts_mounted_trees(patch: Patch) -> None:
 @breaks("NS-GC-07")
 def evicts_pinned_trees(patch: Patch) -> None:
     _choose(patch, pinned=frozenset())
+    patch.setattr(collector.Collector, "_is_pinned", lambda *_: False)
 
 
 @breaks("NS-GC-02")
