@@ -7,6 +7,7 @@ Rule: OP-SET-01.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final
@@ -39,6 +40,7 @@ from gpustack_delivery.worker.public_api.watching import encode_event
 _RESOURCE: Final = targets.SETTINGS
 _LAYOUT: Final = LAYOUTS[_RESOURCE.plural]
 _META: Final = {"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata"}
+_FIELD_TERM: Final = re.compile(r"metadata\.(name|namespace)(!=|==?)(.*)")
 _EXPIRED: Final = StatusError(410, "Expired", "too old resource version").to_wire()
 
 
@@ -67,9 +69,7 @@ class SettingsApi:
             raise not_found(_RESOURCE.group, _RESOURCE.plural, target.name)
         match target.verb:
             case "get":
-                found = self._store.objects(self._store.read()).get(target.name)
-                if found is None:
-                    raise not_found(_RESOURCE.group, _RESOURCE.plural, target.name)
+                found = self._get(target.name)
                 return document(
                     self._formatted(target, [found], found["metadata"], wanted) or found
                 )
@@ -90,20 +90,28 @@ class SettingsApi:
                 return self._watch(target, wanted)
         edit, warnings = read_edit(target, request)
         headers = [("Warning", f"299 - {msgspec.json.encode(text).decode()}") for text in warnings]
-        return document(self._store.edit(edit), headers=[*JSON, *headers])
+        setting = self._store.edit(edit) if edit else self._get(target.name)
+        return document(setting, headers=[*JSON, *headers])
+
+    def _get(self, name: str) -> Json:
+        found = self._store.objects(self._store.read()).get(name)
+        if found is None:
+            raise not_found(_RESOURCE.group, _RESOURCE.plural, name)
+        return found
 
     def _selected(self, target: RequestTarget, current: SettingsSecret) -> list[Json]:
         """Return the Settings that a list or watch selects."""
         if target.parameter("labelSelector"):
             raise bad_request("settings have no labels: name one instead")
-        objects = self._store.objects(current)
+        objects = list(self._store.objects(current).values())
         if target.namespace not in {"", self._store.namespace}:
             return []
-        selector = target.parameter("fieldSelector")
-        key, _, name = selector.partition("=")
-        if selector and key != "metadata.name":
-            raise bad_request("settings can be selected by metadata.name alone")
-        return [one for each, one in objects.items() if not selector or each == name.lstrip("=")]
+        for term in filter(None, target.parameter("fieldSelector").split(",")):
+            if not (match := _FIELD_TERM.fullmatch(term)):
+                raise bad_request("settings are selected by metadata.name and metadata.namespace")
+            field, equal, value = match[1], match[2] != "!=", match[3]
+            objects = [one for one in objects if (one["metadata"][field] == value) == equal]
+        return objects
 
     def _formatted(
         self, target: RequestTarget, objects: list[Json], metadata: Json, wanted: ResponseFormat

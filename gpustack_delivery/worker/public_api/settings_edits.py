@@ -24,11 +24,12 @@ _PATCHES: Final = (
     "application/strategic-merge-patch+json",
     APPLY_PATCH,
 )
+_LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 _FIELDS: Final = frozenset({"apiVersion", "kind", "metadata", "spec", "status"})
 
 
-def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]:
-    """Parse an update or a patch; return the edit and the warnings for the client.
+def read_edit(target: RequestTarget, request: Request) -> tuple[Edit | None, list[str]]:
+    """Parse an update or a patch; return the edit, if it has one, and warnings for the client.
 
     Raises:
         StatusError: the body is malformed, names another Setting, or has an unknown field under
@@ -51,6 +52,8 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit, list[str]]
         message = f"the edit must be of {_RESOURCE.api_version} and of the Setting {target.name}"
         raise bad_request(message)
     if target.verb == "patch" and wanted.spec.value is msgspec.UNSET:
+        if _LAST_APPLIED in (wanted.metadata.annotations or {}) and not warnings:
+            return None, []  # a client-side apply of the stored value
         message = "a patch of a Setting must have spec.value: a text, or null for the default"
         raise bad_request(message)
     value = None if wanted.spec.value is msgspec.UNSET else wanted.spec.value
@@ -79,6 +82,7 @@ class _Metadata(msgspec.Struct):
     """The metadata of an edit."""
 
     name: str = ""
+    annotations: Json | None = None
     resourceVersion: str = ""  # noqa: N815 - the wire's name
 
 

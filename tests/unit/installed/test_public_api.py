@@ -268,3 +268,24 @@ def test_a_watch_of_settings_ends_after_timeout_seconds(installation: Installati
         response = pool.submit(admin.read, path + selector)
         installation.until(response.done, "the watch ends", 0.01)
     assert response.result()["type"] == "ADDED"
+
+
+@pytest.mark.needs("kubectl")
+def test_a_setting_can_be_applied_twice(kubectl: Kubectl) -> None:
+    """The second patch has only kubectl's own annotation. Others are refused, not dropped."""
+    for _ in range(2):
+        done = kubectl.run("apply", "-f", "-", sent={**SETTING, "spec": {"value": "83"}})
+        assert done.returncode == 0, done.stderr
+    assert kubectl("get", "-f", "-", "-o=jsonpath={.spec.value}", sent=SETTING) == "83"
+    assert "spec.value" in kubectl.run("annotate", "-f", "-", "a=b", sent=SETTING).stderr
+
+
+@pytest.mark.needs("kubectl")
+def test_settings_are_selected_by_several_fields(kubectl: Kubectl) -> None:
+    """Every term counts, and an unknown field is an error rather than an empty list."""
+    name, get = SETTING["metadata"]["name"], ("get", "settings", "-A", "-oname", "--field-selector")
+    found = kubectl(*get, f"metadata.name={name},metadata.namespace=={NAMESPACE}")
+    assert found.split() == [f"setting.gpustack.ai/{name}"]
+    others = kubectl(*get, f"metadata.name!={name}")
+    assert (name in others, "model-store-low-watermark" in others) == (False, True)
+    assert "metadata.name and" in kubectl.run(*get, f"metadata.name={name},spec.value=1").stderr
