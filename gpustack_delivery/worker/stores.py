@@ -59,7 +59,7 @@ class Stores:
         self._controller.enqueue_all(self._informers.stores.items())
 
     def _store_changed(self, key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
-        if old is None or new is None or old.spec != new.spec:
+        if not (old and new and old.metadata.uid == new.metadata.uid and old.spec == new.spec):
             self._enqueue_all()  # any of them may overlap with this one
         else:  # the last reconcile may have seen a stale status
             self._controller.enqueue(key, CAPACITY_SECONDS)
