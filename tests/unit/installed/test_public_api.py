@@ -276,7 +276,8 @@ def test_a_setting_can_be_applied_twice(kubectl: Kubectl) -> None:
     for _ in range(2):
         done = kubectl.run("apply", "-f", "-", sent={**SETTING, "spec": {"value": "83"}})
         assert done.returncode == 0, done.stderr
-    assert kubectl("get", "-f", "-", "-o=jsonpath={.spec.value}", sent=SETTING) == "83"
+    named = ["setting", SETTING["metadata"]["name"], "-n", NAMESPACE]
+    assert kubectl("get", *named, "-o=jsonpath={.spec.value}") == "83"
     assert "spec.value" in kubectl.run("annotate", "-f", "-", "a=b", sent=SETTING).stderr
 
 
