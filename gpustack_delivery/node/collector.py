@@ -94,10 +94,12 @@ class Collector:
             self._running.add(digest)
 
     def end(self, digest: str) -> None:
-        """Release an attempt's protection and its reservation."""
-        with self._lock:
-            self._running.discard(digest)
-            self._reservations.pop(digest, None)
+        """Release an attempt's protection and its reservation.
+
+        It takes no lock: Pods are mounted only after this, and a collection may last minutes.
+        """
+        self._running.discard(digest)
+        self._reservations.pop(digest, None)
 
     def reserve(self, digest: str, size_bytes: int, written: Callable[[], int]) -> None:
         """Reserve space for a download under the high watermark, collecting first if needed.
@@ -276,9 +278,8 @@ class Collector:
             _log.info("collected: digest=%s size=%s", digest, format_binary(freed_bytes))
 
     def _reserved(self) -> int:
-        return outstanding_bytes(
-            reservation.measure() for reservation in self._reservations.values()
-        )
+        running = self._reservations.copy()  # `end` may drop one meanwhile
+        return outstanding_bytes(reservation.measure() for reservation in running.values())
 
     def _usage(self) -> FilesystemUsage:
         return self._disk.usage(self._cache.root.path)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,6 +14,7 @@ from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NODE, NodeHarness
+from tests.unit.node.test_waiting_calls import start_waiting_call
 
 KIB = 1024
 GRACE = 601.0
@@ -204,14 +207,15 @@ def test_a_model_larger_than_the_disk_removes_nothing(node: NodeHarness) -> None
     assert node.tree(old).exists()
 
 
-def unused_models(node: NodeHarness, *names: str) -> list[str]:
-    """Start with removable models, the oldest first; only the test collects from now on."""
+def unused_models(node: NodeHarness, *names: str, reporting: bool = False) -> list[str]:
+    """Start with removable models, the oldest first; unless `reporting`, only the test collects."""
     digests = [add_model(node, name) for name in names]
     node.start()
     for digest, name in zip(digests, names, strict=True):
         mount_and_unmount(node, digest, name)
         node.clock.advance(GRACE)
-    node.plugin._reporter.stop()
+    if not reporting:
+        node.plugin._reporter.stop()
     return digests
 
 
@@ -261,3 +265,36 @@ def test_an_unremovable_tree_does_not_end_the_collection(
     node.disk.used_bytes = 90 * KIB
     node.collect()
     assert not node.tree(second).exists()
+
+
+@contextmanager
+def slow_collection(node: NodeHarness, oldest: str) -> Iterator[None]:
+    """Fill the disk, and hold the plugin's own collection after it has removed one tree."""
+    held, released = threading.Event(), threading.Event()
+
+    def measure() -> int:
+        if threading.current_thread().name == "reporter" and not node.tree(oldest).exists():
+            held.set()
+            released.wait()
+        return 90 * KIB
+
+    node.disk.measure = measure
+    node.configure(generation=2, watermarks=WATERMARKS)
+    try:
+        eventually(held.is_set, "a collection")
+        yield
+    finally:
+        released.set()
+
+
+def test_a_collection_does_not_delay_a_finished_download(node: NodeHarness) -> None:
+    """Deleting large trees takes long, and the Pod's call returns with the last byte."""
+    (old,) = unused_models(node, "old", reporting=True)
+    new = add_model(node, "qwen")
+    node.hub.gate.clear()
+    eventually(lambda: node.publish(new)[0] == "ABORTED", "the attempt")
+    eventually(lambda: node.hub.fetching == 1, "the download")
+    call = start_waiting_call(node, new)
+    with slow_collection(node, old):
+        node.hub.gate.set()
+        assert call.result(timeout=20) == ("OK", "")
