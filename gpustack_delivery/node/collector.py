@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from typing import Final
 
@@ -87,6 +87,11 @@ class Collector:
         self._lock = threading.RLock()
         self._reservations: dict[str, _RunningReservation] = {}
         self._running: set[str] = set()
+        self._latest_pins: Container[str] = ()
+
+    def note_pins(self, digests: Container[str]) -> None:
+        """Honor the pins of the newest spec at once: it is applied only between collections."""
+        self._latest_pins = digests
 
     def begin(self, digest: str) -> None:
         """Protect a digest's partial and failure record while an attempt runs."""
@@ -213,7 +218,7 @@ class Collector:
 
     def _is_pinned(self, digest: str) -> bool:
         spec = self._configuration.spec
-        return spec is not None and digest in spec.pinned
+        return digest in self._latest_pins or (spec is not None and digest in spec.pinned)
 
     def _last_requested(self, digest: str, now: float) -> float:
         """Return the time of a digest's last mount request, which starts its one-day expiry.

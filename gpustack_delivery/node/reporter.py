@@ -39,6 +39,7 @@ from gpustack_delivery.vocabulary.node_store import (
     ModelEntry,
     ModelState,
     NodeModelStore,
+    NodeStoreSpec,
     NodeStoreStatus,
     ca_bundle_of,
 )
@@ -122,6 +123,7 @@ class Reporter:
 
     def _store_changed(self, key: Key, old: Json | None, new: Json | None) -> None:
         if old is None or new is None or _identity(old) != _identity(new):
+            self._collector.note_pins(_spec_of(new).pinned if new else ())
             self._trigger.fire()
 
     def _run(self) -> None:
@@ -149,8 +151,7 @@ class Reporter:
         if body is None and self._stores.synced:
             self._log_missing_store()
         if body is not None and self._bundles.synced:
-            spec = NodeModelStore.from_wire(body | {"status": {}}).spec
-            self._configuration.apply(spec, self._bundle_of)
+            self._configuration.apply(_spec_of(body), self._bundle_of)
             self._resumer.resume()
             # Skip collection while the cache fails: it would log an error every time.
             cache_failed = self._health.problem and self._cache.references.rebuilt
@@ -278,8 +279,12 @@ def _stored_status(body: Json) -> NodeStoreStatus:
 
 def _checked_store(body: Json) -> Json:
     """Check that the spec can be read, and keep the whole object: a write needs all of it."""
-    NodeModelStore.from_wire(body | {"status": {}})
+    _spec_of(body)
     return body
+
+
+def _spec_of(body: Json) -> NodeStoreSpec:
+    return NodeModelStore.from_wire(body | {"status": {}}).spec
 
 
 def _identity(body: Json) -> tuple[str, int]:

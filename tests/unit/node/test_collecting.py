@@ -298,3 +298,13 @@ def test_a_collection_does_not_delay_a_finished_download(node: NodeHarness) -> N
     with slow_collection(node, old):
         node.hub.gate.set()
         assert call.result(timeout=20) == ("OK", "")
+
+
+def test_a_pin_holds_before_its_spec_is_applied(node: NodeHarness) -> None:
+    """The thread that applies a spec may be collecting, or waiting for another collection."""
+    first, second = unused_models(node, "a", "b", reporting=True)
+    with slow_collection(node, first):
+        node.configure(generation=3, watermarks=WATERMARKS, pinned=[second])
+        eventually(lambda: node.kube.watchers_idle, "the plugin's watch event")
+    eventually(lambda: node.status().get("observedGeneration") == 3, "a report")
+    assert node.tree(second).exists()
