@@ -37,7 +37,7 @@ from gpustack_delivery.redaction import Token, describe_defect
 ABANDONED_SECONDS: Final = 300.0
 POLL_SECONDS: Final = 5.0
 """How often a waiting call checks whether to keep waiting."""
-_RETRIED_WITH_ANOTHER_HUB_CLIENT: Final = frozenset(
+HUB_FAILURES: Final = frozenset(
     {
         FailureReason.ACCESS_DENIED,
         FailureReason.SOURCE_UNAVAILABLE,
@@ -165,16 +165,16 @@ class Attempts:
         with self._condition:
             for attempt in self._running.values():
                 attempt.mark_outdated(self._clock.monotonic())
-            self.clear_hub_backoffs()
+            self.clear_backoffs(HUB_FAILURES)
             self._condition.notify_all()
 
-    def clear_hub_backoffs(self, *, keep: Container[str] = ()) -> None:
-        """End the backoffs of hub failures, except those under the fingerprints in `keep`."""
+    def clear_backoffs(self, reasons: Container[FailureReason], keep: Container[str] = ()) -> None:
+        """End the backoffs of some failures, except those under the hub fingerprints in `keep`."""
         records, now = self._cache.digest_records, self._clock.now()
         for digest, record in records.all().items():
             if record.hub in keep:
                 continue
-            if record.reason in _RETRIED_WITH_ANOTHER_HUB_CLIENT and (record.retry_at or 0.0) > now:
+            if record.reason in reasons and (record.retry_at or 0.0) > now:
                 with log_host_fault("end of a backoff not recorded"):
                     records.update(digest, retry_at=now)
 

@@ -1,8 +1,9 @@
 """Restarts downloads without waiting for kubelet's next call.
 
 kubelet retries with a backoff of up to two minutes. So the plugin restarts the downloads that Pods
-wait for after its own start and after `spec.hub` changes; such a change also ends the backoff of
-hub failures. An artifact with a Secret must wait for kubelet, the only source of its credential.
+wait for after its own start, a change of `spec.hub`, and a raise of the high watermark. Such a
+change also ends the backoff of the failures that it may cure. An artifact with a Secret must wait
+for kubelet, the only source of its credential.
 
 Rules: NS-DL-18, NS-DL-22, NS-DL-26, NS-FR-01.
 """
@@ -15,9 +16,16 @@ from math import inf
 from pathlib import Path
 
 from gpustack_delivery.decisions.authorization import KubeletDirectory, authorize
-from gpustack_delivery.errors import AttemptFault, HostFault, NotReady, Pending, Refused
+from gpustack_delivery.errors import (
+    AttemptFault,
+    FailureReason,
+    HostFault,
+    NotReady,
+    Pending,
+    Refused,
+)
 from gpustack_delivery.informer import Informer
-from gpustack_delivery.node.attempts import ABANDONED_SECONDS, Attempts
+from gpustack_delivery.node.attempts import ABANDONED_SECONDS, HUB_FAILURES, Attempts
 from gpustack_delivery.node.configuration import Configuration, HubClient
 from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.ports import Clock
@@ -37,25 +45,30 @@ class Resumer:
     configuration: Configuration
     clock: Clock
     _hub_client: HubClient | None = field(default=None, init=False)
+    _high_percent: int = field(default=100, init=False)
 
     def resume(self) -> None:
-        """Start the downloads that Pods wait for, if the hub client is new."""
-        if not (self.artifacts.synced and self.cache.references.rebuilt):
+        """Start the downloads that Pods wait for, if the configuration gives them a new chance."""
+        spec = self.configuration.spec
+        if not (spec and self.artifacts.synced and self.cache.references.rebuilt):
             return
         try:
             hub_client = self.configuration.hub_client()
         except AttemptFault:
             return
-        if hub_client is self._hub_client:
-            return
-        reconfigured, self._hub_client = self._hub_client is not None, hub_client
-        since = -inf
-        if reconfigured:
+        previous, self._hub_client = self._hub_client, hub_client
+        raised = spec.watermarks.high_percent > self._high_percent
+        self._high_percent = spec.watermarks.high_percent
+        if raised:
+            self.attempts.clear_backoffs({FailureReason.INSUFFICIENT_CAPACITY})
+        if previous is None:  # it may have changed while the plugin was down
+            self.attempts.clear_backoffs(HUB_FAILURES, ("", self.configuration.hub_fingerprint))
+        elif hub_client is not previous:
             self.attempts.hub_changed()
-            # For a Pod that still waits, kubelet has called within this time.
-            since = self.clock.monotonic() - ABANDONED_SECONDS
-        else:  # it may have changed while the plugin was down
-            self.attempts.clear_hub_backoffs(keep=("", self.configuration.hub_fingerprint))
+        elif not raised:
+            return
+        # For a Pod that still waits, kubelet has called within this time.
+        since = -inf if previous is None else self.clock.monotonic() - ABANDONED_SECONDS
         for request in self.cache.waiting.requests(since):
             artifact = self.artifacts.get(request.artifact, request.pod_namespace)
             try:

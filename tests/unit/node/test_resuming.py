@@ -97,6 +97,19 @@ def test_a_correction_while_the_plugin_is_down_ends_the_backoff(node: NodeHarnes
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
 
+def test_a_raised_watermark_is_tried_at_once(node: NodeHarness) -> None:
+    """It ends the backoff of a model that did not fit; a lowered one does not."""
+    digest = node.add_artifact()
+    node.disk.used_bytes = node.disk.total_bytes * 76 // 100
+    node.start()
+    eventually(lambda: "InsufficientCapacity" in node.publish(digest)[1], "the failure")
+    node.configure(generation=2, watermarks={"highPercent": 74, "lowPercent": 70})
+    eventually(lambda: node.status().get("observedGeneration") == 2, "a report")
+    assert (node.publish(digest)[0], len(node.hub.listed)) == ("UNAVAILABLE", 1)
+    node.configure(generation=3, watermarks={"highPercent": 79, "lowPercent": 70})
+    eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
+
+
 def change_hub(node: NodeHarness) -> None:
     """Change the endpoint, and wait until the plugin has applied it."""
     node.configure(generation=2, hub={"huggingFaceEndpoint": "https://mirror.example"})
