@@ -15,7 +15,7 @@ from spec_tests.targets import Unsupported
 _RBAC: Final = "rbac.authorization.k8s.io"
 
 
-class Access:
+class AccessWorld:
     """The part of `World` that deals with users and permissions."""
 
     api: Any

@@ -22,7 +22,7 @@ from emulator.contracts import DeleteOptions, Json
 from emulator.errors import ApiError
 from emulator.hubs import HuggingFaceHub, LfsRule
 from spec_tests import contract, evidence, leaks
-from spec_tests.access import Access
+from spec_tests.access import AccessWorld
 from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
 from spec_tests.pods import Artifact, Pod, pod_manifest
@@ -36,7 +36,7 @@ _EXTRA_SECONDS: Final = 5
 _TO_UNDERSCORES: Final = str.maketrans("/-.", "___")
 
 
-class World(Access):
+class World(AccessWorld):
     """One cluster with a hub, nodes and their plugins."""
 
     def __init__(self, backend: Backend, options: WorldOptions) -> None:

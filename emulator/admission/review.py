@@ -20,7 +20,7 @@ class WebhookError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class WebhookResponse:
     """A valid webhook response. `patch` is a JSON patch, or None."""
 
     allowed: bool
@@ -59,7 +59,7 @@ def request(attributes: Attributes, shown_as: Resource, uid: str) -> Json:
     return {"kind": "AdmissionReview", "apiVersion": _API_VERSION, "request": review}
 
 
-def verdict(body: Any, uid: str, *, mutating: bool) -> Verdict:
+def parse_response(body: Any, uid: str, *, mutating: bool) -> WebhookResponse:
     """Parse a webhook's response. Raises WebhookError if it violates the protocol."""
     response = body.get("response") if isinstance(body, dict) else None
     if not isinstance(response, dict):
@@ -71,7 +71,7 @@ def verdict(body: Any, uid: str, *, mutating: bool) -> Verdict:
         raise _invalid(
             f"expected webhook response of {_API_VERSION}, Kind=AdmissionReview, got {found}"
         )
-    return Verdict(
+    return WebhookResponse(
         bool(response.get("allowed")),
         response.get("status"),
         tuple(response.get("warnings") or ()),

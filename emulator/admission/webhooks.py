@@ -14,7 +14,7 @@ from dataclasses import replace
 from emulator.admission import configuration, review
 from emulator.admission.calling import DEFAULT_TIMEOUT_SECONDS, WebhookClient
 from emulator.admission.matching import GROUP, Match, conditions_match, matching
-from emulator.admission.review import Verdict, WebhookError
+from emulator.admission.review import WebhookError, WebhookResponse
 from emulator.contracts import Attributes, Json
 from emulator.errors import ApiError, failure
 from emulator.patches.documents import json_patch
@@ -75,40 +75,40 @@ class Webhooks:
     def _mutated(
         self, match: Match, attributes: Attributes, warn: Callable[[str], None]
     ) -> Json | None:
-        verdict = self._invoke(match, attributes, warn, mutating=True)
-        if verdict is None or not verdict.patch or attributes.object is None:
+        response = self._invoke(match, attributes, warn, mutating=True)
+        if response is None or not response.patch or attributes.object is None:
             return None
         try:
-            patched = json_patch(attributes.object, verdict.patch)
+            patched = json_patch(attributes.object, response.patch)
         except ApiError as error:
             raise _internal(error.message) from None
         return None if patched == attributes.object else patched
 
     def _invoke(
         self, match: Match, attributes: Attributes, warn: Callable[[str], None], *, mutating: bool
-    ) -> Verdict | None:
+    ) -> WebhookResponse | None:
         """Return a webhook's response, None if it is skipped or its failure is ignored."""
         name = str(match.webhook["name"])
         try:
             if not conditions_match(match, attributes):
                 return None
-            verdict = self._call(match, attributes, mutating=mutating)
+            response = self._call(match, attributes, mutating=mutating)
         except WebhookError as error:
             if match.webhook.get("failurePolicy", "Fail") == "Ignore":
                 return None
             raise _internal(f"failed calling webhook {json.dumps(name)}: {error}") from None
-        for warning in verdict.warnings:
+        for warning in response.warnings:
             warn(warning)
-        if not verdict.allowed:
-            raise review.denial(name, verdict.status)
-        return verdict
+        if not response.allowed:
+            raise review.denial(name, response.status)
+        return response
 
-    def _call(self, match: Match, attributes: Attributes, *, mutating: bool) -> Verdict:
+    def _call(self, match: Match, attributes: Attributes, *, mutating: bool) -> WebhookResponse:
         uid = str(uuid.uuid4())
         sent = review.request(attributes, match.resource, uid)
         timeout = int(match.webhook.get("timeoutSeconds") or DEFAULT_TIMEOUT_SECONDS)
         response = self._client.post(match.webhook["clientConfig"], sent, timeout)
-        return review.verdict(response, uid, mutating=mutating)
+        return review.parse_response(response, uid, mutating=mutating)
 
 
 def _internal(message: str) -> ApiError:

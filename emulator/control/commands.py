@@ -40,7 +40,7 @@ _HUB_FAULTS: Mapping[str, Callable[..., Any]] = {
     "hub.status": wrong_answers.Status,
     "hub.html": wrong_answers.HtmlPage,
     "hub.redirect": wrong_answers.Redirect,
-    "hub.delay": wrong_answers.Delay,
+    "hub.delay": wrong_answers.HubDelay,
     "hub.ignore-range": wrong_answers.IgnoreRange,
     "hub.wrong-range": wrong_answers.WrongRange,
     "hub.resize": wrong_answers.Resize,
@@ -53,7 +53,7 @@ _HUB_FAULTS: Mapping[str, Callable[..., Any]] = {
     "hub.stall": broken_bodies.Stall,
     "hub.overrun": broken_bodies.Overrun,
     "hub.broken-chunks": broken_bodies.BrokenChunks,
-    "hub.hangup": broken_bodies.Hangup,
+    "hub.hangup": broken_bodies.HubHangup,
     "hub.expired-url": actions.expired_url,
     "hub.masked-digests": actions.masked_digests,
 }

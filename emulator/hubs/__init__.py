@@ -1,6 +1,6 @@
 """Model hubs that serve any folder as a repository, with fault injection and a forward proxy."""
 
-from emulator.hubs.broken_bodies import BrokenChunks, Close, Flip, Hangup, Overrun, Reset, Stall
+from emulator.hubs.broken_bodies import BrokenChunks, Close, Flip, HubHangup, Overrun, Reset, Stall
 from emulator.hubs.content import Bytes, DiskFile, GeneratedFile
 from emulator.hubs.errors import HubError
 from emulator.hubs.faults import FaultRule, Faults
@@ -11,9 +11,9 @@ from emulator.hubs.repository import LfsRule, Repository
 from emulator.hubs.request_log import LoggedRequest, RequestLog
 from emulator.hubs.wrong_answers import (
     EXPIRED_URL,
-    Delay,
     Gzip,
     HtmlPage,
+    HubDelay,
     IgnoreRange,
     NextLink,
     Redirect,
@@ -39,7 +39,9 @@ __all__ = [
     "Gzip",
     "Hangup",
     "HtmlPage",
+    "HubDelay",
     "HubError",
+    "HubHangup",
     "HuggingFaceHub",
     "IgnoreRange",
     "LfsRule",
@@ -64,4 +66,7 @@ __all__ = [
 ]
 
 
-Virtual = GeneratedFile  # its name in the first release
+# Their names in the first release.
+Delay = HubDelay
+Hangup = HubHangup
+Virtual = GeneratedFile

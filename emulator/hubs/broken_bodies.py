@@ -156,7 +156,7 @@ class BrokenChunks(FaultAtOffset):
         return Response(reply.status, body=send)
 
 
-class Hangup(UnconditionalFault):
+class HubHangup(UnconditionalFault):
     """The connection is closed without a response."""
 
     def apply(self, request: Request, reply: HubReply, gate: Gate) -> Response:

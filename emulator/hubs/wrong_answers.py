@@ -74,7 +74,7 @@ class Redirect(UnconditionalFault):
 
 
 @dataclass(frozen=True)
-class Delay(UnconditionalFault):
+class HubDelay(UnconditionalFault):
     """The response is delayed; without seconds, until `release`."""
 
     seconds: float | None = None

@@ -20,9 +20,9 @@ from emulator.errors import (
 )
 from emulator.kinds import metadata, structural, typed, validation
 from emulator.kinds.columns import AGE, NAME, age
-from emulator.kinds.jsonpath import Path
+from emulator.kinds.jsonpath import JsonPath
 from emulator.kinds.kind import AdmissionContext, Kind, PrinterColumn
-from emulator.kinds.rules import Rules
+from emulator.kinds.rules import CelRules
 
 _BLOCKING = frozenset(
     {
@@ -63,9 +63,9 @@ class Custom(Kind):
         self.storage_api_version = next(
             f"{spec['group']}/{one['name']}" for one in spec["versions"] if one.get("storage")
         )
-        self._rules = Rules(self._schema)
+        self._rules = CelRules(self._schema)
         self._fields = {
-            one["jsonPath"].removeprefix("."): Path(one["jsonPath"])
+            one["jsonPath"].removeprefix("."): JsonPath(one["jsonPath"])
             for one in version.get("selectableFields", ())
         }
         self._columns = _columns(version.get("additionalPrinterColumns"))
@@ -243,7 +243,7 @@ def _columns(declared: list[Json] | None) -> tuple[PrinterColumn, ...]:
 
 
 def _column(declared: Json) -> PrinterColumn:
-    path = Path(declared["jsonPath"])
+    path = JsonPath(declared["jsonPath"])
     format_ = _CELLS.get(declared["type"], _as_text)
     return PrinterColumn(
         name=declared["name"],
@@ -256,7 +256,7 @@ def _column(declared: Json) -> PrinterColumn:
     )
 
 
-def _cell(path: Path, format_: Callable[[Any, float], Any]) -> Callable[[Json, float], Any]:
+def _cell(path: JsonPath, format_: Callable[[Any, float], Any]) -> Callable[[Json, float], Any]:
     def cell(object_: Json, now: float) -> Any:
         value = path.first(object_)
         return None if value is None else format_(value, now)

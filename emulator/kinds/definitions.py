@@ -13,7 +13,7 @@ from emulator.contracts import Json, copied, new_condition
 from emulator.errors import Cause, invalid_value, required
 from emulator.kinds import structural, validation
 from emulator.kinds.builtin import Builtin
-from emulator.kinds.jsonpath import Path, UnsupportedPathError
+from emulator.kinds.jsonpath import JsonPath, UnsupportedPathError
 from emulator.kinds.rules import compile_errors
 
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
@@ -133,7 +133,7 @@ def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Caus
     ]
     for part, declared in paths:
         try:
-            Path(declared.get("jsonPath", ""))
+            JsonPath(declared.get("jsonPath", ""))
         except UnsupportedPathError as error:
             yield invalid_value(f"{field}.{part}", declared.get("jsonPath", ""), str(error))
 

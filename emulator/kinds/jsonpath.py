@@ -24,7 +24,7 @@ class UnsupportedPathError(ValueError):
     """A JSONPath outside the supported subset."""
 
 
-class Path:
+class JsonPath:
     def __init__(self, text: str) -> None:
         self._steps: list[Step] = []
         position = 0

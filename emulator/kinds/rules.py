@@ -40,7 +40,7 @@ class _Level:
     additional: _Level | None
 
 
-class Rules:
+class CelRules:
     """All rules of a schema; false when there are none. Raises CompileError."""
 
     def __init__(self, schema: Json) -> None:

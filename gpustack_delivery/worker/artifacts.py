@@ -37,7 +37,7 @@ from gpustack_delivery.vocabulary.node_store import HubAccess, ModelEntry
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, Json
 from gpustack_delivery.worker.artifact_sources import ArtifactSources
 from gpustack_delivery.worker.controller import Controller, Observer
-from gpustack_delivery.worker.deletions import holders
+from gpustack_delivery.worker.deletions import consumers_of
 from gpustack_delivery.worker.digest_index import DigestIndex
 from gpustack_delivery.worker.events import NORMAL, WARNING
 from gpustack_delivery.worker.informers import Informers
@@ -289,7 +289,7 @@ class Artifacts:
             return True
         if FINALIZER not in finalizers:
             return False
-        if any(holders(self._kube, *key)):  # a consumer that is not in the cache yet
+        if any(consumers_of(self._kube, *key)):  # a consumer that is not in the cache yet
             self._controller.enqueue(key, FINALIZER_RETRY_SECONDS)
             return False
         self._write_finalizers(artifact, tuple(name for name in finalizers if name != FINALIZER))

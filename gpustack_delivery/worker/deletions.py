@@ -36,15 +36,15 @@ def deletion_warnings(artifact: Metadata, lookups: LookupGroup) -> list[str]:
     """Return the warnings for deleting an artifact."""
     namespace, name = artifact.key
 
-    def list_holders(kube: Kube) -> list[str]:
-        return sorted(holders(kube, namespace, name))
+    def list_consumers(kube: Kube) -> list[str]:
+        return sorted(consumers_of(kube, namespace, name))
 
     def list_pods(kube: Kube) -> list[str]:
         pods = list_all(kube, PODS, namespace)
         return sorted(pod["metadata"]["name"] for pod in pods if _has_mounted(pod, name))
 
     try:
-        results = [lookups.submit(list_holders), lookups.submit(list_pods)]
+        results = [lookups.submit(list_consumers), lookups.submit(list_pods)]
     except ApiFault:
         return []
     holding, mounting = map(_result_or_empty, results)
@@ -61,7 +61,7 @@ def deletion_warnings(artifact: Metadata, lookups: LookupGroup) -> list[str]:
     return warnings
 
 
-def holders(kube: Kube, namespace: str, artifact: str) -> Iterator[str]:
+def consumers_of(kube: Kube, namespace: str, artifact: str) -> Iterator[str]:
     """Yield the kind and name of each object that keeps an artifact from being removed.
 
     Raises:

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, gene
 from gpustack_delivery.errors import ResolutionReason
 
 
-class Metrics:
+class WorkerMetrics:
     """One worker's metrics, in a registry of their own."""
 
     def __init__(self) -> None:

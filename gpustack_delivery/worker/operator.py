@@ -38,7 +38,7 @@ from gpustack_delivery.worker.identity import discover_username
 from gpustack_delivery.worker.leader import Elector
 from gpustack_delivery.worker.leader_term import LeaderTerm
 from gpustack_delivery.worker.lookups import Lookups
-from gpustack_delivery.worker.metrics import Metrics
+from gpustack_delivery.worker.metrics import WorkerMetrics
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.prefetch_admission import PrefetchAdmission
 from gpustack_delivery.worker.public_api.service import PublicApi
@@ -73,7 +73,7 @@ class Worker:
         self._clock = clock
         self._kube = kube
         self._open_hub = open_hub_client or partial(open_hub, rate_limits=RateLimits(clock))
-        self._metrics = Metrics()
+        self._metrics = WorkerMetrics()
         self._source = self._certificate_source()
         self._certificate: ServingCertificate | None = None
         self._server: Server | None = None

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from emulator.hubs.broken_bodies import Hangup
+from emulator.hubs.broken_bodies import HubHangup
 from emulator.hubs.faults import Fault
 from emulator.hubs.modelscope import ModelScopeQuirks
 from emulator.hubs.wrong_answers import HtmlPage, Rewrite, Status
@@ -218,7 +218,7 @@ HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
     "404 another code": (api_error(404, 10010299999), "AccessDenied"),
     "another code": (envelope(10010299999), "SourceUnavailable"),
     "500": (Status(500), "SourceUnavailable"),
-    "a closed connection": (Hangup(), "SourceUnavailable"),
+    "a closed connection": (HubHangup(), "SourceUnavailable"),
     "a sign-in page": (HtmlPage(), "SourceUnavailable"),
     "429": (Status(429, retry_after=1), "SourceUnavailable"),  # last: clients may pause
 }

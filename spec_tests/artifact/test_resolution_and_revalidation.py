@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from emulator.hubs.broken_bodies import Hangup
+from emulator.hubs.broken_bodies import HubHangup
 from emulator.hubs.faults import Fault
 from emulator.hubs.huggingface import HuggingFaceHub
 from emulator.hubs.wrong_answers import HtmlPage, NextLink, Rewrite, Status, mask_digests
@@ -110,7 +110,7 @@ HUB_ERRORS: Final[dict[str, tuple[Fault, str]]] = {
     "500": (Status(500), "SourceUnavailable"),
     "502": (Status(502), "SourceUnavailable"),
     "503": (Status(503), "SourceUnavailable"),
-    "a closed connection": (Hangup(), "SourceUnavailable"),
+    "a closed connection": (HubHangup(), "SourceUnavailable"),
     "a sign-in page": (HtmlPage(), "SourceUnavailable"),
     "429": (Status(429, retry_after=1), "SourceUnavailable"),  # last: clients may pause
 }

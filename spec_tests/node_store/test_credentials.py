@@ -10,7 +10,7 @@ import pytest
 from emulator.certificates import Authority
 from emulator.hubs.broken_bodies import Stall
 from emulator.hubs.huggingface import HuggingFaceHub
-from emulator.hubs.wrong_answers import Delay, Redirect, Status
+from emulator.hubs.wrong_answers import HubDelay, Redirect, Status
 from spec_tests.authorities import trust
 from spec_tests.conditions import failed, ready, stalled
 from spec_tests.contract import one_file
@@ -82,7 +82,7 @@ def test_a_running_download_ignores_another_tenants_credential(world: World) -> 
     second = world.repository("other/second", private=True)
     mine = world.artifact("mine", repository=first, namespace="team-a")
     theirs = world.artifact("theirs", repository=second, namespace="team-b")
-    listing = world.hub.faults.add(Delay(), at="tree", times=1)
+    listing = world.hub.faults.add(HubDelay(), at="tree", times=1)
     world.node.publish(world.node.call(mine))
     world.until(lambda: listing.hits, "the listing is requested", within_seconds=5)
     world.node.publish(world.node.call(theirs))
@@ -99,7 +99,7 @@ def test_a_running_download_ignores_another_tenants_credential(world: World) -> 
 
 def _deliver_beside_a_wrong_token(world: World, mine: Artifact, theirs: Artifact) -> None:
     """Have one artifact refused for its token while another waits for the same digest."""
-    refused = world.hub.faults.add(Delay(), at="any", path="*", times=1)
+    refused = world.hub.faults.add(HubDelay(), at="any", path="*", times=1)
     world.node.publish(world.node.call(mine.with_token("hf_wrong")))
     world.until(lambda: refused.hits == 1, "the wrong token is being judged", within_seconds=5)
     world.node.publish(world.node.call(theirs))

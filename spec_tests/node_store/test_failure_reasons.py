@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from emulator.errors import ApiError
-from emulator.hubs.broken_bodies import Hangup
+from emulator.hubs.broken_bodies import HubHangup
 from emulator.hubs.wrong_answers import Status
 from spec_tests.conditions import failed, invalid_request
 from spec_tests.judging import judging
@@ -30,7 +30,7 @@ def test_throttling_and_server_errors_are_source_unavailable(
 def test_a_closed_connection_is_source_unavailable(world: World) -> None:
     """A hub that closes every connection without an answer is SourceUnavailable."""
     artifact = world.artifact()
-    world.hub.faults.add(Hangup(), at="tree")
+    world.hub.faults.add(HubHangup(), at="tree")
     world.node.publish(world.node.call(artifact))
     assert failed(world, artifact)["reason"] == "SourceUnavailable"
 

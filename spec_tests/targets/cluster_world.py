@@ -22,7 +22,7 @@ from spec_tests.pods import Artifact, Pod
 from spec_tests.scenario import World
 from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster_node import ClusterNode, Unavailable, container
-from spec_tests.targets.fake_nodes import FakeNodes
+from spec_tests.targets.fake_nodes import ClusterFakeNodes
 from spec_tests.targets.kubernetes_api import ProxyUserClient
 from spec_tests.targets.settings_stand_in import reconfigure
 from spec_tests.waiting import eventually
@@ -71,7 +71,7 @@ class ClusterWorld(World):
         # Tests of a single node's peer port expect the unmarked digest.
         self._marks = not (options.peer_port and len(options.nodes) == 1)
         self._mark = bytes(randbelow(255) + 1 for _ in range(_MARKED_BYTES))
-        self._fake_nodes = FakeNodes(self.api, () if options.plugins else options.nodes)
+        self._fake_nodes = ClusterFakeNodes(self.api, () if options.plugins else options.nodes)
         self._hubs = ExitStack()
         backend.cluster.add_model_scope = self._add_model_scope
         self.nodes = {

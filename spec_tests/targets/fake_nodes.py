@@ -21,7 +21,7 @@ _VERSION: Final = "v1.30.0"
 _RENEW_SECONDS: Final = 10
 
 
-class FakeNodes:
+class ClusterFakeNodes:
     """The nodes of one world."""
 
     def __init__(self, client: Any, names: Iterable[str]) -> None:

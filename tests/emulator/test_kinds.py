@@ -9,7 +9,7 @@ import pytest
 from emulator.client import Client
 from emulator.contracts import Json
 from emulator.errors import ApiError
-from emulator.kinds.jsonpath import Path
+from emulator.kinds.jsonpath import JsonPath
 from tests.emulator.servers import definition
 from tests.emulator.type_table import TABLE, rendered
 
@@ -197,4 +197,4 @@ def test_type_table_is_up_to_date() -> None:
 )
 def test_json_paths_of_columns(path: str, value: object) -> None:
     """Escaped dots, quoted keys, indexes and wildcards select their first match."""
-    assert Path(path).first({"labels": {"example.io/zone": "a"}, "items": [1, 2]}) == value
+    assert JsonPath(path).first({"labels": {"example.io/zone": "a"}, "items": [1, 2]}) == value

@@ -13,7 +13,7 @@ import yaml
 
 from gpustack_delivery.errors import FailureReason, ResolutionReason
 from gpustack_delivery.node.metrics import Metrics as PluginMetrics
-from gpustack_delivery.worker.metrics import Metrics as WorkerMetrics
+from gpustack_delivery.worker.metrics import WorkerMetrics
 from tests.house.charts import DEFAULTS, NAMESPACE, RELEASE, SCHEMA, ours
 from tests.house.tree import ROOT, SourceFile, sources
 

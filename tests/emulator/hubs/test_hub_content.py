@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from emulator.clock import ManualClock
-from emulator.hubs import Delay, GeneratedFile, HuggingFaceHub, Stall
+from emulator.hubs import GeneratedFile, HubDelay, HuggingFaceHub, Stall
 from spec_tests.waiting import eventually
 from tests.emulator.hubs.conftest import TIMEOUT_SECONDS, HttpResponse, send
 
@@ -105,7 +105,7 @@ def test_stop_ends_blocked_responses(hub: HuggingFaceHub) -> None:
     """Stalled and delayed responses do not outlive the hub."""
     hub.add_repository("org/model", {"a.txt": DATA, "b.txt": DATA})
     hub.faults.add(Stall(offset=100), path="a.txt")
-    hub.faults.add(Delay(), at="any", path="b.txt")
+    hub.faults.add(HubDelay(), at="any", path="b.txt")
     responses: list[HttpResponse | None] = []
 
     def fetch(name: str) -> None:

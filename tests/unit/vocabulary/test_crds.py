@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from emulator.kinds.rules import Rules
+from emulator.kinds.rules import CelRules
 from gpustack_delivery.vocabulary import artifact, node_store, prefetch, stores
 from gpustack_delivery.vocabulary.manifest import is_digest
 from gpustack_delivery.vocabulary.resources import (
@@ -257,7 +257,7 @@ def test_expected_digest_pattern_agrees_with_is_digest() -> None:
 )
 def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, expected: str) -> None:
     """A CEL rule gives a readable message, which the pattern does not."""
-    broken = [str(cause) for cause in Rules(schema(plural)).broken({"spec": spec}, None)]
+    broken = [str(cause) for cause in CelRules(schema(plural)).broken({"spec": spec}, None)]
     assert [expected in cause for cause in broken] == ([True] if expected else [])
 
 

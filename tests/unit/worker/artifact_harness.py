@@ -11,7 +11,7 @@ from gpustack_delivery.worker.artifact_sources import ArtifactSources
 from gpustack_delivery.worker.artifacts import Artifacts
 from gpustack_delivery.worker.digest_index import DigestIndex
 from gpustack_delivery.worker.hubs import Hubs
-from gpustack_delivery.worker.metrics import Metrics
+from gpustack_delivery.worker.metrics import WorkerMetrics
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.fake_hub import FakeHub
 from tests.unit.worker.harness import NAMESPACE, ControllerHarness
@@ -32,7 +32,7 @@ class ArtifactHarness(ControllerHarness):
     def __init__(self, kube: EmulatedKube | None = None, hub: FakeHub | None = None) -> None:
         kube, hub = kube or EmulatedKube(), hub or FakeHub()
         super().__init__(kube)
-        self.hub, self.metrics = hub, Metrics()
+        self.hub, self.metrics = hub, WorkerMetrics()
         hubs = Hubs(kube, NAMESPACE, self.settings.values, hub.open)
         timeouts = HubTimeouts(self.clock)
         artifacts = Artifacts(
