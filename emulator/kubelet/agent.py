@@ -21,7 +21,7 @@ from emulator.informer import Informer
 from emulator.kubelet.calls import Deadlines, PluginCalls
 from emulator.kubelet.node_objects import NodeDescription, NodeObjects
 from emulator.kubelet.pod_volumes import PodVolumes
-from emulator.kubelet.pods import PodContext, PodWorker, Runtime
+from emulator.kubelet.pods import PodWorker, Runtime
 from emulator.kubelet.publishing import Publisher, volumes_on_disk
 from emulator.kubelet.registration import Plugins
 from emulator.mounts import MountTable, NodeKernelMounts
@@ -67,14 +67,7 @@ class Kubelet:
         self._stopped = False
         self._workers: dict[str, PodWorker] = {}
         self._orphans: dict[str, PodVolumes] = {}
-        self._context = PodContext(
-            client=client,
-            clock=clock,
-            recorder=Recorder(client, clock, "kubelet", description.name),
-            runtime=machine.runtime,
-            address=description.address,
-            minor=machine.minor,
-        )
+        self._recorder = Recorder(client, clock, "kubelet", description.name)
         self._informer = Informer(
             client,
             ("v1", "Pod"),
@@ -132,7 +125,17 @@ class Kubelet:
                 return
             if worker is None:
                 self._allocate_address(uid)
-                worker = PodWorker(self._context, pod, self._pod_volumes(uid), self._forget)
+                worker = PodWorker(
+                    pod,
+                    client=self._client,
+                    clock=self._clock,
+                    recorder=self._recorder,
+                    runtime=self._machine.runtime,
+                    volumes=self._pod_volumes(uid),
+                    node_address=self._description.address,
+                    minor=self._machine.minor,
+                    ended=self._forget,
+                )
                 self._workers[uid] = worker
                 worker.start()
         if kind == "DELETED":

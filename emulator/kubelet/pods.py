@@ -38,27 +38,29 @@ class Runtime:
     addresses: dict[str, str] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class PodContext:
-    """The dependencies that the Pod workers of one node share."""
-
-    client: Client
-    clock: Clock
-    recorder: Recorder
-    runtime: Runtime
-    address: str
-    minor: int
-
-
 class PodWorker:
     """A Pod and its thread. `ended` gets the uid when nothing of the Pod is left on the node."""
 
     def __init__(
-        self, context: PodContext, pod: Json, volumes: PodVolumes, ended: Callable[[str], None]
+        self,
+        pod: Json,
+        *,
+        client: Client,
+        clock: Clock,
+        recorder: Recorder,
+        runtime: Runtime,
+        volumes: PodVolumes,
+        node_address: str,
+        minor: int,
+        ended: Callable[[str], None],
     ) -> None:
         self.uid = str(pod["metadata"]["uid"])
-        self._context = context
-        self._clock = context.clock
+        self._client = client
+        self._clock = clock
+        self._recorder = recorder
+        self._runtime = runtime
+        self._node_address = node_address
+        self._minor = minor
         self._first = pod  # what events refer to
         self._pod = pod
         self._volumes = volumes
@@ -135,11 +137,11 @@ class PodWorker:
         self._until(lambda: self._terminating)
         self._volumes.remove_folder()
         self._delete_object()
-        self._context.runtime.times.pop(self.uid, None)
+        self._runtime.times.pop(self.uid, None)
 
     @property
     def _times(self) -> ContainerTimes:
-        return self._context.runtime.times.get(self.uid, ContainerTimes())
+        return self._runtime.times.get(self.uid, ContainerTimes())
 
     @property
     def _terminating(self) -> bool:
@@ -158,7 +160,7 @@ class PodWorker:
             self._write_status()  # the sandbox is ready
             for container in self._pod["spec"]["containers"]:
                 self._record_start(container)
-            self._context.runtime.times[self.uid] = ContainerTimes(started=self._clock.now())
+            self._runtime.times[self.uid] = ContainerTimes(started=self._clock.now())
             self._write_status()
         if self._pod["spec"].get("restartPolicy", "Always") == "Always":
             self._until(lambda: self._terminating)
@@ -171,17 +173,17 @@ class PodWorker:
             self._write_status()  # the deletion has been seen
             for container in self._pod["spec"]["containers"]:
                 text = f"Stopping container {container['name']}"
-                self._context.recorder.normal(self._first, "Killing", text, _path(container))
+                self._recorder.normal(self._first, "Killing", text, _path(container))
             self._finish()
 
     def _finish(self) -> None:
         now = self._clock.now()
-        self._context.runtime.times[self.uid] = replace(self._times, finished=now)
+        self._runtime.times[self.uid] = replace(self._times, finished=now)
         self._write_status()
 
     def _record_start(self, container: Json) -> None:
         """Record the Pulled, Created and Started events."""
-        new_wording = self._context.minor >= 35
+        new_wording = self._minor >= 35
         image, name = container["image"], container["name"]
         pulled = f'Container image "{image}" already present on machine'
         messages = {
@@ -190,17 +192,15 @@ class PodWorker:
             "Started": "Container started" if new_wording else f"Started container {name}",
         }
         for reason, message in messages.items():
-            self._context.recorder.normal(self._first, reason, message, _path(container))
+            self._recorder.normal(self._first, reason, message, _path(container))
 
     def _report_failed_mount(self, volume: str, message: str) -> None:
         text = f'MountVolume.SetUp failed for volume "{volume}" : {message}'
-        self._context.recorder.warning(self._first, "FailedMount", text)
+        self._recorder.warning(self._first, "FailedMount", text)
 
     def _write_status(self) -> None:
-        address = self._context.runtime.addresses.get(self.uid, self._context.address)
-        context = StatusContext(
-            self._context.address, address, self._context.minor, self._volumes.published
-        )
+        address = self._runtime.addresses.get(self.uid, self._node_address)
+        context = StatusContext(self._node_address, address, self._minor, self._volumes.published)
         metadata = self._first["metadata"]
 
         def change(pod: Json) -> None:
@@ -209,7 +209,7 @@ class PodWorker:
             pod["status"] = pod_status.status(pod, self._times, context, self._clock.now())
 
         try:
-            self._context.client.modify(
+            self._client.modify(
                 "v1",
                 "Pod",
                 metadata["name"],
@@ -227,7 +227,7 @@ class PodWorker:
         if self._gone:
             return
         try:
-            self._context.client.delete(
+            self._client.delete(
                 "v1",
                 "Pod",
                 metadata["name"],
