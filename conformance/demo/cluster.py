@@ -7,7 +7,6 @@ an emulated mount table.
 from __future__ import annotations
 
 import json
-import threading
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from http import HTTPStatus
@@ -18,11 +17,11 @@ from conformance.embedded import Embedded, EmbeddedPlugin, host_fault
 from emulator.cluster import Cluster
 from emulator.mounts import enter_private_namespace
 from emulator.node import Node
-from gpustack_delivery.adapters.host import SystemClock
 from gpustack_delivery.adapters.http import Http
 from gpustack_delivery.errors import ConfigurationFault, Fault
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.resources import Json
+from spec_tests.waiting import WaitTimeout, eventually, pause
 
 NODES: Final = ("node-a", "node-b")
 DRIVER_SECONDS: Final = 30.0
@@ -42,7 +41,6 @@ class DemoCluster:
         self.cluster = Cluster(kernel_mounts=self.kernel_mounts, translate=host_fault)
         self.nodes: dict[str, Node] = {}
         self.plugins: dict[str, EmbeddedPlugin] = {}
-        self._clock = SystemClock()
         self._kubectl = Http(ca_pem=self.cluster.ca_pem, environment={})
         # The plugin's certificate is self-signed; the chart's scraper skips verification too.
         self._scraper = Http(verify=False, environment={})
@@ -100,28 +98,20 @@ class DemoCluster:
         self.until(self._registered, "the driver is registered on every node", DRIVER_SECONDS)
 
     def until(self, probe: Callable[[], T | None], what: str, seconds: float) -> T:
-        """Poll until the result is neither None nor False, and return it.
+        """Poll until `probe` returns a true value, and return that value.
 
         Raises:
             Fault: the wait timed out.
         """
-        deadline = self._clock.monotonic() + seconds
-        condition = threading.Condition()
-        while True:
-            answer = probe()
-            if answer is not None and answer is not False:
-                return answer
-            if self._clock.monotonic() > deadline:
-                raise Fault(f"gave up after {seconds:.0f} s waiting until {what}")
-            with condition:
-                self._clock.wait(condition, _POLL_SECONDS)
+        try:
+            return eventually(probe, timeout_seconds=seconds, interval_seconds=_POLL_SECONDS)
+        except WaitTimeout:
+            raise Fault(f"gave up after {seconds:.0f} s waiting until {what}") from None
 
     def stay(self) -> NoReturn:
         """Keep the cluster running until a KeyboardInterrupt."""
-        condition = threading.Condition()
-        with condition:
-            while True:  # a signal delivered to another thread would not end the wait
-                self._clock.wait(condition, _STAY_SECONDS)
+        while True:  # a signal delivered to another thread would not end the wait
+            pause(_STAY_SECONDS)
 
     def table(self, path: str) -> Json:
         """Return the Table that kubectl would get for a path of the API.

@@ -175,7 +175,7 @@ class _Steps:
         before = self._mounts()
         pod = self._start_pod("stranger", "node-a", artifact, namespace="team-b")
         events = self._demo.until(
-            lambda: self._failed_mounts(pod) or None, "the refusal is recorded", EVENT_SECONDS
+            lambda: self._failed_mounts(pod), "the refusal is recorded", EVENT_SECONDS
         )
         self._screen.say(f"FailedMount: {events[0]}")
         self._count_mount("denied", before)

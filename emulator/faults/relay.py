@@ -133,8 +133,7 @@ class Relay:
     def _may_pass(self, connection: _RelayedConnection, piece: tuple[socket.socket, bytes]) -> bool:
         """Block while the relay is held; return whether the whole piece may be sent."""
         with self._changed:
-            while self._held and not self._stopped and not connection.broken:
-                self._changed.wait()
+            self._changed.wait_for(lambda: not self._held or self._stopped or connection.broken)
             if self._stopped or self._down or connection.broken:
                 return False
             if piece[0] is not connection.client:
