@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from gpustack_delivery.errors import ApiFault, ConfigurationFault, DeliveryError, Forbidden
-from gpustack_delivery.redaction import redact
+from gpustack_delivery.redaction import describe_defect, redact
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +47,7 @@ def check(name: str, run: Callable[[], str]) -> Finding:
     except DeliveryError as fault:
         message, remedy = str(fault), "run this as root on the node, or in the plugin's container"
     except Exception as error:  # noqa: BLE001 - the other checks are still worth making
+        _log.error("the check %s failed: %s", name, describe_defect(error))
         message = f"internal error in this check: {type(error).__name__}"
-        remedy = "report it"
+        remedy = "report it with the stack trace on standard error"
     return Finding(name, ok=False, message=redact(message), remedy=remedy)

@@ -299,9 +299,12 @@ def test_a_server_that_is_not_kubernetes(
     )
 
 
-def test_an_exception_in_a_check_is_a_finding() -> None:
-    """The finding omits the exception's text, which may hold a secret."""
-    found = check("hub", lambda: str(int("planted-value")))
+def test_an_exception_in_a_check_is_a_finding(caplog: pytest.LogCaptureFixture) -> None:
+    """The log has the stack. Neither it nor the finding has a quoted value, which may be secret."""
+    secret = "planted-value"
+    found = check("hub", lambda: str(int(secret)))
+    assert __file__ in caplog.text
+    assert secret not in caplog.text
     assert not found.ok
     assert found.message == "internal error in this check: ValueError"
 
