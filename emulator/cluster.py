@@ -171,7 +171,7 @@ class Cluster:
         self._node_count += 1
         description = NodeDescription(
             name=name,
-            address=f"127.20.{self._node_count}.1",  # 127/8 can be bound to, so each has its own
+            address=f"127.20.{self._node_count}.1",  # a loopback address for each node
             version=full_version(self.kubernetes),
             allocatable={**ALLOCATABLE, **(allocatable or {})},
         )

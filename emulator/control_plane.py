@@ -143,7 +143,7 @@ class ControlPlane:
         return self.security.account_token(namespace, name, pod=bound, seconds=_TOKEN_SECONDS)
 
     def _handle(self, request: Request) -> Response:
-        if self._api_server is None:  # a client that guesses the port is faster than `start`
+        if self._api_server is None:  # the port is open before `start` has finished
             return Response(503, [("Retry-After", "1")])
         return self.request_faults.respond(request, self._api_server.handle)
 

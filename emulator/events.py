@@ -154,7 +154,7 @@ class Recorder:
             "reportingComponent": self._source["component"],
             "reportingInstance": self._host,
         }
-        moment = int(now * 1e9)  # names the event; time may stand still, and others write too
+        moment = int(now * 1e9)  # the name's suffix, incremented if the name is taken
         while True:
             event["metadata"]["name"] = f"{involved['name']}.{moment:x}"
             try:

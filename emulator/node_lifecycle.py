@@ -1,6 +1,6 @@
 """The node lifecycle controller, taint eviction and Pod garbage collection.
 
-A ready node loses the taint it began with. A node whose Lease has not been renewed for forty
+A ready node loses its initial not-ready taint. A node whose Lease has not been renewed for forty
 seconds, four heartbeats, becomes Unknown, gets the unreachable taints, and its Pods stop being
 ready; NoExecute taints evict Pods when their toleration runs out, by marking them for deletion.
 When no node is left that is ready, nobody is evicted. Pods of a node that does not exist are

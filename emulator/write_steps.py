@@ -140,5 +140,5 @@ def preserve_metadata(metadata: Json, old: Json) -> None:
 
 
 def _group_in_messages(group: str) -> str:
-    # Events of the newer group are validated as core objects and called so.
+    # The real server validates events.k8s.io Events as core ones, so messages name no group.
     return "" if group == "events.k8s.io" else group

@@ -41,7 +41,7 @@ def pytest_assertrepr_compare(
 @pytest.fixture(scope="session")
 def target(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> Iterator[Target]:
     """Give the target that `--target` selects."""
-    gc.freeze()  # or every full collection visits all modules and tests again
+    gc.freeze()  # keeps the collector from rescanning all modules and tests
     manifest = pytestconfig.stash.get(MANIFEST, None)
     if manifest is not None:
         with closing(_of_manifest(pytestconfig, manifest)) as found:

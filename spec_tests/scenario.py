@@ -85,7 +85,7 @@ class World(AccessWorld):
     def reconfigure(self, change: Callable[[Json], None]) -> None:
         """Change the node's configuration, and give its plugin time to see and apply it."""
         self.stand_in.reconfigure(self.node.name, change)
-        for _ in range(30):  # no rule says how soon that has to be
+        for _ in range(30):  # no rule sets a deadline, so a timeout is no failure
             if self.node.observed():
                 return
             self.advance(1)

@@ -58,7 +58,7 @@ class Cache:
         with self.lock:
             last = self.attempts.get(digest, Attempt("Failed"))
             waits = last.retry_at > self.clock.now()
-            arrived = last.state == "Ready" and self.tree(digest)  # since the caller looked
+            arrived = last.state == "Ready" and self.tree(digest)  # published during this call
             if waits or arrived or (last.state == "Downloading" and self.broken != "join"):
                 return last
             attempt = self.attempts[digest] = Attempt(failures=last.failures)
@@ -94,7 +94,7 @@ def run(cache: Cache, digest: str, source: Source, attempt: Attempt) -> None:
     """Deliver a digest, and note how it ended."""
     name = digest.removeprefix("sha256:")
     partial = cache.root / "partial" / f"{name}.{id(attempt)}"
-    if cache.broken == "publication":  # mountable from its first byte on
+    if cache.broken == "publication":  # write straight into the published tree
         partial = cache.root / "trees" / name
         (partial / "tree").mkdir(parents=True)
         (partial / "digest").write_text(digest, "ascii")

@@ -2,7 +2,7 @@
 
 It claims the level `core`: authorization, verified downloads, atomic publication, read-only mounts.
 `--break NAME` makes it break one promise of promises.toml, so that one can see which rule notices.
-It is nothing for production, and shares no code with the implementation of this repository.
+It is not for production, and shares no code with the implementation of this repository.
 """
 
 from __future__ import annotations

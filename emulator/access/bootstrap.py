@@ -131,7 +131,7 @@ def _user_facing_roles() -> Iterator[Json]:
         role = _role(name, None)
         offered = {f"rbac.authorization.k8s.io/aggregate-to-{name}": "true"}
         role["aggregationRule"] = {"clusterRoleSelectors": [{"matchLabels": offered}]}
-        if name != "admin":  # admin gathers edit, and edit gathers view
+        if name != "admin":  # admin aggregates edit, and edit aggregates view
             above = {"edit": "admin", "view": "edit"}[name]
             role["metadata"]["labels"] |= {
                 f"rbac.authorization.k8s.io/aggregate-to-{above}": "true"

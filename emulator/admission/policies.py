@@ -138,7 +138,7 @@ class Policies:
                 if isinstance(text, str) and text.strip():
                     return text.strip()
         except EvaluationError:
-            pass  # the plain message counts then
+            pass  # fall back to the static message
         message = str(validation.get("message") or "").strip()
         return message or f"failed expression: {expression.strip()}"
 

@@ -80,7 +80,7 @@ class DefinitionController:
         self._state.registry.replace(*key, kinds)
         for version, kind in zip(served, kinds, strict=True):
             if version.get("storage"):
-                # A new schema counts for what is stored, too: reading prunes and defaults.
+                # A real server prunes and defaults on read, so stored objects change too.
                 self._state.store.rewrite(key, kind.reread)
 
     def _conflict(self, definition: Json) -> tuple[str, str] | None:

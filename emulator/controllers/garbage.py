@@ -51,7 +51,7 @@ class GarbageCollector:
         if change.type == "DELETED":
             self._keys.pop(uid, None)
             self.work.add(*sorted(self._dependents.get(uid, ())))
-            # An owner that waits for its dependents has one less.
+            # An owner in foreground deletion may have been waiting for this dependent.
             self.work.add(*(reference["uid"] for reference in before))
             return
         self._keys[uid] = (change.collection, metadata.get("namespace", ""), metadata["name"])

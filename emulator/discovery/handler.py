@@ -166,7 +166,7 @@ class Discovery:
         """Return content with Last-Modified, or 304."""
         with self._lock:
             if content != self._index:
-                # Two changes within a second are a second apart, so that no client misses one.
+                # Last-Modified has whole seconds, so each change must advance it by at least one.
                 now = int(self._api.clock.now())
                 self._index, self._changed = content, max(now, self._changed + 1)
             changed = formatdate(self._changed, usegmt=True)

@@ -43,7 +43,7 @@ def tree_ids(blobs: Mapping[str, str]) -> dict[str, str]:
         if directory:
             name = directory[-1].encode()
             line = b"40000 " + name + b"\0" + bytes.fromhex(identifier)
-            entries[directory[:-1]].append((name + b"/", line))  # git sorts a folder as if slashed
+            entries[directory[:-1]].append((name + b"/", line))  # git sorts a folder as "name/"
     return ids
 
 

@@ -47,7 +47,7 @@ class Hub(ABC):
         self.requests = RequestLog(clock)
         self.content = ContentHost(clock)
         self._lock = threading.Lock()
-        self._lifecycle_lock = threading.Lock()  # a start waits for the stop before it
+        self._lifecycle_lock = threading.Lock()  # serializes `start` and `stop`
         self._repositories: dict[str, Repository] = {}
         self._users: dict[str, str] = {}
         self._authority = authority

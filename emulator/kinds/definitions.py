@@ -120,7 +120,7 @@ def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Caus
     if schema is None:
         yield required(f"{field}.schema.openAPIV3Schema")
         return
-    # One version's schema counts as the schema of the whole CRD, and is named so.
+    # The real server reports errors in a CRD's only schema under spec.validation.
     root = f"{'spec.validation' if single else field + '.schema'}.openAPIV3Schema"
     errors = [*_structural_errors(schema, root)]
     yield from errors

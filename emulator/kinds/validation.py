@@ -14,7 +14,7 @@ from emulator.contracts import Json
 from emulator.errors import Cause, duplicate, invalid_value, not_supported, required, type_invalid
 from emulator.kinds.typed import UndecodableError, normalize_time
 
-Path = tuple[str, str]  # the field of a cause, and the relative one in its message
+FieldPath = tuple[str, str]  # a cause's full path, and the relative one for its message
 
 
 def validate(schema: Json, value: Any, field: str = "") -> list[Cause]:
@@ -22,11 +22,11 @@ def validate(schema: Json, value: Any, field: str = "") -> list[Cause]:
     return list(_value(schema, value, (field, "")))
 
 
-def _below(path: Path, name: str) -> Path:
+def _below(path: FieldPath, name: str) -> FieldPath:
     return (f"{path[0]}.{name}" if path[0] else name, f"{path[1]}.{name}" if path[1] else name)
 
 
-def _at(path: Path, index: int) -> Path:
+def _at(path: FieldPath, index: int) -> FieldPath:
     return (f"{path[0]}[{index}]", f"{path[1]}[{index}]")
 
 
@@ -48,7 +48,7 @@ def json_type(value: Any) -> str:
     return next(name for type_, name in _TYPES if isinstance(value, type_))
 
 
-def _value(schema: Json, value: Any, path: Path) -> Iterator[Cause]:
+def _value(schema: Json, value: Any, path: FieldPath) -> Iterator[Cause]:
     if value is None and schema.get("nullable"):
         return
     wrong = list(_wrong_type(schema, value, path))
@@ -71,7 +71,7 @@ def _value(schema: Json, value: Any, path: Path) -> Iterator[Cause]:
     yield from _combined(schema, value, path)
 
 
-def _wrong_type(schema: Json, value: Any, path: Path) -> Iterator[Cause]:
+def _wrong_type(schema: Json, value: Any, path: FieldPath) -> Iterator[Cause]:
     found = json_type(value)
     if schema.get("x-kubernetes-int-or-string"):
         if found not in ("integer", "string"):
@@ -93,7 +93,7 @@ def _wrong_type(schema: Json, value: Any, path: Path) -> Iterator[Cause]:
     yield type_invalid(path[0], found, f'{path[1]} in body must be of type {expected}: "{found}"')
 
 
-def _string(schema: Json, value: str, path: Path) -> Iterator[Cause]:
+def _string(schema: Json, value: str, path: FieldPath) -> Iterator[Cause]:
     if (longest := schema.get("maxLength")) is not None and len(value) > longest:
         yield Cause(path[0], "FieldValueTooLong", f"Too long: may not be more than {longest} bytes")
     if (shortest := schema.get("minLength")) is not None and len(value) < shortest:
@@ -109,7 +109,7 @@ def _string(schema: Json, value: str, path: Path) -> Iterator[Cause]:
         )
 
 
-def _number(schema: Json, value: float, path: Path) -> Iterator[Cause]:
+def _number(schema: Json, value: float, path: FieldPath) -> Iterator[Cause]:
     low, high = schema.get("minimum"), schema.get("maximum")
     if low is not None and (value < low or (schema.get("exclusiveMinimum") and value == low)):
         how = "greater than" if schema.get("exclusiveMinimum") else "greater than or equal to"
@@ -125,7 +125,7 @@ def _number(schema: Json, value: float, path: Path) -> Iterator[Cause]:
         yield Cause("<nil>", "FieldValueInvalid", f'Invalid value: "": {text}')
 
 
-def _array(schema: Json, value: list[Any], path: Path) -> Iterator[Cause]:
+def _array(schema: Json, value: list[Any], path: FieldPath) -> Iterator[Cause]:
     if (most := schema.get("maxItems")) is not None and len(value) > most:
         yield Cause(
             path[0], "FieldValueTooMany", f"Too many: {len(value)}: must have at most {most} items"
@@ -141,7 +141,7 @@ def _array(schema: Json, value: list[Any], path: Path) -> Iterator[Cause]:
     yield from _repeated(schema, value, path)
 
 
-def _repeated(schema: Json, value: list[Any], path: Path) -> Iterator[Cause]:
+def _repeated(schema: Json, value: list[Any], path: FieldPath) -> Iterator[Cause]:
     match schema.get("x-kubernetes-list-type"):
         case "set":
             keys: list[Any] = value
@@ -162,7 +162,7 @@ def _repeated(schema: Json, value: list[Any], path: Path) -> Iterator[Cause]:
         seen.append(key)
 
 
-def _object(schema: Json, value: Json, path: Path) -> Iterator[Cause]:
+def _object(schema: Json, value: Json, path: FieldPath) -> Iterator[Cause]:
     for name in schema.get("required", []):
         if name not in value:
             yield required(_below(path, name)[0])
@@ -185,7 +185,7 @@ def _object(schema: Json, value: Json, path: Path) -> Iterator[Cause]:
                 yield from _value(additional, given, _below(path, name))
 
 
-def _combined(schema: Json, value: Any, path: Path) -> Iterator[Cause]:
+def _combined(schema: Json, value: Any, path: FieldPath) -> Iterator[Cause]:
     def fits(part: Json) -> bool:
         return next(_value(part, value, path), None) is None
 
@@ -202,7 +202,7 @@ def _combined(schema: Json, value: Any, path: Path) -> Iterator[Cause]:
         yield _schema_cause(path, "must not validate the schema (not)")
 
 
-def _schema_cause(path: Path, text: str) -> Cause:
+def _schema_cause(path: FieldPath, text: str) -> Cause:
     return Cause("<nil>", "FieldValueInvalid", f'Invalid value: "": "{path[1]}" {text}')
 
 

@@ -128,7 +128,7 @@ class Publisher:
             if not error.final:
                 raise VolumeError(str(error), StateAfterFailure.UNCERTAIN) from error
             if not mounted and self._mounts.mount_at(paths.target) is None:
-                with suppress(OSError):  # what the driver left there does not hide its error
+                with suppress(OSError):  # a failed cleanup must not hide the driver's error
                     paths.remove()
             raise VolumeError(str(error), StateAfterFailure.NOT_MOUNTED) from error
 

@@ -25,7 +25,7 @@ from gpustack_delivery.worker.pools import Pools, affects_pools
 FIELD_MANAGER: Final = "gpustack-delivery-stores"
 # Capacity changes with every node report, so it is batched.
 CAPACITY_SECONDS: Final = 30.0
-# Changed overrides come to all of a pool's nodes within seconds.
+# Changed overrides reach a pool's nodes within seconds, so their batches are short.
 SPEC_SECONDS: Final = 1.0
 # The batching delay for each ten nodes of a pool.
 BATCH_SECONDS_PER_TEN_NODES: Final = 1.0

@@ -34,7 +34,7 @@ def _recordings(tests: Path) -> Iterator[str]:
     for path in sorted((tests / "golden").glob("*.json")):
         document = json.loads(path.read_text(encoding="utf-8"))
         if "exchanges" not in document:
-            continue  # an object that recordings need, and no recording
+            continue  # a fixture of the recordings
         users = [
             f"`{source.relative_to(tests).as_posix()}`"
             for source, text in sources.items()

@@ -28,7 +28,7 @@ def main(modules: list[str]) -> None:
     """Import the modules, and serve."""
     for name in modules:
         importlib.import_module(name)
-    gc.freeze()  # or every child copies the pages that its collector visits
+    gc.freeze()  # avoids copy-on-write faults from each child's garbage collector
     for line in sys.stdin:
         request = json.loads(line)
         answer: int | None = None

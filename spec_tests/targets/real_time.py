@@ -50,5 +50,5 @@ def steps(test: Callable[..., Any]) -> Iterator[float]:
     for node in ast.walk(ast.parse(textwrap.dedent(inspect.getsource(test)))):
         if isinstance(node, ast.Call) and ast.unparse(node.func) == "world.advance":
             step = compile(ast.Expression(node.args[0]), "", "eval")
-            if not step.co_names:  # the compiler has folded 2 * 300
+            if not step.co_names:  # a constant expression, such as 2 * 300
                 yield float(step.co_consts[0])

@@ -20,7 +20,7 @@ _BUILD = "import sys; from setuptools import build_meta; build_meta.build_{}(sys
 
 def run(*command: object, cwd: Path, path: Path | None = None) -> str:
     """Run this Python in a folder, with other packages before its own; return what it prints."""
-    done = subprocess.run(  # noqa: S603 - our own words
+    done = subprocess.run(  # noqa: S603 - our own arguments
         [sys.executable, *map(str, command)],
         cwd=cwd,
         env={**os.environ, "PYTHONPATH": str(path or "")},
