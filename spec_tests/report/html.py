@@ -14,20 +14,20 @@ from spec_tests.levels import LEVELS
 from spec_tests.registry import RuleCatalogue
 from spec_tests.report import links
 from spec_tests.report.run_info import SUITE_VERSION, RunInfo
-from spec_tests.report.summary import NOT_TRIED, by_level
+from spec_tests.report.summary import NOT_TRIED, PASSING, by_level
 from spec_tests.report.verdicts import BAD, RuleResult, SuiteRun
 
 
 def as_html(info: RunInfo, registry: RuleCatalogue, run: SuiteRun) -> str:
     """Return the page; everything that came from outside is escaped."""
     left_out: dict[str, list[RuleResult]] = {}
-    kept: dict[str, list[RuleResult]] = {}
+    passed: dict[str, list[RuleResult]] = {}
     for result in run.rules:
         if result.verdict in NOT_TRIED:
             left_out.setdefault(result.reason or "no test of it ran", []).append(result)
         elif result.verdict not in BAD:
             title = f"{result.rule.page}: {result.rule.section}".replace("-", " ")
-            kept.setdefault(title, []).append(result)
+            passed.setdefault(title, []).append(result)
     verdicts = {result.rule.id: result.verdict for result in run.rules}
     levels = [(name, share, LEVELS[name].promise) for name, share in by_level(verdicts).items()]
     environment = Environment(
@@ -41,7 +41,7 @@ def as_html(info: RunInfo, registry: RuleCatalogue, run: SuiteRun) -> str:
         date=datetime.fromtimestamp(info.date, UTC).strftime("%Y-%m-%d %H:%M UTC"),
         failed=[result for result in run.rules if result.verdict in BAD],
         headline=headline(run),
-        kept=kept,
+        passed=passed,
         left_out=dict(sorted(left_out.items(), key=lambda pair: -len(pair[1]))),
         levels=levels,
         page=links.page,
@@ -57,4 +57,5 @@ def headline(run: SuiteRun) -> str:
     failed = sum(result.verdict in BAD for result in run.rules)
     if failed:
         return f"{failed} of {tried} rules failed"
-    return f"all {tried} rules kept that were tried" if tried < len(run.rules) else "all rules kept"
+    passed = sum(result.verdict in PASSING for result in run.rules)
+    return f"{passed} of {tried} tested rules passed"

@@ -48,7 +48,7 @@ def read_verdicts(report: Path) -> dict[str, str]:
 
 def render(root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str]) -> dict[str, str]:
     """Return file name and content of every page under docs/rules."""
-    kept, tested = implementations(root), tests(root)
+    implemented, tested = implementations(root), tests(root)
     reports = submitted.read(root / "docs")
     pages = {"index.md": _index(registry, verdicts)}
     for page, title in TITLES.items():
@@ -59,8 +59,11 @@ def render(root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str]) -> 
             if rule.section != section:
                 section = rule.section
                 parts.append(f"## {section.replace('-', ' ').capitalize()}\n")
-                parts.append(f"[The contract's own words]({contract(rule)})\n")
-            places = {"kept by": kept.get(rule.id, []), "tested by": tested.get(rule.id, [])}
+                parts.append(f"[This section of the contract]({contract(rule)})\n")
+            places = {
+                "implemented in": implemented.get(rule.id, []),
+                "tested by": tested.get(rule.id, []),
+            }
             parts.append(_rule(rule, verdicts, places, submitted.verdict_links(rule.id, reports)))
         pages[f"{page}.md"] = "\n".join(parts)
     return pages

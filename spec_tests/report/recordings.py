@@ -46,7 +46,7 @@ def _recordings(tests: Path) -> Iterator[str]:
 
 def _deviations(tests: Path) -> Iterator[str]:
     known = yaml.safe_load((tests / "deviations.yaml").read_text(encoding="utf-8"))
-    yield "What is answered otherwise than recorded, on purpose:"
+    yield "Deliberate differences from the recordings:"
     yield ""
     yield "| recording | exchange | why |"
     yield "| --- | --- | --- |"

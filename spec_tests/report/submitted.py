@@ -41,7 +41,7 @@ def table(reports: Sequence[SubmittedReport]) -> Iterator[str]:
     if not reports:
         yield "None has been handed in yet."
         return
-    yield "| implementation, target | rules kept, by level |"
+    yield "| implementation, target | rules passed, by level |"
     yield "| --- | --- |"
     for report in reports:
         shares = "; ".join(f"{name} {share}" for name, share in by_level(report.verdicts).items())

@@ -18,10 +18,10 @@ def by_level(verdicts: Mapping[str, str]) -> Mapping[str, str]:
     shares = {}
     for name in LEVELS:
         found = [verdict for rule, verdict in verdicts.items() if level_of(rule) == name]
-        kept, tried = (sum(v in of for v in found) for of in (PASSING, set(found) - NOT_TRIED))
+        passed, tried = (sum(v in of for v in found) for of in (PASSING, set(found) - NOT_TRIED))
         if tried:
             rest = "" if tried == len(found) else f" tried, of {len(found)}"
-            shares[name] = f"{kept} of {tried}{rest}"
+            shares[name] = f"{passed} of {tried}{rest}"
     return shares
 
 
