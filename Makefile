@@ -37,7 +37,7 @@ $(READY): pyproject.toml requirements/dev.lock requirements/bare.lock
 demo: $(READY) ## deliver a real model to Pods on the embedded cluster
 	$(BIN)/gpustack-delivery demo $(DEMO_ARGS)
 
-test: check unit emulator spec user lowest newest cluster-test ## everything: check, unit, emulator, spec, user, lowest, newest, cluster-test
+test: check unit emulator spec user lowest newest cluster-test ## the usual suites: check, unit, emulator, spec, user, lowest, newest, cluster-test
 
 check: $(READY) ## formatting, lint and types
 	$(BIN)/ruff format --check .
