@@ -50,7 +50,8 @@ class _TrackedConnection:
     def getresponse(self) -> Any:
         open_request = current_request()
         if open_request is not None:
-            open_request.wait_on(self.sock)
+            # Through an https proxy, `sock` is urllib3's wrapper around the real socket.
+            open_request.wait_on(getattr(self.sock, "socket", self.sock))
         with self._deprioritized_on_timeout():
             return super().getresponse()  # type: ignore[misc]  # a mixin
 
