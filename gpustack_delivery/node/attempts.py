@@ -11,6 +11,7 @@ Rules: NS-DL-01, NS-DL-09, NS-DL-21, NS-DL-24..29, NS-FR-01, NS-FR-06, NS-FR-07.
 from __future__ import annotations
 
 import logging
+import os
 import threading
 from collections.abc import Callable, Container
 from functools import partial
@@ -53,6 +54,7 @@ class Attempts:
 
     Args:
         peers: None when peer sync is off.
+        niceness: is added to the nice value of every attempt's threads.
         changed: called when an attempt starts, is listed or ends; must not block.
     """
 
@@ -65,6 +67,7 @@ class Attempts:
         metrics: Metrics,
         clock: Clock,
         peers: PeerSync | None,
+        niceness: int,
         changed: Callable[[], None],
     ) -> None:
         self._new_delivery = partial(
@@ -82,6 +85,7 @@ class Attempts:
         self._configuration = configuration
         self._metrics = metrics
         self._clock = clock
+        self._niceness = niceness
         self._changed = changed
         self._condition = threading.Condition()
         self._running: dict[str, Attempt] = {}
@@ -240,6 +244,7 @@ class Attempts:
         self._condition.notify_all()
 
     def _run(self, attempt: Attempt) -> None:
+        os.nice(self._niceness)  # on Linux only for this thread, and for those that it starts
         while not self._run_once(attempt):
             _log.info("download restarts with the new spec.hub: digest=%s", attempt.digest)
 

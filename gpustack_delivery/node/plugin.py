@@ -56,6 +56,7 @@ class PluginOptions:
         namespace: the operator's namespace, where CA ConfigMaps live.
         host: the address the HTTPS port listens on.
         peer_sync: node-to-node sync; off unless it has a port.
+        download_niceness: lowers the CPU priority of downloads, so that mount calls go first.
 
     Raises:
         ConfigurationFault: a value cannot be used; the message names it.
@@ -69,6 +70,7 @@ class PluginOptions:
     namespace: str
     host: str = "127.0.0.1"
     peer_sync: PeerOptions = OFF
+    download_niceness: int = 0
 
     def __post_init__(self) -> None:
         if not self.node_name:
@@ -139,6 +141,7 @@ class Plugin:
             metrics=self._metrics,
             clock=clock,
             peers=self._peers,
+            niceness=options.download_niceness,
             changed=trigger.fire,
         )
         self._artifacts.when_synced(trigger.fire)

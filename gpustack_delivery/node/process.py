@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from pathlib import Path
+from typing import Final
 
 from gpustack_delivery.adapters.host import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.adapters.kube import connect
@@ -14,11 +16,17 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import start_log
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 
+# A mount call gives up the GIL at each of its system calls. Beside a thread that parses a long
+# listing, it would wait Python's default of 5 ms to get it back.
+_SWITCH_INTERVAL_SECONDS: Final = 0.001
+_DOWNLOAD_NICENESS: Final = 10
+
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Run the plugin until a signal stops it, on the machine's clock unless another is given."""
     options = options_of(args)
     start_log(args.log_level)
+    sys.setswitchinterval(_SWITCH_INTERVAL_SECONDS)
     with shutdown_signals() as shutdown:
         kube = connect(args.kubeconfig)
         shutdown.on_signal = kube.abort_requests  # abort API requests in flight
@@ -62,6 +70,7 @@ def options_of(args: argparse.Namespace) -> PluginOptions:
         namespace=args.namespace,
         host=args.host,
         peer_sync=_peer_options(args),
+        download_niceness=_DOWNLOAD_NICENESS,
     )
 
 
