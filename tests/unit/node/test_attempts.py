@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from typing import Any
 
@@ -163,3 +164,17 @@ def test_a_denial_says_when_no_token_was_sent(node: NodeHarness, token: str) -> 
     node.start()
     eventually(lambda: "AccessDenied" in node.publish(digest, token=token)[1])
     assert ("nodePublishSecretRef" in node.publish(digest, token=token)[1]) == (not token)
+
+
+def test_only_downloads_get_the_lower_priority(node: NodeHarness) -> None:
+    """The thread that starts one goes on serving calls at its own."""
+    digest = node.add_artifact()
+    node.hub.gate.clear()
+    node.start(download_niceness=1)
+    eventually(lambda: node.publish(digest)[0] == "ABORTED", "the attempt")
+    eventually(lambda: node.hub.fetching == 1, "the download")
+    threads = [t for t in threading.enumerate() if t.name.startswith(("download:", "csi.sock"))]
+    nice = {t.name: os.getpriority(os.PRIO_PROCESS, t.native_id or 0) for t in threads}
+    assert nice.pop(f"download:{digest[7:15]}") == min(os.nice(0) + 1, 19)
+    assert set(nice.values()) == {os.nice(0)}
+    node.hub.gate.set()
