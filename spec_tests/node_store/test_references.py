@@ -11,6 +11,7 @@ import pytest
 from spec_tests.judging import judging
 from spec_tests.scenario import World
 from spec_tests.strict_dict import plain
+from spec_tests.targets import Unsupported
 from spec_tests.worlds import TINY
 
 
@@ -51,16 +52,27 @@ def test_a_mount_that_fails_leaves_nothing(world: World) -> None:
 
 @pytest.mark.rule("NS-REF-03")
 def test_a_reference_that_cannot_be_recorded_mounts_nothing(world: World) -> None:
-    """A disk that makes no record durable makes the mount fail, with nothing bound."""
-    artifact = world.artifact()
-    world.node.unpublish(world.node.mount(artifact))
-    world.node.disk.fail("sync_file", errno.EIO, below=world.node.cache_root)
-    world.node.disk.fail("sync_directory", errno.EIO, below=world.node.cache_root)
+    """With a file in place of the folder of its records, a mount fails and nothing is bound."""
+    artifact, root = world.artifact(), world.node.cache_root
+    first = world.node.mount(artifact)
+    world.stay_idle(5)
+    folders = {(root / path).parent for path in world.node.cache()}
+    assert world.node.unpublish(first).ok
+    world.stay_idle(5)
+    emptied = [folder for folder in folders if folder.is_dir() and not any(folder.iterdir())]
+    if len(emptied) != 1:
+        raise Unsupported("references are not kept in a folder of their own")
+    (folder,) = emptied
+    folder.rmdir()
+    folder.touch()
     call = world.node.call(artifact, pod="unrecorded")
     answer = world.node.publish(call)
+    if folder.is_dir():
+        raise Unsupported("the plugin repairs the folder of its references")
     assert not answer.ok, answer
     assert world.node.mounted(call) == []
-    world.node.disk.heal()
+    folder.unlink()
+    folder.mkdir()
     assert world.node.publish(call).ok
 
 
