@@ -18,13 +18,12 @@ from typing import Any, Final, Self
 from gpustack_delivery.decisions.collection import GRACE_SECONDS
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
-from gpustack_delivery.node.records import read_record, remove_record, write_record
+from gpustack_delivery.node.records import log_host_fault, read_record, remove_record, write_record
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.wire import format_micro_time, optional_time, present
 
 REQUESTED_STEP_SECONDS: Final = 600.0
-USED_STEP_SECONDS: Final = 60.0
 _MAX_ATTEMPT: Final = 1 << 53
 _log = logging.getLogger(__name__)
 
@@ -109,7 +108,9 @@ class DigestRecords:
         self._root = root
         self._disk = disk
         self._lock = threading.Lock()
+        self._writing = threading.Lock()  # separate, so that no mount call waits for an fsync
         self._records: dict[str, DigestRecord] = {}
+        self._unwritten: set[str] = set()
 
     def load(self) -> None:
         """Read every record; unknown and damaged ones are skipped."""
@@ -142,10 +143,8 @@ class DigestRecords:
         Raises:
             HostFault: it could not be written; the change stays in memory.
         """
-        with self._lock:
-            changed = replace(self._records.get(digest, DigestRecord()), **changes)
-            self._records[digest] = changed
-            write_record(self._path(digest), changed.to_wire(), self._disk)
+        self._change(digest, **changes)
+        self._write(digest)
 
     def mark_requested(self, digest: str, now: float) -> None:
         """Record a mount request; written only once in ten minutes, as kubelet retries often.
@@ -153,25 +152,24 @@ class DigestRecords:
         Raises:
             HostFault: it could not be written.
         """
-        due = _in_new_step(now, self.get(digest).asked_at, REQUESTED_STEP_SECONDS)
-        self._set(digest, asked_at=now, durably=due)
+        before = self.get(digest).asked_at
+        self._change(digest, asked_at=now)
+        if before is None or now // REQUESTED_STEP_SECONDS != before // REQUESTED_STEP_SECONDS:
+            self._write(digest)
 
     def mark_used(self, digest: str, now: float) -> None:
-        """Record a mount or unmount; written only once a minute, as there may be many.
+        """Note the use of a mounted tree in memory; `write_uses` makes it durable."""
+        self._change(digest, used_at=now)
+        with self._lock:
+            self._unwritten.add(digest)
 
-        Raises:
-            HostFault: it could not be written.
-        """
-        due = _in_new_step(now, self.get(digest).used_at, USED_STEP_SECONDS)
-        self._set(digest, used_at=now, durably=due)
-
-    def _set(self, digest: str, *, durably: bool, **changes: Any) -> None:
-        if durably:
-            self.update(digest, **changes)
-        else:
-            with self._lock:
-                known = self._records.get(digest, DigestRecord())
-                self._records[digest] = replace(known, **changes)
+    def write_uses(self) -> None:
+        """Write what `mark_used` has noted; a failure is logged."""
+        with self._lock:
+            digests, self._unwritten = self._unwritten, set()
+        for digest in digests:
+            with log_host_fault(f"last use of {digest} not recorded"):
+                self._write(digest)
 
     def forget(self, digest: str) -> None:
         """Remove a digest's record.
@@ -179,17 +177,21 @@ class DigestRecords:
         Raises:
             HostFault: it could not be removed.
         """
+        with self._writing:
+            remove_record(self._path(digest))
+            with self._lock:
+                self._records.pop(digest, None)
+
+    def _change(self, digest: str, **changes: Any) -> None:
         with self._lock:
-            remove_record(self._path(digest), self._disk)
-            self._records.pop(digest, None)
+            self._records[digest] = replace(self._records.get(digest, DigestRecord()), **changes)
+
+    def _write(self, digest: str) -> None:
+        with self._writing:
+            write_record(self._path(digest), self.get(digest).to_wire(), self._disk)
 
     def _path(self, digest: str) -> Path:
         return self._root.digests / f"{hex_of(digest)}.json"
-
-
-def _in_new_step(now: float, before: float | None, step_seconds: float) -> bool:
-    """Say whether two times fall into different intervals of `step_seconds`."""
-    return before is None or now // step_seconds != before // step_seconds
 
 
 def _time(seconds: float | None) -> str | None:

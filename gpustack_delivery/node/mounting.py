@@ -231,7 +231,7 @@ class Mounter:
             self.cache.waiting.forget(str(path))
             reference = self.cache.references.drop(str(path))
             if reference is not None:
-                self._record_use(reference.digest)
+                self._record_unmount(reference.digest)
                 self.changed()
 
     def _authorize_and_mount(self, request: MountRequest, token: Token | None) -> None:
@@ -280,17 +280,18 @@ class Mounter:
             raise
         since, now = self.cache.waiting.forget(str(target)), self.clock.now()
         self.metrics.mounted(None if since is None else max(now - since, 0.0))
-        self._record_use(digest)
+        self.cache.digest_records.mark_used(digest, now)
         self.changed()
 
-    def _record_use(self, digest: str) -> None:
+    def _record_unmount(self, digest: str) -> None:
         """Record the last use; a failed write is logged and does not fail the call."""
         cache, now = self.cache, self.clock.now()
+        if cache.references.is_referenced(digest):
+            cache.digest_records.mark_used(digest, now)
+            return
+        # The grace period starts now, and must survive a restart.
         with log_host_fault(f"last use of {digest} not recorded"):
-            if cache.references.is_referenced(digest):
-                cache.digest_records.mark_used(digest, now)
-            else:  # the last reference: the grace period starts now and must survive a restart
-                cache.digest_records.update(digest, used_at=now)
+            cache.digest_records.update(digest, used_at=now)
 
     def _mounts_at(self, target: Path) -> list[Mount]:
         text = str(target)  # comparing paths is several times slower, and tables are long

@@ -1,8 +1,8 @@
-"""Small JSON files, written atomically and durably.
+"""Small JSON files, written atomically.
 
-A record is written to a temporary file, synced and renamed, and its directory is synced. A missing
-or malformed record reads as None, and the caller decides what that means. Markers, references and
-digest records use this.
+A record is written to a temporary file, synced and renamed, and its directory is synced. A cache
+hit syncs nothing: on a journaling filesystem, an fsync waits for the writes of running downloads.
+A missing or malformed record reads as None, and the caller decides what that means.
 """
 
 from __future__ import annotations
@@ -40,6 +40,18 @@ def write_record(path: Path, record: Json, disk: Disk) -> None:
         HostFault: a filesystem call failed; the previous record is intact.
     """
     write_durably(path, msgspec.json.encode(record), disk)
+
+
+def write_unsynced(path: Path, record: Json) -> None:
+    """Write a record atomically; it survives a kill, but a power loss may drop or damage it.
+
+    Raises:
+        HostFault: a filesystem call failed; the previous record is intact.
+    """
+    temporary = path.with_name(path.name + ".tmp")
+    with as_host_fault("a record cannot be written"):
+        write_new_file(temporary, msgspec.json.encode(record), 0o600)
+        temporary.replace(path)
 
 
 def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) -> None:
@@ -126,15 +138,14 @@ def raise_if_exhausted() -> Iterator[None]:
         raise HostFault(message, detail=str(error)) from error
 
 
-def remove_record(path: Path, disk: Disk) -> None:
-    """Remove a record durably; one that is not there is no error.
+def remove_record(path: Path) -> None:
+    """Remove a record, if it exists. A power loss may bring it back.
 
     Raises:
         HostFault: a filesystem call failed.
     """
     with as_host_fault("a record cannot be removed"):
         path.unlink(missing_ok=True)
-        disk.sync_directory(path.parent)
 
 
 @contextmanager

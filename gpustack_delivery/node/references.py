@@ -3,7 +3,7 @@
 A reference is a mounted target. It is written before the bind, so that a tree is protected before
 it is in use, and removed after the unmount. When the plugin starts, the live mounts are the truth:
 a record without a mount is dropped, a mount without a record adopted, and where both disagree the
-mount wins.
+mount wins. Records are not synced, since no mount outlasts a power loss.
 
 Rules: NS-REF-01, NS-REF-03, NS-REF-05, NS-GC-06.
 """
@@ -26,7 +26,7 @@ from gpustack_delivery.node.records import (
     read_record,
     record_name,
     remove_record,
-    write_record,
+    write_unsynced,
 )
 from gpustack_delivery.ports import Disk, Mount
 from gpustack_delivery.vocabulary.resources import Json
@@ -84,7 +84,7 @@ class References:
 
     Args:
         root: the cache they are recorded in.
-        disk: for fsync.
+        disk: names the cache's device.
         kubelet: only mounts below it count.
     """
 
@@ -135,7 +135,7 @@ class References:
                 reference, kept = _adopted(target, digest), False
             if not kept:
                 with log_host_fault("reference not recorded"):
-                    write_record(self._path(target), reference.to_wire(), self._disk)
+                    write_unsynced(self._path(target), reference.to_wire())
             found[target] = reference
         with self._lock:
             for target in self._dropped_early & found.keys():  # unmounted since the table was read
@@ -170,7 +170,7 @@ class References:
         Raises:
             HostFault: it could not be written; there is none.
         """
-        write_record(self._path(reference.target), reference.to_wire(), self._disk)
+        write_unsynced(self._path(reference.target), reference.to_wire())
         with self._lock:
             self._by_target[reference.target] = reference
 
@@ -198,7 +198,7 @@ class References:
 
     def _remove(self, path: Path) -> None:
         with log_host_fault("reference not removed"):
-            remove_record(path, self._disk)
+            remove_record(path)
 
     def _path(self, target: str) -> Path:
         return self._root.references / record_name(target)

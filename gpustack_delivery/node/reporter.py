@@ -146,6 +146,7 @@ class Reporter:
     def _reconcile(self) -> None:
         self._health.check()
         if not self._health.problem:
+            self._cache.digest_records.write_uses()
             self._cache.trees.publish_imported()
         body = self._current()
         if body is None and self._stores.synced:

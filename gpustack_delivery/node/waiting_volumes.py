@@ -66,7 +66,7 @@ class WaitingVolumes:
             wait = _read(path)
             if wait is None or not Path(wait.request.target).parent.is_dir():
                 with log_host_fault("record of a waiting volume not removed"):
-                    remove_record(path, self._disk)
+                    remove_record(path)
                 continue
             with self._lock:
                 self._waits.setdefault(wait.request.resolved_target, wait)
@@ -99,7 +99,7 @@ class WaitingVolumes:
         if known is None:
             return None
         with log_host_fault("record of a waiting volume not removed"):
-            remove_record(self._path(target), self._disk)
+            remove_record(self._path(target))
         return known.since
 
     def forget_digest(self, digest: str) -> None:

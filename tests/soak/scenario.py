@@ -27,7 +27,6 @@ REQUIRED_STEPS: Final = tuple(
         "replace partial/H/N/marker",
         "rename published/H",
         "fsync published",
-        "fsync ledger/refs/X.json.tmp",
         "replace ledger/refs/X.json",
         "bind target",
         "unmount target",

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
-from gpustack_delivery.node.digest_records import USED_STEP_SECONDS
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import FILES, NodeHarness, read_files
 from tests.unit.node.mount_namespace import run_in_mount_namespace
@@ -175,10 +174,9 @@ def test_an_unwritable_last_use_blocks_no_mount(
     """The mount succeeds without the record."""
     digest = node.start_with_mount()
     node.wait_for_attempts()
-    node.clock.advance(USED_STEP_SECONDS)
     node.disk.fail_sync = lambda path: "digests" in path.parts
     assert node.publish(digest, "u2") == ("OK", "")
-    assert f"last use of {digest} not recorded" in caplog.text
+    node.advance_until(lambda: f"last use of {digest} not recorded" in caplog.text, "the log")
 
 
 def test_a_filesystem_that_cannot_be_measured_collects_nothing(

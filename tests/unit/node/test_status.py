@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
+import threading
 
 import pytest
 
 from gpustack_delivery.errors import ConfigurationFault, Conflict
-from gpustack_delivery.node.digest_records import USED_STEP_SECONDS
 from gpustack_delivery.node.report_trigger import BURST
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
@@ -126,19 +126,25 @@ def test_status_writes_are_rate_limited(node: NodeHarness) -> None:
     eventually(lambda: node.model(digest).get("referenced"), "the reference of the last")
 
 
-def test_the_last_use_is_written_once_a_minute(node: NodeHarness) -> None:
-    """Each use is kept in memory; only the first of each minute is written."""
-    digest = node.add_artifact()
-    start_serving(node)
-    node.clock.advance(USED_STEP_SECONDS - node.clock.now() % USED_STEP_SECONDS)
-    node.mount(digest)
+def test_a_hit_waits_for_no_fsync(node: NodeHarness) -> None:
+    """Not even for that of its last use, which is written in the background."""
+    digest = node.start_with_mount()
     node.wait_for_attempts()
     record = node.cache / "ledger" / "digests" / f"{digest.removeprefix('sha256:')}.json"
     first = json.loads(record.read_text())["lastUsedTime"]
-    node.clock.advance(USED_STEP_SECONDS / 2)
-    assert node.publish(digest, "u2") == ("OK", "")
-    assert json.loads(record.read_text())["lastUsedTime"] == first
-    assert node.plugin._cache.digest_records.get(digest).used_at == node.clock.now()
-    node.clock.advance(USED_STEP_SECONDS / 2)
-    assert node.unpublish("u2") == ("OK", "")
-    assert json.loads(record.read_text())["lastUsedTime"] > first
+    node.clock.advance(60)
+    syncing, released = threading.Event(), threading.Event()
+
+    def block(_: object) -> bool:
+        syncing.set()
+        released.wait()
+        return False
+
+    node.disk.fail_sync = block
+    try:
+        assert node.publish(digest, "u2") == ("OK", "")
+        eventually(syncing.is_set, "the write of the last use")
+        assert node.publish(digest, "u3") == ("OK", "")
+    finally:
+        released.set()
+    eventually(lambda: json.loads(record.read_text())["lastUsedTime"] > first, "the record")
