@@ -30,12 +30,7 @@ from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.downloading.cancellation import Cancellation
 from gpustack_delivery.node.downloading.checkpoints import Checkpoint, Checkpoints, TargetFile
 from gpustack_delivery.node.downloading.durability import DurableFiles
-from gpustack_delivery.node.downloading.fetching import (
-    STALL_SECONDS,
-    FetchContext,
-    Fetcher,
-    Segment,
-)
+from gpustack_delivery.node.downloading.fetching import STALL_SECONDS, Fetcher, Segment
 from gpustack_delivery.node.downloading.files import (
     DownloadOptions,
     IncomingFile,
@@ -109,7 +104,8 @@ class Downloader:
             raise disk_fault(error) from error
         unfinished = (file for file in files if file.offset < file.size)
         work = DownloadQueue(unfinished, self._limits, self._clock, self._options)
-        context = FetchContext(
+        new_fetcher = partial(
+            Fetcher,
             http=self._http,
             limits=self._limits,
             clock=self._clock,
@@ -119,8 +115,14 @@ class Downloader:
             received=received,
             retries=self._options.retries,
         )
-        durable = DurableFiles(checkpoints, self._disk)
-        threads = _AttemptThreads(work, context, durable, self._options.checkpoint_bytes, servers)
+        threads = _AttemptThreads(
+            work,
+            new_fetcher,
+            DurableFiles(checkpoints, self._disk),
+            limits=self._limits,
+            checkpoint_bytes=self._options.checkpoint_bytes,
+            servers=servers,
+        )
         with self._limits.registered(work.wake), cancellation.attached(threads.cancel):
             threads.run(files)
         if work.fault is not None:
@@ -159,8 +161,10 @@ class _AttemptThreads:
     def __init__(
         self,
         work: DownloadQueue,
-        context: FetchContext,
+        new_fetcher: Callable[..., Fetcher],
         durable_files: DurableFiles,
+        *,
+        limits: NodeDownloadLimits,
         checkpoint_bytes: int,
         servers: Sequence[FileServer],
     ) -> None:
@@ -170,7 +174,8 @@ class _AttemptThreads:
         )
         self._checkpoint_bytes = checkpoint_bytes
         self._work = work
-        self._context = context
+        self._new_fetcher = new_fetcher
+        self._limits = limits
         self._durable_files = durable_files
         self._fetchers: list[Fetcher] = []
         self._threads: list[threading.Thread] = []
@@ -288,9 +293,9 @@ class _AttemptThreads:
             self._fail(disk_fault(error))
 
     def _add_fetchers(self) -> None:
-        wanted = min(self._context.limits.concurrency, self._max_fetchers)
+        wanted = min(self._limits.concurrency, self._max_fetchers)
         while self._growing and len(self._fetchers) < wanted and self._work.register_fetcher():
-            fetcher = Fetcher(self._context, next(self._servers, None))
+            fetcher = self._new_fetcher(server=next(self._servers, None))
             first = not self._fetchers
             self._fetchers.append(fetcher)  # immediately, so that an abort finds its request
             name, fetch = f"fetch-{len(self._fetchers)}", partial(self._fetch, fetcher)
@@ -298,13 +303,12 @@ class _AttemptThreads:
 
     def _abort_stalled(self) -> float:
         """Abort stalled requests; return the seconds until the next check."""
-        now = self._context.clock.monotonic()
         timeout = STALL_SECONDS
         for fetcher in self._fetchers:
             activity = fetcher.activity
             if activity is None or activity.paused:
                 continue
-            left = activity.progress_at + STALL_SECONDS - now
+            left = activity.progress_at + STALL_SECONDS - fetcher.clock.monotonic()
             if left <= 0 and not activity.stalled:
                 activity.stalled = True
                 activity.open_request.abort()
@@ -316,7 +320,7 @@ class _AttemptThreads:
         self._work.fail(fault)
         for fetcher in list(self._fetchers):
             fetcher.abort()
-        self._context.limits.wake()
+        self._limits.wake()
 
     def _start(self, name: str, target: Task, on_exit: Task, *, first: bool) -> bool:
         """Start a thread; the attempt fails only if the first of a kind cannot start."""

@@ -78,28 +78,6 @@ class Segment:
 
 
 @dataclass(slots=True)
-class FetchContext:
-    """The dependencies that an attempt's fetchers share.
-
-    Args:
-        aborted: says whether a fault has ended the download.
-        pause: waits some seconds, or until the download is aborted.
-        credential: returns the current token.
-        received: is called with the number of bytes received and kept.
-        retries: the limit of consecutive retries without progress.
-    """
-
-    http: Http
-    limits: NodeDownloadLimits
-    clock: Clock
-    aborted: Callable[[], bool]
-    pause: Callable[[float], None]
-    credential: Callable[[], Token | None]
-    received: Callable[[int], None]
-    retries: int = RETRIES
-
-
-@dataclass(slots=True)
 class RequestActivity:
     """When a request last made progress, for stall detection."""
 
@@ -121,13 +99,30 @@ class _OpenResponse:
     activity: RequestActivity
 
 
+@dataclass(eq=False, kw_only=True)
 class Fetcher:
-    """Fetches segments one after another on one thread; another thread may look at `activity`."""
+    """Fetches segments one after another on one thread; another thread may look at `activity`.
 
-    def __init__(self, context: FetchContext, server: FileServer | None = None) -> None:
-        self.server = server
-        self._context = context
-        self._random = random.Random()  # noqa: S311 - spreads retries, guards nothing
+    Args:
+        aborted: says whether a fault has ended the download.
+        pause: waits some seconds, or until the download is aborted.
+        credential: returns the current token.
+        received: is called with the number of bytes received and kept.
+        retries: the limit of consecutive retries without progress.
+        server: the peer to read from; None if the files' URLs are absolute.
+    """
+
+    http: Http
+    limits: NodeDownloadLimits
+    clock: Clock
+    aborted: Callable[[], bool]
+    pause: Callable[[float], None]
+    credential: Callable[[], Token | None]
+    received: Callable[[int], None]
+    retries: int = RETRIES
+    server: FileServer | None = None
+
+    def __post_init__(self) -> None:
         self._open: _OpenResponse | None = None
         self._bytes_per_second = self._latency_seconds = 0.0
         self.activity: RequestActivity | None = None
@@ -192,14 +187,14 @@ class Fetcher:
                 if failures:  # the second failure in a row: get a new signed URL
                     segment.source.signed_url = ""
                     segment.source.accepts_ranges &= not failure.refuses_ranges
-            if self._context.aborted():
+            if self.aborted():
                 raise TransferAborted
             if self.activity is not None:
                 self.activity.paused = True
             failures = 1 if segment.received > before else failures + 1
-            if failures > self._context.retries:
+            if failures > self.retries:
                 raise AttemptFault(again.reason, str(again))
-            self._context.pause(max(self._jittered(failures), again.retry_after_seconds))
+            self.pause(max(self._jittered(failures), again.retry_after_seconds))
 
     def close(self) -> None:
         """Close the open response and release its slot."""
@@ -217,7 +212,7 @@ class Fetcher:
             response = self._open = self._request(segment, wanted)
             accepted(response.body)
         activity = self.activity = response.activity
-        clock, before = self._context.clock, segment.received
+        clock, before = self.clock, segment.received
         activity.paused, activity.progress_at = False, (began := clock.monotonic())
         try:
             self._read_segment(response, segment)
@@ -235,25 +230,25 @@ class Fetcher:
 
     def _request(self, segment: Segment, wanted: int) -> _OpenResponse:
         """Send a request and check the response, which holds a slot until it is closed."""
-        source, clock = segment.source, self._context.clock
+        source, clock = segment.source, self.clock
         last = segment.start + segment.length - 1
         byte_range = {"Range": f"bytes={wanted}-{last}"} if source.accepts_ranges else {}
         url = source.url
         with ExitStack() as held:
             if self.server:  # first, so that waiting for a busy server holds no slot of the node
-                held.enter_context(self.server.slots.hold(self._context.aborted))
+                held.enter_context(self.server.slots.hold(self.aborted))
                 url = self.server.base_url + url
-            held.enter_context(self._context.limits.slot(self._context.aborted))
+            held.enter_context(self.limits.slot(self.aborted))
             sent_at = clock.monotonic()
             stream = self._send_signed(source, byte_range)
             if stream is None:
-                stream = self._send(url, self._context.credential(), byte_range)
+                stream = self._send(url, self.credential(), byte_range)
             held.callback(stream.close)
             redirected = not same_origin(url, stream.url)
             request = RangeRequest(wanted, source.size, redirected, clock.now())
             body = check_response(stream.status, stream.headers, request)
             self._latency_seconds = clock.monotonic() - sent_at
-            if redirected and not self.server:  # no server may steer the others' requests
+            if redirected and not self.server:  # the file's other peers would follow it
                 source.signed_url = stream.url
             assert self.activity is not None  # noqa: S101 - `_send` has set it
             return _OpenResponse(stream, source, body, body.start, held.pop_all(), self.activity)
@@ -274,13 +269,11 @@ class Fetcher:
 
     def _send(self, url: str, token: Token | None, byte_range: Mapping[str, str]) -> ResponseStream:
         open_request = OpenRequest()
-        self.activity = RequestActivity(open_request, self._context.clock.monotonic())
+        self.activity = RequestActivity(open_request, self.clock.monotonic())
         # Checked after `activity` is set, so that a concurrent `abort` is not missed.
-        if self._context.aborted():
+        if self.aborted():
             raise TransferAborted
-        return self._context.http.stream(
-            url, token=token, headers=byte_range, open_request=open_request
-        )
+        return self.http.stream(url, token=token, headers=byte_range, open_request=open_request)
 
     def _read_segment(self, response: _OpenResponse, segment: Segment) -> None:
         view = segment.view
@@ -292,21 +285,21 @@ class Fetcher:
                 raise self._early_end(response)
             if not gap:
                 segment.received += count
-                self._context.received(count)
+                self.received(count)
                 if self.server:
                     self.server.received(count)
 
     def _read(self, response: _OpenResponse, view: memoryview) -> int:
-        limits, activity = self._context.limits, response.activity
+        limits, activity = self.limits, response.activity
         wanted = len(view)
         if limits.bytes_per_second:
             activity.paused = True
-            wanted = limits.take(wanted, self._context.aborted)
-            activity.progress_at, activity.paused = self._context.clock.monotonic(), False
+            wanted = limits.take(wanted, self.aborted)
+            activity.progress_at, activity.paused = self.clock.monotonic(), False
         count = response.stream.read_into(view[:wanted])
         limits.refund(wanted - count)
         response.position += count
-        activity.progress_at = self._context.clock.monotonic()
+        activity.progress_at = self.clock.monotonic()
         return count
 
     def _early_end(self, response: _OpenResponse) -> Exception:
@@ -327,4 +320,4 @@ class Fetcher:
 
     def _jittered(self, failures: int) -> float:
         longest = min(float(failures), _LONGEST_PAUSE_SECONDS)
-        return longest * self._random.uniform(0.5, 1.0)
+        return longest * random.uniform(0.5, 1.0)  # noqa: S311 - spreads retries, guards nothing

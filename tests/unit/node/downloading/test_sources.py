@@ -11,7 +11,7 @@ import pytest
 from gpustack_delivery.adapters.host import KernelDisk
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.node.downloading import Downloader
-from gpustack_delivery.node.downloading.fetching import FetchContext, Fetcher, FileSource, Segment
+from gpustack_delivery.node.downloading.fetching import Fetcher, FileSource, Segment
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import Token
 from tests.unit.fakes import ManualClock
@@ -94,9 +94,9 @@ class RacingSource(FileSource):
         pass
 
 
-def fetch_context(engine: EngineHarness, clock: Clock) -> FetchContext:
-    """Return the context for one fetcher outside a download."""
-    return FetchContext(
+def new_fetcher(engine: EngineHarness, clock: Clock) -> Fetcher:
+    """Return a fetcher outside a download."""
+    return Fetcher(
         http=engine.http,
         limits=engine.limits,
         clock=clock,
@@ -110,10 +110,9 @@ def fetch_context(engine: EngineHarness, clock: Clock) -> FetchContext:
 def test_a_signed_url_is_read_once_per_request(serve: Serve) -> None:
     """The fetchers of a file share it, and any of them may clear it."""
     engine, origin = serve(ranges_of(CONTENT))
-    context = fetch_context(engine, engine.clock)
     source = RacingSource(f"{origin.url}/f", f"{origin.url}/blob?signature=0")
     segment = Segment(source, 0, memoryview(bytearray(SEGMENT)))
-    Fetcher(context).fetch(segment, lambda body: None)
+    new_fetcher(engine, engine.clock).fetch(segment, lambda body: None)
     assert segment.view == CONTENT[:SEGMENT]
     assert [seen.target for seen in origin.seen] == ["/blob?signature=0"]
 
@@ -139,7 +138,7 @@ def test_a_slow_source_gets_smaller_ranges(
         clock.advance(body_seconds * count / MIB)
 
     engine, origin = serve(handler)
-    fetcher = Fetcher(replace(fetch_context(engine, clock), received=received))
+    fetcher = replace(new_fetcher(engine, clock), received=received)
     assert fetcher.segment_bytes(4 * MIB) == MIB
     fetcher.fetch(
         Segment(FileSource(origin.url, MIB), 0, memoryview(bytearray(MIB))), lambda body: None
