@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from math import inf
 
 from gpustack_delivery.ports import Clock
 
 
 def wait_until(
-    clock: Clock, condition: threading.Condition, ready: Callable[[], bool], deadline: float
+    clock: Clock, condition: threading.Condition, ready: Callable[[], bool], deadline: float = inf
 ) -> bool:
     """Wait on a condition that the caller holds; False if the monotonic deadline came first."""
     while not ready():
         left = deadline - clock.monotonic()
         if left <= 0:
             return False
-        clock.wait(condition, left)
+        clock.wait(condition, None if left == inf else left)
     return True
 
 

@@ -53,8 +53,7 @@ class Shutdown:
     def wait(self) -> None:
         """Wait for a signal."""
         with self._changed:
-            while not self.requested:
-                _clock.wait(self._changed, None)
+            self._changed.wait_for(lambda: self.requested)
 
     def close(self) -> None:
         """Stop the signal thread."""

@@ -15,6 +15,7 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Final
 
 from gpustack_delivery.ports import Clock
+from gpustack_delivery.waiting import wait_until
 
 WINDOW_SEGMENTS: Final = 12
 """Segments that all downloads of the node together hold in memory, a few more while they change."""
@@ -50,10 +51,9 @@ class RequestSlots:
             TransferAborted: `aborted` became true while waiting.
         """
         with self._changed:
-            while self._held >= self.count:
-                if aborted():
-                    raise TransferAborted
-                self._clock.wait(self._changed, None)
+            wait_until(self._clock, self._changed, lambda: self._held < self.count or aborted())
+            if self._held >= self.count:
+                raise TransferAborted
             self._held += 1
         try:
             yield
