@@ -43,7 +43,7 @@ from gpustack_delivery.node.downloading.servers import FileServer
 from gpustack_delivery.node.downloading.work import DownloadQueue, Task
 from gpustack_delivery.node.workspace import Workspace
 from gpustack_delivery.ports import Clock, Disk
-from gpustack_delivery.redaction import Token, redacted_url
+from gpustack_delivery.redaction import Token
 
 HASHERS: Final = 4
 """Hashing threads of one attempt at most: four cores hash more than a fast network brings."""
@@ -233,7 +233,7 @@ class _AttemptThreads:
                         queued = True
         except (AttemptFault, OSError) as error:
             fault = error if isinstance(error, AttemptFault) else disk_fault(error)
-            fault.detail = f"{_log_detail(file)} {fault.detail}".rstrip()
+            fault.detail = f"{file.log_detail} {fault.detail}".rstrip()
             # A peer's wrong size says nothing about the bytes that other sources have sent.
             if fault.reason is FailureReason.INTEGRITY_MISMATCH and not fetcher.server:
                 file.corrupt = True
@@ -263,7 +263,7 @@ class _AttemptThreads:
         if file.hasher.hexdigest() != entry.hex:
             file.corrupt = True
             fault = mismatch(f"a file's content does not have its {entry.algorithm} digest")
-            fault.detail = _log_detail(file)
+            fault.detail = file.log_detail
             self._fail(fault)
             return
         if file.single_segment:
@@ -345,9 +345,3 @@ class _AttemptThreads:
             self._fail(error)
         finally:
             on_exit()
-
-
-def _log_detail(file: IncomingFile) -> str:
-    """Return the file's path and URL, which name a tenant and so go only to the log."""
-    path, url = f"path={file.target.entry.path!r}", file.target.url
-    return path if url.startswith("/") else f"{path} url={redacted_url(url)}"

@@ -25,6 +25,7 @@ from gpustack_delivery.node.downloading.fetching import RETRIES, Fetcher, FileSo
 from gpustack_delivery.node.downloading.responses import ContentRange
 from gpustack_delivery.node.downloading.writing import FileWriter
 from gpustack_delivery.node.workspace import Workspace, occupied_bytes
+from gpustack_delivery.redaction import redacted_url
 
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
@@ -133,6 +134,12 @@ class IncomingFile:
     def size(self) -> int:
         """Return the file's final size."""
         return self.target.entry.size_bytes
+
+    @property
+    def log_detail(self) -> str:
+        """Return the file's path and URL, which name a tenant and so go only to the log."""
+        path, url = f"path={self.target.entry.path!r}", self.target.url
+        return path if url.startswith("/") else f"{path} url={redacted_url(url)}"
 
     @property
     def single_segment(self) -> bool:
