@@ -11,7 +11,7 @@ from gpustack_delivery.vocabulary.artifact import HubKind
 from gpustack_delivery.vocabulary.node_store import HubAccess
 
 
-def hub_client(kind: HubKind, access: HubAccess, http: Http) -> Hub:
+def new_hub(kind: HubKind, access: HubAccess, http: Http) -> Hub:
     """Return the client of a hub at its configured endpoint.
 
     Raises:

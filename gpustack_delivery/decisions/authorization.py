@@ -38,12 +38,12 @@ LAYOUTS: Final = ("", FILES, HUB_CACHE)
 
 
 class AccessType(Enum):
-    """The capability's access type; `UNSTATED` is a capability without one."""
+    """The `access_type` of a request's volume capability."""
 
     MOUNT = auto()
     BLOCK = auto()
-    UNSTATED = auto()
-    ABSENT = auto()
+    UNSET = auto()
+    NO_CAPABILITY = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,8 @@ class MountGrant:
     """The result of authorization: the digest to mount and the source of its files.
 
     `resolved.revision` is empty if the artifact resolved to its expected digest without the hub.
-    `peers_only` means that the hub denies access and the refused-source Setting is Keep.
+    `peers_only` means that the hub no longer serves a public model, and that the Setting
+    `model-artifact-refused-source` lets nodes go on sharing their copies.
     """
 
     artifact_uid: str
@@ -108,7 +109,7 @@ def check_required_fields(request: MountRequest) -> None:
         raise Malformed("the request has no target path")
     if _too_long(request.target):
         raise Malformed("the request's target path is longer than PATH_MAX")
-    if request.access is AccessType.ABSENT:
+    if request.access is AccessType.NO_CAPABILITY:
         raise Malformed("the request has no volume capability")
 
 

@@ -13,7 +13,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from gpustack_delivery.adapters.http import Http, TransportFault
-from gpustack_delivery.adapters.hubs import hub_client
+from gpustack_delivery.adapters.hubs import new_hub
 from gpustack_delivery.adapters.proxies import ProxyRule
 from gpustack_delivery.doctor.finding import Finding, Problem, check
 from gpustack_delivery.errors import ApiFault, HubFault, ResolutionReason
@@ -49,7 +49,7 @@ def _hub(
     endpoint, via = access.endpoint(kind), _proxy_description(access, access.endpoint(kind))
     bundle = _ca_bundle(kube, namespace, access)
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
-        hub = hub_client(kind, access, http)
+        hub = new_hub(kind, access, http)
         try:
             # This repository does not exist: a refusal shows that the hub is reachable.
             hub.resolve("gpustack/doctor", "main", None)

@@ -23,7 +23,7 @@ from gpustack_delivery.vocabulary.node_store import ByteSource
 SPEED_WINDOW_SECONDS: Final = 120.0
 """How far back a download's speed is measured."""
 STALLED_SECONDS: Final = 5.0
-"""How long an attempt with an outdated hub client may go without progress."""
+"""How long an attempt may go without progress after `spec.hub` has changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,30 +51,30 @@ class Attempt:
         self._resumed_bytes = 0
         self._received: dict[ByteSource, int] = dict.fromkeys(ByteSource, 0)
         self._samples: deque[tuple[float, int]] = deque()  # (time, held bytes)
-        self._outdated: tuple[float, int] | None = None  # the last progress, like a sample
+        self._last_progress: tuple[float, int] | None = None  # tracked once `spec.hub` changes
 
     @property
-    def outdated(self) -> bool:
+    def hub_changed(self) -> bool:
         """Say whether `spec.hub` has changed since the attempt started."""
-        return self._outdated is not None
+        return self._last_progress is not None
 
-    def mark_outdated(self, now: float) -> None:
+    def mark_hub_changed(self, now: float) -> None:
         """Note that `spec.hub` has changed."""
-        self._outdated = now, self.held_bytes()
+        self._last_progress = now, self.held_bytes()
 
     def cancel_if_stalled(self, now: float) -> None:
-        """Cancel an outdated attempt that makes no progress."""
-        if self._outdated is None:
+        """Cancel the attempt if `spec.hub` has changed and it makes no progress."""
+        if self._last_progress is None:
             return
-        since, held = self._outdated
+        since, held = self._last_progress
         if self.held_bytes() > held:
-            self.mark_outdated(now)
+            self.mark_hub_changed(now)
         elif now - since >= STALLED_SECONDS:
             self.cancellation.cancel()
 
     def restart(self) -> None:
         """Prepare for another delivery with the same artifacts and credentials."""
-        self._outdated, self.cancellation = None, Cancellation()
+        self._last_progress, self.cancellation = None, Cancellation()
 
     def join(self, grant: MountGrant, token: Token | None, now: float) -> None:
         """Add an artifact's request, made at `now` on the monotonic clock.

@@ -168,7 +168,7 @@ class Attempts:
         """End the backoffs of hub failures; have running attempts restart if they stall or fail."""
         with self._condition:
             for attempt in self._running.values():
-                attempt.mark_outdated(self._clock.monotonic())
+                attempt.mark_hub_changed(self._clock.monotonic())
             self.clear_backoffs(HUB_FAILURES)
             self._condition.notify_all()
 
@@ -216,7 +216,7 @@ class Attempts:
         now = self._clock.monotonic()
         attempt = Attempt(digest, now)
         waiting = {request.artifact_uid for request in self._cache.waiting.requests()}
-        return attempt, self._untried.join(attempt, waiting, now)
+        return attempt, self._untried.add_to(attempt, waiting, now)
 
     def _retry_with_untried(self, digest: str) -> float:
         """Start an attempt with untried credentials if due; return seconds to the next check."""
@@ -256,9 +256,9 @@ class Attempts:
         fault = self._outcome(attempt)
         collector.end(digest)
         with self._condition:
-            if fault is not None and attempt.outdated and not self._stopping:
+            if fault is not None and attempt.hub_changed and not self._stopping:
                 attempt.restart()
-                self._condition.notify_all()  # it may be abandoned, and must be cancelled again
+                self._condition.notify_all()  # `_watch` cancels the restart too if no Pod waits
                 return False
             try:
                 if not self._stopping:
@@ -330,7 +330,7 @@ class Attempts:
         )
 
     def _watch(self) -> None:
-        """Cancel abandoned attempts and stalled outdated ones, and retry untried credentials."""
+        """Cancel attempts that are abandoned or stall on an old hub; retry untried credentials."""
         clock = self._clock
         with self._condition:
             while not self._stopping:
@@ -341,6 +341,6 @@ class Attempts:
                         attempt.cancellation.cancel()
                     else:
                         attempt.cancel_if_stalled(now)
-                        waits.append(min(left, STALLED_SECONDS) if attempt.outdated else left)
+                        waits.append(min(left, STALLED_SECONDS) if attempt.hub_changed else left)
                 waits += [self._retry_with_untried(digest) for digest in self._untried.digests()]
                 clock.wait(self._condition, min(waits, default=None))

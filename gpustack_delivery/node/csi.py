@@ -39,7 +39,7 @@ _CODES: Final[dict[type[DeliveryError], grpc.StatusCode]] = {
     Pending: grpc.StatusCode.ABORTED,
     NotReady: grpc.StatusCode.UNAVAILABLE,
 }
-_ACCESS: Final = {"mount": AccessType.MOUNT, "block": AccessType.BLOCK, None: AccessType.UNSTATED}
+_ACCESS: Final = {"mount": AccessType.MOUNT, "block": AccessType.BLOCK, None: AccessType.UNSET}
 ExtraThread = Callable[[], AbstractContextManager[None]]
 _log = logging.getLogger(__name__)
 
@@ -144,7 +144,7 @@ def _abort_on_error(context: Any, call: Callable[[], None]) -> None:
 def _read(request: Any) -> MountRequest:
     """Translate a NodePublishVolumeRequest, without its secrets."""
     context = request.volume_context
-    access = AccessType.ABSENT
+    access = AccessType.NO_CAPABILITY
     if request.HasField("volume_capability"):
         access = _ACCESS[request.volume_capability.WhichOneof("access_type")]
     return MountRequest(

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.adapters.http import Http
-from gpustack_delivery.adapters.hubs import hub_client
+from gpustack_delivery.adapters.hubs import new_hub
 from gpustack_delivery.adapters.rate_limits import RateLimits
 from gpustack_delivery.node.downloading import Downloader, NodeDownloadLimits
 from gpustack_delivery.node.sampling import Sampler
@@ -33,7 +33,7 @@ class HttpHubClient:
         Raises:
             ConfigurationFault: the spec names no usable endpoint of that kind.
         """
-        return hub_client(kind, self._access, self._http)
+        return new_hub(kind, self._access, self._http)
 
     def close(self) -> None:
         """Refuse new requests on these connections."""

@@ -1,6 +1,6 @@
 """NodePublishVolume and NodeUnpublishVolume.
 
-    already mounted?  ->  informer synced?  ->  authorized?  ->  published?
+    already mounted?  ->  informer synced?  ->  authorized?  ->  in the cache?
         yes: record the reference and bind-mount
         no:  start or join the download and return its progress
 
@@ -156,7 +156,7 @@ class Mounter:
         """Mount, or return the download's progress."""
         with self._targets.locked(request.resolved_target):
             if self._is_mounted(Path(request.resolved_target), request.manifest_digest):
-                # The record remains if the plugin was killed right after the mount.
+                # A plugin that was killed right after the mount still lists the volume as waiting.
                 self.cache.waiting.forget(request.resolved_target)
                 return None
             if caller.cancelled:  # kubelet may have unpublished the volume since

@@ -46,7 +46,7 @@ class UntriedCredentials:
         """Return the digests for which some credential is kept."""
         return tuple(self._kept)
 
-    def join(self, attempt: Attempt, artifacts: Set[str], now: float) -> bool:
+    def add_to(self, attempt: Attempt, artifacts: Set[str], now: float) -> bool:
         """Add the kept credentials to a new attempt; say whether there were any.
 
         Args:

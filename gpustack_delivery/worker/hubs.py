@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from typing import TypeAlias
 
 from gpustack_delivery.adapters.http import Http
-from gpustack_delivery.adapters.hubs import hub_client
+from gpustack_delivery.adapters.hubs import new_hub
 from gpustack_delivery.adapters.rate_limits import RateLimits
 from gpustack_delivery.decisions.configuration import hub_access
 from gpustack_delivery.errors import ConfigurationFault, NotFound
@@ -41,7 +41,7 @@ def open_hub(
         rate_limits=rate_limits,
     )
     with closing(http):
-        yield hub_client(kind, access, http)
+        yield new_hub(kind, access, http)
 
 
 class Hubs:

@@ -98,7 +98,7 @@ def accepts_a_missing_access_type(patch: Patch) -> None:
 def accepts_a_missing_capability(patch: Patch) -> None:
 
     def mounting_one(request: Any, *_: Any) -> Any:
-        absent = request.access is AccessType.ABSENT
+        absent = request.access is AccessType.NO_CAPABILITY
         return replace(request, access=AccessType.MOUNT) if absent else request
 
     check_required_fields = authorization.check_required_fields

@@ -80,7 +80,7 @@ def test_a_request_that_keeps_every_rule_is_granted() -> None:
     [
         ({"volume_id": ""}, "volume id"),
         ({"target": ""}, "target path"),
-        ({"access": AccessType.ABSENT}, "volume capability"),
+        ({"access": AccessType.NO_CAPABILITY}, "volume capability"),
     ],
 )
 def test_a_request_without_its_parts_is_malformed(change: dict[str, object], missing: str) -> None:
@@ -99,7 +99,7 @@ def test_a_whole_request_is_well_formed() -> None:
     [
         ({"ephemeral": False}, "inline ephemeral"),
         ({"access": AccessType.BLOCK}, "mount capability"),
-        ({"access": AccessType.UNSTATED}, "mount capability"),
+        ({"access": AccessType.UNSET}, "mount capability"),
         ({"target": "/etc"}, "kubelet directory"),
         ({"target": "var/lib/kubelet/pods/x"}, "kubelet directory"),
         ({"target": "/var/lib/kubelet"}, "kubelet directory"),
