@@ -143,7 +143,7 @@ def _show(found: Sequence[MeasuredRow], console: Console) -> None:
     for result in found:
         row = result.row
         theirs = "" if result.theirs is None else f"{result.theirs:.2f}"
-        ratio = "" if result.theirs is None else f"{result.checked_value:.2f}"
+        ratio = "" if result.theirs is None else f"{result.checked_value:.3f}"
         limit = "" if row.at_most is None else f"<= {row.at_most:g}"
         limit = limit if row.at_least is None else f">= {row.at_least:g}"
         ours = f"{result.ours:.2f} {row.unit}"
