@@ -108,7 +108,7 @@ class DigestRecords:
         self._root = root
         self._disk = disk
         self._lock = threading.Lock()
-        self._writing = threading.Lock()  # separate, so that no mount call waits for an fsync
+        self._writing = threading.RLock()  # separate, so that no mount call waits for an fsync
         self._records: dict[str, DigestRecord] = {}
         self._unwritten: set[str] = set()
 
@@ -165,11 +165,12 @@ class DigestRecords:
 
     def write_uses(self) -> None:
         """Write what `mark_used` has noted; a failure is logged."""
-        with self._lock:
-            digests, self._unwritten = self._unwritten, set()
-        for digest in digests:
-            with log_host_fault(f"last use of {digest} not recorded"):
-                self._write(digest)
+        with self._writing:
+            with self._lock:
+                digests, self._unwritten = self._records.keys() & self._unwritten, set()
+            for digest in digests:
+                with log_host_fault(f"last use of {digest} not recorded"):
+                    self._write(digest)
 
     def forget(self, digest: str) -> None:
         """Remove a digest's record.

@@ -9,7 +9,7 @@ import logging
 import math
 import shutil
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -65,7 +65,7 @@ class _InProcessBackend:
         """
         root: Path = node.cache_root
         copy = root.with_name(root.name + ".killed")
-        shutil.copytree(root, copy, symlinks=True)
+        shutil.copytree(root, copy, symlinks=True, copy_function=_copy_unless_gone)
         plugin.stop()
         remove_folder(root)
         copy.rename(root)
@@ -140,3 +140,9 @@ def _capture_log() -> Iterator[LogTail]:
     finally:
         root.setLevel(level)
         root.removeHandler(tail)
+
+
+def _copy_unless_gone(source: str, target: str) -> None:
+    """Copy a file; a temporary one may have been renamed since its folder was listed."""
+    with suppress(FileNotFoundError):
+        shutil.copy2(source, target)

@@ -260,6 +260,8 @@ class NodeHarness:
             return responses[-1][0] == "OK"
 
         eventually(done, "a mount", instead=lambda: responses[-1])
+        # Otherwise the reporter would write it while the test looks at the cache.
+        self.plugin._cache.digest_records.write_uses()
 
     def wait_for_attempts(self) -> None:
         """Wait until no attempt runs: one records a last use after its tree can be mounted."""
