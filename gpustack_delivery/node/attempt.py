@@ -58,7 +58,7 @@ class Attempt:
         """Say whether `spec.hub` has changed since the attempt started."""
         return self._last_progress is not None
 
-    def mark_hub_changed(self, now: float) -> None:
+    def note_hub_change(self, now: float) -> None:
         """Note that `spec.hub` has changed."""
         self._last_progress = now, self.held_bytes()
 
@@ -68,7 +68,7 @@ class Attempt:
             return
         since, held = self._last_progress
         if self.held_bytes() > held:
-            self.mark_hub_changed(now)
+            self.note_hub_change(now)
         elif now - since >= STALLED_SECONDS:
             self.cancellation.cancel()
 

@@ -164,11 +164,11 @@ class Attempts:
             self._waiters_released = True
             self._condition.notify_all()
 
-    def hub_changed(self) -> None:
+    def note_hub_change(self) -> None:
         """End the backoffs of hub failures; have running attempts restart if they stall or fail."""
         with self._condition:
             for attempt in self._running.values():
-                attempt.mark_hub_changed(self._clock.monotonic())
+                attempt.note_hub_change(self._clock.monotonic())
             self.clear_backoffs(HUB_FAILURES)
             self._condition.notify_all()
 

@@ -5,7 +5,8 @@
         no:  start or join the download and return its progress
 
 The first call for a target returns the progress at once. Later calls wait for the download, so that
-the Pod starts as soon as it ends. They hold no lock meanwhile, so the target can be unmounted.
+the Pod starts as soon as it ends. They hold no lock meanwhile, so the target can be unmounted. If
+the Pod is older than the plugin, kubelet has tried before, and the first call waits too.
 
 A call whose target already has the same digest mounted read-only succeeds without authorization:
 kubelet republishes running volumes after its restart, and a revocation stops only new mounts. Any
@@ -18,13 +19,14 @@ from __future__ import annotations
 
 import logging
 import os
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
+from math import inf
 from pathlib import Path
 from typing import Final, Protocol
 
+from gpustack_delivery.adapters.host import SystemClock
 from gpustack_delivery.decisions.authorization import (
     HUB_CACHE,
     KubeletDirectory,
@@ -46,6 +48,7 @@ from gpustack_delivery.errors import (
 from gpustack_delivery.informer import Informer
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.health import CacheHealth
+from gpustack_delivery.node.keyed_locks import KeyedLocks
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.node.records import log_host_fault
@@ -78,31 +81,6 @@ class Caller(Protocol):
         """
 
 
-class _KeyedLocks:
-    """One lock per name, created on demand and dropped when unused."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._locks: dict[str, tuple[threading.Lock, int]] = {}
-
-    @contextmanager
-    def locked(self, name: str) -> Iterator[None]:
-        """Hold a name's lock."""
-        with self._lock:
-            lock, waiting = self._locks.get(name, (threading.Lock(), 0))
-            self._locks[name] = lock, waiting + 1
-        try:
-            with lock:
-                yield
-        finally:
-            with self._lock:
-                lock, waiting = self._locks[name]
-                if waiting == 1:
-                    del self._locks[name]
-                else:
-                    self._locks[name] = lock, waiting - 1
-
-
 @dataclass(eq=False, kw_only=True)
 class Mounter:
     """Publishes and unpublishes volumes. Thread-safe; calls for one target are serialized.
@@ -121,8 +99,10 @@ class Mounter:
     clock: Clock
     kubelet: KubeletDirectory
     changed: Callable[[], None]
-    _targets: _KeyedLocks = field(default_factory=_KeyedLocks, init=False)
+    _targets: KeyedLocks = field(default_factory=KeyedLocks, init=False)
     _views: HubCacheViews = field(default_factory=HubCacheViews, init=False)
+    # Compared with file timestamps, so not from `clock`.
+    _started_at: float = field(default_factory=SystemClock().now, init=False)
 
     def publish(self, request: MountRequest, token: Token | None, caller: Caller) -> None:
         """Authorize a request and mount its tree, or start the download with `token`.
@@ -144,6 +124,9 @@ class Mounter:
     def _publish_or_wait(self, request: MountRequest, token: Token | None, caller: Caller) -> None:
         last_pending_at = self.cache.waiting.last_pending_at(request.resolved_target)
         pending = self._publish(request, token, caller)
+        if pending and last_pending_at is None and self._pod_is_older_than_plugin(request):
+            self.cache.waiting.mark_pending(request, self.clock)
+            last_pending_at = -inf
         if pending and last_pending_at is not None and self._wait(request, caller, last_pending_at):
             pending = self._publish(request, token, caller, waited=True)
         if pending:
@@ -199,6 +182,14 @@ class Mounter:
             _log.warning("a mount call is answered without waiting: %s", fault)
             return False
         return True
+
+    def _pod_is_older_than_plugin(self, request: MountRequest) -> bool:
+        """Check the Pod's directory, which kubelet leaves unchanged until its volumes mount."""
+        directory = Path(self.kubelet.resolved, "pods", request.pod_uid)
+        try:
+            return directory.stat().st_mtime < self._started_at
+        except (OSError, ValueError):
+            return False
 
     def _is_waiting(self, request: MountRequest) -> bool:
         """Say whether the volume still waits: it may have been unmounted meanwhile."""

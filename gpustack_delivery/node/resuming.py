@@ -64,7 +64,7 @@ class Resumer:
         if previous is None:  # it may have changed while the plugin was down
             self.attempts.clear_backoffs(HUB_FAILURES, ("", self.configuration.hub_fingerprint))
         elif hub_client is not previous:
-            self.attempts.hub_changed()
+            self.attempts.note_hub_change()
         elif not raised:
             return
         # For a Pod that still waits, kubelet has called within this time.

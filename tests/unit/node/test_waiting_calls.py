@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from concurrent.futures import Future
 
@@ -84,3 +85,15 @@ def test_a_stop_waits_for_no_call(node: NodeHarness, digest: str) -> None:
     call = start_waiting_call(node, digest)
     node.stop()
     assert call.result(timeout=20)[0] == "ABORTED"
+
+
+def test_the_first_call_waits_for_a_pod_that_is_older_than_the_plugin(node: NodeHarness) -> None:
+    """Its mounts failed while the plugin was down, so kubelet's backoff is long already."""
+    node.target("early")
+    os.utime(node.pods / "early", (0, 0))
+    digest = node.start_blocked_download()
+    node.call_seconds = 120
+    assert node.publish(digest, "late")[0] == "ABORTED"
+    call = start_waiting_call(node, digest, "early")
+    node.hub.gate.set()
+    assert call.result(timeout=20) == ("OK", "")
