@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
+from tests.performance import free_memory
 from tests.performance.rows import ARIA2, CURL, PIPELINE, SNAPSHOT
 
 
@@ -35,6 +36,10 @@ class HubRepository:
     commit: str
     ca_file: Path | None
     files: dict[str, tuple[int, str]]
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(size for size, _ in self.files.values())
 
     def file_url(self, path: str) -> str:
         return f"{self.url}/{self.repository}/resolve/{self.commit}/{quote(path)}"
@@ -76,6 +81,12 @@ def timed(command: Sequence[str]) -> DeliveryRun:
     return DeliveryRun(time.monotonic() - started, _children_cpu() - spent)
 
 
+def timed_download(source: HubRepository, command: Sequence[str]) -> DeliveryRun:
+    """Run a command that writes a repository's files, and measure it."""
+    free_memory.touch(source.size_bytes)
+    return timed(command)
+
+
 def aria2_command(source: HubRepository, destination: Path, *, verify: bool) -> list[str]:
     """Return the aria2c command that downloads all files with 8 connections each."""
     listing = destination / "list"
@@ -102,7 +113,7 @@ def snapshot(source: HubRepository, destination: Path, inside: Sequence[str] = (
     if source.ca_file is not None:
         environment["SSL_CERT_FILE"] = str(source.ca_file)
     done = subprocess.run(  # noqa: S603 - our own module
-        [*command, source.commit, str(destination)],
+        [*command, source.commit, str(destination), str(source.size_bytes)],
         stdout=subprocess.PIPE,
         text=True,
         check=True,
@@ -117,7 +128,7 @@ def _children_cpu() -> float:
 
 
 def _aria2(source: HubRepository, destination: Path) -> DeliveryRun:
-    return timed(aria2_command(source, destination, verify=True))
+    return timed_download(source, aria2_command(source, destination, verify=True))
 
 
 def _curl_command(source: HubRepository, output: str) -> list[str]:
@@ -127,13 +138,13 @@ def _curl_command(source: HubRepository, output: str) -> list[str]:
 
 
 def _curl(source: HubRepository, destination: Path) -> DeliveryRun:
-    return timed(_curl_command(source, str(destination / "file")))
+    return timed_download(source, _curl_command(source, str(destination / "file")))
 
 
 def _pipeline(source: HubRepository, destination: Path) -> DeliveryRun:
     script = 'file=$1; shift; "$@" | tee "$file" | openssl dgst -sha256'
     curl = _curl_command(source, "-")
-    return timed(["sh", "-c", script, "sh", str(destination / "file"), *curl])
+    return timed_download(source, ["sh", "-c", script, "sh", str(destination / "file"), *curl])
 
 
 CONTENDERS: Final = (

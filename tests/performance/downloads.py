@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.performance import free_memory
 from tests.performance.bench import Bench
 from tests.performance.contenders import CONTENDERS, DeliveryRun, HubRepository
 from tests.performance.rows import CPU, PEAK, PEAK_BY_SIZE, MeasuredRow, Row
@@ -44,8 +45,7 @@ def delivery(scenario: Scenario, bench: Bench) -> list[MeasuredRow]:
         if scenario is ONE_FILE:
             contenders[_FLOORS] = lambda: _floors(model.source, folder)
         runs = _rounds(contenders, scenario.name, bench)
-    size_bytes = sum(size for size, _ in files.values())
-    return _results(scenario, size_bytes, runs)
+    return _results(scenario, model.source.size_bytes, runs)
 
 
 def memory(bench: Bench) -> list[MeasuredRow]:
@@ -106,6 +106,7 @@ def _runner(
 def _floors(source: HubRepository, folder: Path) -> DeliveryRun:
     ((path, (size, _)),) = source.files.items()
     command = [sys.executable, "-m", "tests.performance.floors", source.file_url(path), str(size)]
+    free_memory.touch(size)
     done = subprocess.run(  # noqa: S603 - our own module
         [*command, str(folder / "floor")], stdout=subprocess.PIPE, text=True, check=True
     )

@@ -14,6 +14,7 @@ from statistics import median, quantiles
 from typing import Any, Final
 
 from spec_tests.observe import PublishCall
+from tests.performance import free_memory
 from tests.performance.bench import Bench
 from tests.performance.pods import baseline_start_seconds
 from tests.performance.rows import (
@@ -70,6 +71,7 @@ def _round(
     download = plugin.call(large)
     with _kubelet(plugin) as kubelet:
         idle = kubelet.cycle(calls)
+        free_memory.touch(large.source.size_bytes)
         busy = kubelet.cycle(calls, background=lambda: plugin.mount(download))
         seconds = kubelet.call_all("publish", calls)
         kubelet.call_all("unpublish", calls)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.performance.bench import Bench
-from tests.performance.contenders import HubRepository, aria2_command, timed
+from tests.performance.contenders import HubRepository, aria2_command, timed, timed_download
 from tests.performance.rows import FIRST_READ, MeasuredRow
 from tests.performance.scenarios import ONE_FILE, serve_scenario
 from tests.performance.testbed import PluginProcess, ServedModel, start_testbed
@@ -48,7 +48,7 @@ def _ours(plugin: PluginProcess, model: ServedModel) -> float:
 
 def _theirs(source: HubRepository, destination: Path) -> float:
     destination.mkdir()
-    seconds = timed(aria2_command(source, destination, verify=False)).seconds
+    seconds = timed_download(source, aria2_command(source, destination, verify=False)).seconds
     sums = destination / "sums"
     sums.write_text("".join(f"{sha}  {destination / n}\n" for n, (_, sha) in source.files.items()))
     seconds += timed(["sha256sum", "--check", "--quiet", str(sums)]).seconds

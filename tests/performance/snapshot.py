@@ -1,6 +1,6 @@
 """Times `huggingface_hub.snapshot_download`, which does not verify hashes.
 
-    python -m tests.performance.snapshot REPOSITORY URL COMMIT DESTINATION
+    python -m tests.performance.snapshot REPOSITORY URL COMMIT DESTINATION BYTES
 
 prints one JSON line: seconds and CPU seconds of the call, without the imports.
 """
@@ -20,9 +20,12 @@ os.environ.update(
 # It reads its environment when it is imported.
 from huggingface_hub import snapshot_download
 
+from tests.performance import free_memory
 
-def main(repository: str, url: str, commit: str, destination: str) -> None:
+
+def main(repository: str, url: str, commit: str, destination: str, size_bytes: str) -> None:
     """Download a repository into a new cache and print the times."""
+    free_memory.touch(int(size_bytes))
     before = resource.getrusage(resource.RUSAGE_SELF)
     started = time.monotonic()
     snapshot_download(repository, revision=commit, endpoint=url, cache_dir=destination)

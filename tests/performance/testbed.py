@@ -30,6 +30,7 @@ from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, ProgramManifest, l
 from spec_tests.targets.processes import Processes
 from spec_tests.waiting import eventually, pause
 from spec_tests.worlds import WorldOptions
+from tests.performance import free_memory
 from tests.performance.contenders import DeliveryRun, HubRepository
 
 MIB: Final = 1 << 20
@@ -120,6 +121,7 @@ class PluginProcess:
         """
         self.start()
         call = self.call(model)
+        free_memory.touch(model.source.size_bytes)
         spent, started = self.cpu_seconds(), self.begin(call)
         self.mount(call)
         run = DeliveryRun(time.monotonic() - started, self.cpu_seconds() - spent, self.peak_mib())
