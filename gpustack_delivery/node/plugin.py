@@ -100,6 +100,7 @@ class Plugin:
 
     Args:
         connect: returns the factory of hub clients.
+        cpu_saturated: says whether the CPU, not the network, limits downloads now.
 
     Raises:
         ConfigurationFault: the socket path is too long.
@@ -114,6 +115,7 @@ class Plugin:
         mounts: Mounts,
         disk: Disk,
         connect: Callable[[NodeDownloadLimits, Clock, Disk], Connect] = HubClientFactory,
+        cpu_saturated: Callable[[], bool] = lambda: False,
     ) -> None:
         self._options = options
         self._clock = clock
@@ -127,7 +129,7 @@ class Plugin:
         self._artifacts = Informer(
             kube, clock, ListSelection(MODEL_ARTIFACTS), ModelArtifact.from_wire
         )
-        limits = NodeDownloadLimits(clock)
+        limits = NodeDownloadLimits(clock, cpu_saturated=cpu_saturated)
         hubs = connect(limits, clock, disk)
         self._configuration = Configuration(hubs, limits, self._shares_kubelet_filesystem)
         self._collector = Collector(

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.adapters.cpu import CpuMonitor
 from gpustack_delivery.adapters.host import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.adapters.kube import connect
 from gpustack_delivery.adapters.shutdown import shutdown_signals
@@ -37,6 +38,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
                 kube=kube,
                 mounts=KernelMounts(),
                 disk=disk_of(args),
+                cpu_saturated=CpuMonitor(SystemClock()).saturated,
             )
             plugin.start()
             try:

@@ -35,8 +35,8 @@ class DownloadOptions:
     """Segment size, checkpoint interval and retries of a download.
 
     Args:
-        segment_bytes: the most bytes that are requested and hashed at once.
-        checkpoint_bytes: bytes of hashed content between two checkpoints.
+        segment_bytes: the bytes that are requested and hashed at once, as a rule.
+        checkpoint_bytes: the most hashed bytes between two checkpoints.
         retries: the limit of consecutive retries without progress.
         direct: whether files of several segments are written past the page cache.
         in_order: whether a file is started only after all of the previous one was requested.
@@ -50,29 +50,51 @@ class DownloadOptions:
 
 
 class BufferPool:
-    """Page-aligned memory for segments, reused within an attempt and freed with it."""
+    """Page-aligned memory for segments, reused within an attempt and freed with it.
+
+    Attributes:
+        scale: the size of new buffers, as a multiple of `segment_bytes`.
+        in_use: the size of all acquired buffers, in the same unit.
+    """
 
     def __init__(self, segment_bytes: int) -> None:
         self._segment_bytes = segment_bytes
         self._free: deque[memoryview] = deque()
+        self.scale = 1
         self.in_use = 0
+
+    def resize(self, scale: int) -> None:
+        """Change the size of new buffers."""
+        if scale != self.scale:
+            self.scale = scale
+            while self._free:
+                _free_memory(self._free.pop())
 
     def acquire(self) -> memoryview:
         """Return a free buffer."""
-        self.in_use += 1
+        self.in_use += self.scale
         if self._free:
             return self._free.pop()
         flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
-        memory = mmap.mmap(-1, self._segment_bytes, flags=flags)
+        memory = mmap.mmap(-1, self.scale * self._segment_bytes, flags=flags)
         with suppress(OSError):  # a kernel without huge pages
             memory.madvise(mmap.MADV_HUGEPAGE)
         return memoryview(memory)
 
     def release(self, buffer: memoryview, *, keep: bool) -> None:
         """Return a buffer to the pool, or free it."""
-        self.in_use -= 1
-        if keep:
+        scale = len(buffer) // self._segment_bytes
+        self.in_use -= scale
+        if keep and scale == self.scale:
             self._free.append(buffer)
+        else:
+            _free_memory(buffer)
+
+
+def _free_memory(buffer: memoryview) -> None:
+    """Return a buffer's pages now: a waiting thread may keep a reference to its last segment."""
+    assert isinstance(buffer.obj, mmap.mmap)  # noqa: S101 - for mypy
+    buffer.obj.madvise(mmap.MADV_DONTNEED)
 
 
 @dataclass(slots=True)
@@ -184,7 +206,7 @@ class IncomingFile:
     def take(self, fetcher: Fetcher, buffer: memoryview) -> SegmentJob:
         """Hand out the next segment."""
         self._last_fetcher = fetcher
-        start, length = self._taken, self._options.segment_bytes
+        start, length = self._taken, len(buffer)
         if not self.single_segment:
             length = fetcher.segment_bytes(length)
         if self._options.direct:  # after an interruption, realign to a page boundary

@@ -23,6 +23,9 @@ WINDOW_SEGMENTS: Final = 12
 MIN_SEGMENTS: Final = 2
 """What one download may hold however many there are: one arriving, one being hashed."""
 
+_LARGE_REQUESTS: Final = 4
+"""Requests that share a download's memory while the CPU is the bottleneck."""
+
 UNIT_BYTES: Final = 32 << 10
 """The least that is read at once while the bandwidth is limited, and the least that may burst."""
 
@@ -75,10 +78,19 @@ class NodeDownloadLimits:
         clock: what bandwidth is measured by.
         concurrency: requests that may run at once, at least 1.
         bytes_per_second: received bytes, 0 for no limit.
+        cpu_saturated: says whether the CPU, not the network, limits downloads now.
     """
 
-    def __init__(self, clock: Clock, *, concurrency: int = 8, bytes_per_second: int = 0) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        *,
+        concurrency: int = 8,
+        bytes_per_second: int = 0,
+        cpu_saturated: Callable[[], bool] = lambda: False,
+    ) -> None:
         self._clock = clock
+        self._cpu_saturated = cpu_saturated
         self._changed = threading.Condition()
         self._slots = RequestSlots(clock, max(1, concurrency))
         self._rate = max(0, bytes_per_second)
@@ -100,6 +112,14 @@ class NodeDownloadLimits:
     def buffers_per_download(self) -> int:
         """Return how many segments one download may hold now."""
         return max(MIN_SEGMENTS, WINDOW_SEGMENTS // max(1, len(self._downloads)))
+
+    def buffer_scale(self) -> int:
+        """Return how many times the usual size a segment should be; it counts as that many.
+
+        Parallel requests hide a slow network, but with no CPU to spare they only get in the way of
+        each other and of mount calls. Fewer and larger ones then use the same memory.
+        """
+        return max(1, self.buffers_per_download // _LARGE_REQUESTS) if self._cpu_saturated() else 1
 
     def change(self, *, concurrency: int, bytes_per_second: int) -> None:
         """Apply new limits, to running downloads too."""

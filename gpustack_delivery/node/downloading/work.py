@@ -107,7 +107,9 @@ class DownloadQueue:
         An open response is closed rather than kept waiting for another request.
         """
         condition = self._for_streams if fetcher.streaming else self._for_fetchers
+        scale = self._limits.buffer_scale()
         with condition:
+            self._buffers.resize(scale)
             while not self.aborted():
                 job = self._next(fetcher)
                 if job is not None:
@@ -250,7 +252,8 @@ class DownloadQueue:
         self._wake_fetcher()
 
     def _has_free_buffer(self) -> bool:
-        return self._buffers.in_use < self._limits.buffers_per_download
+        buffers = self._buffers
+        return buffers.in_use + buffers.scale <= self._limits.buffers_per_download
 
     def _wake_fetcher(self) -> None:
         """Wake a fetcher if there may be a segment for it."""

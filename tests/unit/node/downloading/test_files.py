@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import threading
 from dataclasses import replace
 from pathlib import Path
@@ -10,7 +11,7 @@ import pytest
 
 from gpustack_delivery.adapters.host import KernelDisk
 from gpustack_delivery.errors import FailureReason
-from gpustack_delivery.node.downloading.limits import WINDOW_SEGMENTS
+from gpustack_delivery.node.downloading.limits import WINDOW_SEGMENTS, NodeDownloadLimits
 from spec_tests.waiting import eventually
 from tests.unit.node.downloading.harness import (
     CHECKPOINT,
@@ -18,6 +19,7 @@ from tests.unit.node.downloading.harness import (
     Serve,
     files_of,
     pattern,
+    ranges_of,
 )
 from tests.unit.origin import ReceivedRequest, ResponseWriter
 
@@ -77,6 +79,42 @@ def test_window_bounds_what_is_fetched_ahead(serve: Serve) -> None:
     release.set()
     running.finish()
     assert engine.content("big") == content
+
+
+def test_a_saturated_cpu_makes_requests_fewer_and_larger(serve: Serve) -> None:
+    """The window holds the same number of bytes."""
+    content, release = pattern(SEGMENT * 30), threading.Event()
+
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
+        first, last = seen.byte_range
+        span = f"bytes {first}-{last}/{len(content)}"
+        wire.respond(206, Content_Length=str(last + 1 - first), Content_Range=span)
+        release.wait(timeout=20)
+        wire.send(content[first : last + 1])
+
+    engine, origin = serve(handler)
+    engine.limits = NodeDownloadLimits(engine.clock, cpu_saturated=lambda: True)
+    engine.rebuild()
+    running = engine.start(engine.target("big", content))
+    eventually(lambda: len(origin.seen) >= 4, "a window's worth of requests")
+    engine.clock.advance(1)
+    ends = sorted(seen.byte_range[1] + 1 for seen in origin.seen)
+    assert ends == [SEGMENT * count for count in (3, 6, 9, WINDOW_SEGMENTS)]
+    release.set()
+    running.finish()
+    assert engine.content("big") == content
+
+
+@pytest.mark.parametrize("direct", [False, True])
+def test_the_request_size_may_change_at_any_time(serve: Serve, *, direct: bool) -> None:
+    content, rng = pattern(SEGMENT * 200 + 7), random.Random(1)  # noqa: S311 - no secret
+    engine, origin = serve(ranges_of(content))
+    engine.limits = NodeDownloadLimits(engine.clock, cpu_saturated=lambda: rng.random() < 0.5)
+    engine.use(KernelDisk(direct_writes=direct))
+    engine.fetch(engine.target("big", content))
+    assert engine.content("big") == content
+    sizes = {seen.byte_range[1] + 1 - seen.byte_range[0] for seen in origin.seen}
+    assert sizes >= {SEGMENT, 3 * SEGMENT}
 
 
 def test_small_files_share_few_connections(serve: Serve) -> None:
