@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 from typing import Any
@@ -92,6 +93,33 @@ def test_a_mount_survives_a_plugin_rollout(cluster: Cluster, artifact: dict[str,
     cluster.kubectl("rollout", "status", _PLUGINS, "-n", NAMESPACE, "--timeout=10m")
     wait_for_more_reads(cluster, "reader", namespace)
     cluster.kubectl("delete", "pod", "reader", "-n", namespace, "--timeout=10m")
+
+
+def test_a_pod_arrives_before_the_plugin(cluster: Cluster) -> None:
+    """No call returns mere progress, which would cost the Pod another of kubelet's pauses."""
+    namespace = cluster.namespace("early")
+    artifact = resolved(cluster, namespace, "model", "demo/model", allowPatterns=["config.json"])
+
+    def select_nodes(value: str | None) -> None:
+        patch = json.dumps({"spec": {"template": {"spec": {"nodeSelector": {"absent": value}}}}})
+        cluster.kubectl("patch", _PLUGINS, "-n", NAMESPACE, "--type=merge", "-p", patch)
+
+    def events() -> str:
+        return cluster.kubectl("get", "events", "-n", namespace)
+
+    select_nodes("true")
+    try:
+        eventually(
+            lambda: not nodes.processes(cluster.config, 1, "gpustack-delivery model-manager"),
+            "the plugin is gone",
+        )
+        cluster.apply(pod("reader", artifact, "node-1", _READ))
+        eventually(lambda: "FailedMount" in events(), "kubelet has tried")
+    finally:
+        select_nodes(None)
+    hashes(cluster, "reader", namespace)
+    assert "materializing" not in events()
+    cluster.kubectl("rollout", "status", _PLUGINS, "-n", NAMESPACE, "--timeout=10m")
 
 
 def test_a_node_is_drained(cluster: Cluster, artifact: dict[str, Any]) -> None:
