@@ -125,12 +125,11 @@ class Mounter:
         last_pending_at = self.cache.waiting.last_pending_at(request.resolved_target)
         pending = self._publish(request, token, caller)
         if pending and last_pending_at is None and self._pod_is_older_than_plugin(request):
-            self.cache.waiting.mark_pending(request, self.clock)
-            last_pending_at = -inf
+            last_pending_at = -inf  # kubelet's backoff is unknown
         if pending and last_pending_at is not None and self._wait(request, caller, last_pending_at):
             pending = self._publish(request, token, caller, waited=True)
         if pending:
-            self._mark_pending(request)
+            self.metrics.mount_call("pending")
             raise pending
 
     def _publish(
@@ -157,9 +156,12 @@ class Mounter:
                 self.artifacts.restart_watch()  # the artifact may have just been created
                 raise
             except NotReady:
-                self._mark_pending(request)
+                self.cache.waiting.mark_pending(request, self.clock)
+                self.metrics.mount_call("pending")
                 raise
             except Pending as pending:
+                # Under the lock, or it could undo an unpublish.
+                self.cache.waiting.mark_pending(request, self.clock)
                 return pending
         return None
 
@@ -186,6 +188,8 @@ class Mounter:
     def _pod_is_older_than_plugin(self, request: MountRequest) -> bool:
         """Check the Pod's directory, which kubelet leaves unchanged until its volumes mount."""
         directory = Path(self.kubelet.resolved, "pods", request.pod_uid)
+        if directory.name != request.pod_uid:
+            return False
         try:
             return directory.stat().st_mtime < self._started_at
         except (OSError, ValueError):
@@ -194,10 +198,6 @@ class Mounter:
     def _is_waiting(self, request: MountRequest) -> bool:
         """Say whether the volume still waits: it may have been unmounted meanwhile."""
         return self.cache.waiting.last_pending_at(request.resolved_target) is not None
-
-    def _mark_pending(self, request: MountRequest) -> None:
-        self.cache.waiting.mark_pending(request, self.clock)
-        self.metrics.mount_call("pending")
 
     def unpublish(self, volume_id: str, target: str) -> None:
         """Unmount a volume; a target that was never mounted is a success.

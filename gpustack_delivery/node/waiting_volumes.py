@@ -1,7 +1,7 @@
 """The volumes whose Pods wait for a download, in memory and on disk.
 
 After a restart these records say which downloads to resume and which calls are retries. A record is
-written when a volume's call first ends as pending, and removed on mount or unmount. At the start,
+written when a volume's call is first pending, and removed on mount or unmount. At the start,
 records are dropped if kubelet has removed the volume's folder. No credential is ever written.
 The records only speed up resuming, so a failed write is logged and fails no call.
 
@@ -72,7 +72,7 @@ class WaitingVolumes:
                 self._waits.setdefault(wait.request.resolved_target, wait)
 
     def mark_pending(self, request: MountRequest, clock: Clock) -> None:
-        """Record that a mount call has just ended as pending."""
+        """Record that a mount call has just found its download pending."""
         target, now = request.resolved_target, clock.monotonic()
         with self._lock:
             known = self._waits.get(target)

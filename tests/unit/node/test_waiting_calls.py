@@ -9,6 +9,7 @@ from concurrent.futures import Future
 import pytest
 
 from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.node.socket_server import WORKERS
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NodeHarness
@@ -97,3 +98,26 @@ def test_the_first_call_waits_for_a_pod_that_is_older_than_the_plugin(node: Node
     call = start_waiting_call(node, digest, "early")
     node.hub.gate.set()
     assert call.result(timeout=20) == ("OK", "")
+
+
+def test_an_unpublish_right_after_the_first_try_is_final(
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It takes the target's lock between the call's first try and its wait."""
+    node.target("early")
+    os.utime(node.pods / "early", (0, 0))
+    digest = node.start_blocked_download()
+    publish = Mounter._publish
+
+    def then_unpublish(*arguments, **keywords):
+        monkeypatch.undo()
+        pending = publish(*arguments, **keywords)
+        assert node.unpublish("early") == ("OK", "")
+        node.hub.gate.set()
+        node.wait_for_attempts()
+        return pending
+
+    monkeypatch.setattr(Mounter, "_publish", then_unpublish)
+    node.call_seconds = 120
+    assert node.publish(digest, "early")[0] == "ABORTED"
+    assert not node.mounts.table()
