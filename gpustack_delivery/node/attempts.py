@@ -11,13 +11,12 @@ Rules: NS-DL-01, NS-DL-09, NS-DL-21, NS-DL-24..29, NS-FR-01, NS-FR-06, NS-FR-07.
 from __future__ import annotations
 
 import logging
-import os
 import threading
 from collections.abc import Callable, Container
 from functools import partial
 from typing import Final, NoReturn
 
-from gpustack_delivery.adapters.threads import start
+from gpustack_delivery.adapters.threads import lower_priority, start
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.backoff import Backoff, backoff_after, is_backing_off
 from gpustack_delivery.decisions.reporting import backoff_message, failure_message, progress_message
@@ -244,7 +243,7 @@ class Attempts:
         self._condition.notify_all()
 
     def _run(self, attempt: Attempt) -> None:
-        os.nice(self._niceness)  # on Linux only for this thread, and for those that it starts
+        lower_priority(self._niceness)
         while not self._run_once(attempt):
             _log.info("download restarts with the new spec.hub: digest=%s", attempt.digest)
 

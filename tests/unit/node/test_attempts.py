@@ -177,4 +177,6 @@ def test_only_downloads_get_the_lower_priority(node: NodeHarness) -> None:
     nice = {t.name: os.getpriority(os.PRIO_PROCESS, t.native_id or 0) for t in threads}
     assert nice.pop(f"download:{digest[7:15]}") == min(os.nice(0) + 1, 19)
     assert set(nice.values()) == {os.nice(0)}
+    batch = [t.name for t in threads if os.sched_getscheduler(t.native_id or 0) == os.SCHED_BATCH]
+    assert batch == [f"download:{digest[7:15]}"]
     node.hub.gate.set()
