@@ -3,6 +3,7 @@
 engine        `Downloader.fetch` and its threads
 work          the queue that those threads share
 files         the state of one incoming file
+buffers       memory for segments
 fetching      one segment: range requests, retries, signed URLs
 responses     what a response to a range request means
 servers       several servers for one download

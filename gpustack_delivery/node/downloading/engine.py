@@ -247,8 +247,8 @@ class _AttemptThreads:
             file = job.file
             file.hasher.update(job.segment.view[: job.segment.received])
             offset = file.offset + job.segment.received
-            unsaved_after_next = offset + job.segment.received - file.queued_offset
-            if offset < file.size and unsaved_after_next > self._checkpoint_bytes:
+            next_offset = offset + job.segment.received  # if the next segment is as large
+            if offset < file.size and next_offset - file.queued_offset > self._checkpoint_bytes:
                 state = file.hasher.save()
                 if state is not None:
                     file.queued_offset = offset

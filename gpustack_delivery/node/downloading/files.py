@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import errno
 import mmap
-from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -35,8 +34,8 @@ class DownloadOptions:
     """Segment size, checkpoint interval and retries of a download.
 
     Args:
-        segment_bytes: the bytes that are requested and hashed at once, as a rule.
-        checkpoint_bytes: the most hashed bytes between two checkpoints.
+        segment_bytes: the most bytes in one request, unless the CPU is saturated.
+        checkpoint_bytes: the usual number of hashed bytes between two checkpoints.
         retries: the limit of consecutive retries without progress.
         direct: whether files of several segments are written past the page cache.
         in_order: whether a file is started only after all of the previous one was requested.
@@ -47,54 +46,6 @@ class DownloadOptions:
     retries: int = RETRIES
     direct: bool = False
     in_order: bool = False
-
-
-class BufferPool:
-    """Page-aligned memory for segments, reused within an attempt and freed with it.
-
-    Attributes:
-        scale: the size of new buffers, as a multiple of `segment_bytes`.
-        in_use: the size of all acquired buffers, in the same unit.
-    """
-
-    def __init__(self, segment_bytes: int) -> None:
-        self._segment_bytes = segment_bytes
-        self._free: deque[memoryview] = deque()
-        self.scale = 1
-        self.in_use = 0
-
-    def resize(self, scale: int) -> None:
-        """Change the size of new buffers."""
-        if scale != self.scale:
-            self.scale = scale
-            while self._free:
-                _free_memory(self._free.pop())
-
-    def acquire(self) -> memoryview:
-        """Return a free buffer."""
-        self.in_use += self.scale
-        if self._free:
-            return self._free.pop()
-        flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
-        memory = mmap.mmap(-1, self.scale * self._segment_bytes, flags=flags)
-        with suppress(OSError):  # a kernel without huge pages
-            memory.madvise(mmap.MADV_HUGEPAGE)
-        return memoryview(memory)
-
-    def release(self, buffer: memoryview, *, keep: bool) -> None:
-        """Return a buffer to the pool, or free it."""
-        scale = len(buffer) // self._segment_bytes
-        self.in_use -= scale
-        if keep and scale == self.scale:
-            self._free.append(buffer)
-        else:
-            _free_memory(buffer)
-
-
-def _free_memory(buffer: memoryview) -> None:
-    """Return a buffer's pages now: a waiting thread may keep a reference to its last segment."""
-    assert isinstance(buffer.obj, mmap.mmap)  # noqa: S101 - for mypy
-    buffer.obj.madvise(mmap.MADV_DONTNEED)
 
 
 @dataclass(slots=True)

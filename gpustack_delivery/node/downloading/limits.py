@@ -23,8 +23,7 @@ WINDOW_SEGMENTS: Final = 12
 MIN_SEGMENTS: Final = 2
 """What one download may hold however many there are: one arriving, one being hashed."""
 
-_LARGE_REQUESTS: Final = 4
-"""Requests that share a download's memory while the CPU is the bottleneck."""
+_REQUESTS_WHEN_SATURATED: Final = 4
 
 UNIT_BYTES: Final = 32 << 10
 """The least that is read at once while the bandwidth is limited, and the least that may burst."""
@@ -109,17 +108,18 @@ class NodeDownloadLimits:
         return self._rate
 
     @property
-    def buffers_per_download(self) -> int:
+    def segments_per_download(self) -> int:
         """Return how many segments one download may hold now."""
         return max(MIN_SEGMENTS, WINDOW_SEGMENTS // max(1, len(self._downloads)))
 
-    def buffer_scale(self) -> int:
-        """Return how many times the usual size a segment should be; it counts as that many.
+    def buffer_scale(self, share: int) -> int:
+        """Return the size of a download's next buffer in segments, given its share of them.
 
         Parallel requests hide a slow network, but with no CPU to spare they only get in the way of
-        each other and of mount calls. Fewer and larger ones then use the same memory.
+        each other and of mount calls. A download that has the whole window then makes fewer and
+        larger ones.
         """
-        return max(1, self.buffers_per_download // _LARGE_REQUESTS) if self._cpu_saturated() else 1
+        return max(1, share // _REQUESTS_WHEN_SATURATED) if self._cpu_saturated() else 1
 
     def change(self, *, concurrency: int, bytes_per_second: int) -> None:
         """Apply new limits, to running downloads too."""

@@ -15,9 +15,9 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
+from gpustack_delivery.node.downloading.buffers import BufferPool
 from gpustack_delivery.node.downloading.fetching import Fetcher
 from gpustack_delivery.node.downloading.files import (
-    BufferPool,
     DownloadOptions,
     IncomingFile,
     SegmentJob,
@@ -107,9 +107,7 @@ class DownloadQueue:
         An open response is closed rather than kept waiting for another request.
         """
         condition = self._for_streams if fetcher.streaming else self._for_fetchers
-        scale = self._limits.buffer_scale()
         with condition:
-            self._buffers.resize(scale)
             while not self.aborted():
                 job = self._next(fetcher)
                 if job is not None:
@@ -222,12 +220,12 @@ class DownloadQueue:
             return None if not tasks and self._ended() else tasks
 
     def _next(self, fetcher: Fetcher) -> SegmentJob | None:
-        has_buffer = self._has_free_buffer()
+        scale = self._available_scale()
         for file in self._active:
             if file.continues(fetcher):
                 # It holds a request open, so it must not wait for others' buffers for ever.
-                return self._assign(file, fetcher) if has_buffer or file.idle else None
-        if not has_buffer:
+                return self._assign(file, fetcher, scale or 1) if scale or file.idle else None
+        if not scale:
             return None
         active = next((file for file in self._active if file.may_take(fetcher)), None)
         if active is None:
@@ -236,10 +234,10 @@ class DownloadQueue:
             active = self._waiting.popleft()
             self._active.append(active)
             self._open += 0 if active.single_segment else 1
-        return self._assign(active, fetcher)
+        return self._assign(active, fetcher, scale)
 
-    def _assign(self, file: IncomingFile, fetcher: Fetcher) -> SegmentJob:
-        job = file.take(fetcher, self._buffers.acquire())
+    def _assign(self, file: IncomingFile, fetcher: Fetcher, scale: int) -> SegmentJob:
+        job = file.take(fetcher, self._buffers.acquire(scale))
         if file.all_taken:
             self._active.remove(file)
             if not self._waiting and not self._active:
@@ -247,18 +245,21 @@ class DownloadQueue:
         return job
 
     def _release_buffer(self, job: SegmentJob) -> None:
-        keep = self._buffers.in_use <= self._limits.buffers_per_download
+        keep = self._buffers.segments_in_use <= self._limits.segments_per_download
         self._buffers.release(job.buffer, keep=keep)
         self._wake_fetcher()
 
-    def _has_free_buffer(self) -> bool:
-        buffers = self._buffers
-        return buffers.in_use + buffers.scale <= self._limits.buffers_per_download
+    def _available_scale(self) -> int:
+        """Return the size of the next buffer in segments; 0 if the window has no room for it."""
+        share = self._limits.segments_per_download
+        # In a chain of peers, large segments would delay every following node.
+        scale = 1 if self._in_order else self._limits.buffer_scale(share)
+        return scale if self._buffers.segments_in_use + scale <= share else 0
 
     def _wake_fetcher(self) -> None:
         """Wake a fetcher if there may be a segment for it."""
         self._for_streams.notify_all()
-        if self._has_free_buffer():
+        if self._available_scale():
             self._for_fetchers.notify()
 
     def _ended(self) -> bool:

@@ -190,16 +190,16 @@ def test_memory_is_shared_between_downloads() -> None:
     """Each download's share shrinks with their number, down to a minimum."""
     limits = NodeDownloadLimits(ManualClock())
     woken: list[str] = []
-    assert limits.buffers_per_download == WINDOW_SEGMENTS
+    assert limits.segments_per_download == WINDOW_SEGMENTS
     with limits.registered(lambda: woken.append("a")):
-        assert limits.buffers_per_download == WINDOW_SEGMENTS
+        assert limits.segments_per_download == WINDOW_SEGMENTS
         with limits.registered(lambda: woken.append("b")):
-            assert limits.buffers_per_download == WINDOW_SEGMENTS // 2
+            assert limits.segments_per_download == WINDOW_SEGMENTS // 2
         assert woken == ["a"]
     with ExitStack() as downloads:
         for _ in range(20):
             downloads.enter_context(limits.registered(lambda: None))
-        assert limits.buffers_per_download == MIN_SEGMENTS
+        assert limits.segments_per_download == MIN_SEGMENTS
 
 
 def test_many_downloads_with_little_memory_all_end(serve: Serve) -> None:

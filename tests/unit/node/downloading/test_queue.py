@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -88,6 +89,25 @@ def test_a_freed_buffer_wakes_one_fetcher(tmp_path: Path) -> None:
     assert None not in taken
 
 
+def test_large_buffers_shrink_with_the_downloads_share(tmp_path: Path) -> None:
+    """A waiting fetcher must not go on waiting for a buffer that is larger than the whole share."""
+    clock = CountingClock()
+    limits = NodeDownloadLimits(clock, cpu_saturated=lambda: True)
+    queue, file = _make_queue(tmp_path, clock, 2 * WINDOW_SEGMENTS, limits=limits)
+    held = [queue.take(IdleFetcher())]
+    queue.accepted(file, ContentRange(start=0, whole=False))
+    held += [queue.take(IdleFetcher()) for _ in range(3)]
+    taken: list[SegmentJob | None] = []
+    threading.Thread(target=lambda: taken.append(queue.take(IdleFetcher())), daemon=True).start()
+    eventually(lambda: clock.waiting == 1)
+    with ExitStack() as downloads:
+        for _ in range(WINDOW_SEGMENTS):
+            downloads.enter_context(limits.registered(lambda: None))
+        while held:
+            _hash_next(queue, held)
+        eventually(lambda: taken, "the next segment")
+
+
 def test_a_source_that_still_downloads_is_asked_in_order(tmp_path: Path) -> None:
     """A request for its next file would wait until it gets there, and hold a stream meanwhile."""
     clock = CountingClock()
@@ -151,7 +171,13 @@ def test_an_open_response_is_closed_before_waiting_for_another_request(
 
 
 def _make_queue(
-    root: Path, clock: CountingClock, segments: int, *, more: bool = False, in_order: bool = False
+    root: Path,
+    clock: CountingClock,
+    segments: int,
+    *,
+    more: bool = False,
+    in_order: bool = False,
+    limits: NodeDownloadLimits | None = None,
 ) -> tuple[DownloadQueue, IncomingFile]:
     options, files = DownloadOptions(segment_bytes=SEGMENT, in_order=in_order), []
     for name in ("f", "g") if more else ("f",):
@@ -159,7 +185,7 @@ def _make_queue(
         target = TargetFile(entry(name, content), f"https://hub/{name}", root / name)
         hasher = Hashing().start("sha256", len(content))
         files.append(IncomingFile(target, hasher, 0, options, Workspace(root, len(content))))
-    return DownloadQueue(files, NodeDownloadLimits(clock), clock, options), files[0]
+    return DownloadQueue(files, limits or NodeDownloadLimits(clock), clock, options), files[0]
 
 
 def _respond_200(
