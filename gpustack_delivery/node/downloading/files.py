@@ -34,11 +34,12 @@ class DownloadOptions:
     """Segment size, checkpoint interval and retries of a download.
 
     Args:
-        segment_bytes: the most bytes in one request, unless the CPU is saturated.
+        segment_bytes: the most bytes that are requested and hashed at once, unless `scales`.
         checkpoint_bytes: the usual number of hashed bytes between two checkpoints.
         retries: the limit of consecutive retries without progress.
         direct: whether files of several segments are written past the page cache.
         in_order: whether a file is started only after all of the previous one was requested.
+        scales: whether segments grow while the CPU is saturated.
     """
 
     segment_bytes: int = 4 << 20
@@ -46,6 +47,7 @@ class DownloadOptions:
     retries: int = RETRIES
     direct: bool = False
     in_order: bool = False
+    scales: bool = True
 
 
 @dataclass(slots=True)

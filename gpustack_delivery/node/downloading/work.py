@@ -56,6 +56,7 @@ class DownloadQueue:
         self._active: list[IncomingFile] = []
         self._open = 0
         self._in_order = options.in_order
+        self._scales = options.scales
         self._buffers = BufferPool(options.segment_bytes)
         self._hashable: deque[IncomingFile] = deque()
         self._tasks: deque[Task] = deque()
@@ -252,8 +253,7 @@ class DownloadQueue:
     def _available_scale(self) -> int:
         """Return the size of the next buffer in segments; 0 if the window has no room for it."""
         share = self._limits.segments_per_download
-        # In a chain of peers, large segments would delay every following node.
-        scale = 1 if self._in_order else self._limits.buffer_scale(share)
+        scale = self._limits.buffer_scale(share) if self._scales else 1
         return scale if self._buffers.segments_in_use + scale <= share else 0
 
     def _wake_fetcher(self) -> None:

@@ -39,8 +39,8 @@ from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 
 LISTING_BYTES: Final = 64 << 20
 QUICK_TIMEOUT_SECONDS: Final = 3.0
-_PUBLISHED: Final = DownloadOptions(retries=1)
-_PARTIAL: Final = DownloadOptions(segment_bytes=1 << 20, retries=1000, in_order=True)
+_PUBLISHED: Final = DownloadOptions(retries=1, scales=False)  # a peer that dies loses little
+_PARTIAL: Final = DownloadOptions(segment_bytes=1 << 20, retries=1000, in_order=True, scales=False)
 """Small segments pass along the chain sooner, and a request for a later file would hold a stream
 until the source gets there. `source_monitor` says when to give up."""
 _UNREADABLE: Final = (
