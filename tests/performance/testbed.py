@@ -91,6 +91,7 @@ class PluginProcess:
         """Return a Pod's publish call, and create its target's parent directory."""
         call = self.node.call(model.artifact, pod=pod)
         call.target.parent.mkdir(parents=True, exist_ok=True)
+        os.utime(call.target.parents[3])  # a new Pod, even if an earlier round had its name
         return call
 
     def begin(self, call: PublishCall) -> float:
