@@ -3,6 +3,7 @@
 import json
 import threading
 from contextlib import ExitStack, closing
+from dataclasses import replace
 
 import pytest
 
@@ -11,7 +12,6 @@ from gpustack_delivery.decisions.peering import Peer, fast_enough
 from gpustack_delivery.errors import AttemptFault
 from gpustack_delivery.node.downloading import (
     Cancellation,
-    DownloadOptions,
     FileServer,
     NodeDownloadLimits,
     RequestSlots,
@@ -60,7 +60,10 @@ def peer_handler(second_half, barrier):
 @pytest.fixture
 def download(tmp_path, monkeypatch):
     """Give a function that downloads, and returns the blamed peers and the bytes received."""
-    monkeypatch.setattr(pulling, "_PUBLISHED", DownloadOptions(SEGMENT, 4 * SEGMENT, retries=0))
+    small = replace(
+        pulling._PUBLISHED, segment_bytes=SEGMENT, checkpoint_bytes=4 * SEGMENT, retries=0
+    )
+    monkeypatch.setattr(pulling, "_PUBLISHED", small)
     monkeypatch.setattr(ready_peers, "BYTES_PER_PEER", SEGMENT)
     monkeypatch.setattr(ready_peers, "MEASURED_SECONDS", 600)
     clock, workspace, blamed, received = SystemClock(), Workspace(tmp_path, 1), [], list[int]()
@@ -68,7 +71,8 @@ def download(tmp_path, monkeypatch):
     directory = PeerDirectory(EmulatedKube(), clock, "own", "ns")
     monkeypatch.setattr(directory, "start_cooldown", lambda peer: blamed.append(peer.node))
     options = PeerOptions(port=1, authentication="none", streams_per_source=1)
-    clients = pulling.PeerClients(options, NodeDownloadLimits(clock), clock, KernelDisk())
+    limits = NodeDownloadLimits(clock, cpu_saturated=lambda: True)
+    clients = pulling.PeerClients(options, limits, clock, KernelDisk())
     search = searching.PeerSearch(
         directory, clients, clock, MANIFEST.digest, Cancellation(), PartialTree(clock)
     )
@@ -96,6 +100,18 @@ def download(tmp_path, monkeypatch):
 def test_three_peers_send_one_file_at_once(download):
     """Each has a request open at the same moment, and no byte comes twice."""
     assert download(3, a=serve, b=serve, c=serve) == ([], len(CONTENT))
+
+
+def test_ranges_stay_small_on_a_saturated_node(download):
+    """Larger ones would lose more when a peer dies."""
+    sizes = set()
+
+    def record(seen, wire):
+        sizes.add(seen.byte_range[1] + 1 - seen.byte_range[0])
+        serve(seen, wire)
+
+    download(1, a=record)
+    assert sizes == {SEGMENT}
 
 
 @pytest.mark.parametrize("node", "ab")
