@@ -34,15 +34,18 @@ class Machine:
     ids=["downloading", "time to spare", "busy with other work"],
 )
 def test_saturation(idle: float, used: float, *, saturated: bool) -> None:
+    """Both must hold: little idle time, and much of it used by the callers."""
     assert Machine().saturated_after(1, idle=idle, used=used) is saturated
 
 
 def test_a_moment_is_too_short_to_judge() -> None:
+    """The idle counter is too coarse for it."""
     assert not Machine().saturated_after(0.01, idle=0, used=2)
 
 
 @pytest.mark.parametrize(("pause", "cooldown"), [(1, True), (3600, False)])
 def test_a_cooldown_follows_saturation_in_the_same_download(pause: int, *, cooldown: bool) -> None:
+    """The next download, after a long pause, has none."""
     machine = Machine()
     assert machine.saturated_after(1, idle=0, used=2)
     assert not machine.saturated_after(pause, idle=1.5, used=0.5)
@@ -51,4 +54,5 @@ def test_a_cooldown_follows_saturation_in_the_same_download(pause: int, *, coold
 
 
 def test_the_kernels_idle_time_is_read() -> None:
+    """It is the sum over all CPUs since boot."""
     assert 0 < idle_seconds() <= time.clock_gettime(time.CLOCK_BOOTTIME) * (os.cpu_count() or 1)

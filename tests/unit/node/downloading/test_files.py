@@ -107,6 +107,7 @@ def test_a_saturated_cpu_makes_requests_fewer_and_larger(serve: Serve) -> None:
 
 @pytest.mark.parametrize("direct", [False, True])
 def test_the_request_size_may_change_at_any_time(serve: Serve, *, direct: bool) -> None:
+    """Segments of both sizes add up to the file, also with direct writes."""
     content, rng = pattern(SEGMENT * 200 + 7), random.Random(1)  # noqa: S311 - no secret
     engine, origin = serve(ranges_of(content))
     engine.limits = NodeDownloadLimits(engine.clock, cpu_saturated=lambda: rng.random() < 0.5)
