@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 import time
@@ -11,6 +12,7 @@ from typing import Final
 
 from gpustack_delivery.ports import Clock
 
+_UPTIME: Final = Path("/proc/uptime")
 _INTERVAL_SECONDS: Final = 0.2  # the kernel reports idle time in hundredths of a second
 COOLDOWN_SECONDS: Final = 3.0
 _MAX_IDLE_SHARE: Final = 0.3
@@ -18,11 +20,11 @@ _MIN_CALLERS_SHARE: Final = 0.4
 
 
 def idle_seconds() -> float:
-    """Return the idle time of all CPUs since boot; 0 if the kernel does not tell."""
+    """Return the idle time of all CPUs since boot; NaN if the kernel does not tell."""
     try:
-        return float(Path("/proc/uptime").read_bytes().split()[1])
+        return float(_UPTIME.read_bytes().split()[1])
     except (OSError, ValueError, IndexError):
-        return 0.0
+        return math.nan  # fails every comparison, so nothing counts as saturated
 
 
 class CpuMonitor:

@@ -53,6 +53,15 @@ def test_a_cooldown_follows_saturation_in_the_same_download(pause: int, *, coold
     assert machine.saturated_after(COOLDOWN_SECONDS, idle=0, used=2)
 
 
+def test_without_the_kernels_idle_time_nothing_is_saturated(monkeypatch, tmp_path) -> None:
+    """A sandbox may hide /proc/uptime."""
+    monkeypatch.setattr("gpustack_delivery.adapters.cpu._UPTIME", tmp_path / "missing")
+    clock = ManualClock()
+    monitor = CpuMonitor(clock, cpus=2, thread_seconds=lambda: 2.0)
+    clock.advance(1)
+    assert not monitor.saturated()
+
+
 def test_the_kernels_idle_time_is_read() -> None:
     """It is the sum over all CPUs since boot."""
     assert 0 < idle_seconds() <= time.clock_gettime(time.CLOCK_BOOTTIME) * (os.cpu_count() or 1)
