@@ -23,8 +23,6 @@ WINDOW_SEGMENTS: Final = 12
 MIN_SEGMENTS: Final = 2
 """What one download may hold however many there are: one arriving, one being hashed."""
 
-_REQUESTS_WHEN_SATURATED: Final = 4
-
 UNIT_BYTES: Final = 32 << 10
 """The least that is read at once while the bandwidth is limited, and the least that may burst."""
 
@@ -89,7 +87,7 @@ class NodeDownloadLimits:
         cpu_saturated: Callable[[], bool] = lambda: False,
     ) -> None:
         self._clock = clock
-        self._cpu_saturated = cpu_saturated
+        self.cpu_saturated = cpu_saturated
         self._changed = threading.Condition()
         self._slots = RequestSlots(clock, max(1, concurrency))
         self._rate = max(0, bytes_per_second)
@@ -111,15 +109,6 @@ class NodeDownloadLimits:
     def segments_per_download(self) -> int:
         """Return how many segments one download may hold now."""
         return max(MIN_SEGMENTS, WINDOW_SEGMENTS // max(1, len(self._downloads)))
-
-    def buffer_scale(self, share: int) -> int:
-        """Return the size of a download's next buffer in segments, given its share of them.
-
-        Parallel requests hide a slow network, but with no CPU to spare they only get in the way of
-        each other and of mount calls. A download that has the whole window then makes fewer and
-        larger ones.
-        """
-        return max(1, share // _REQUESTS_WHEN_SATURATED) if self._cpu_saturated() else 1
 
     def change(self, *, concurrency: int, bytes_per_second: int) -> None:
         """Apply new limits, to running downloads too."""

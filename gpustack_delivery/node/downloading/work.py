@@ -30,6 +30,9 @@ from gpustack_delivery.waiting import wait_until
 Task: TypeAlias = Callable[[], None]
 OPEN_FILES: Final = 16
 """Files of several segments that are worked on at once."""
+_REQUESTS_WHEN_SATURATED: Final = 4
+"""Parallel requests hide a slow network, but with no CPU to spare they only slow each other and
+mount calls. A download that has the whole window then makes fewer and larger ones."""
 
 
 class DownloadQueue:
@@ -57,6 +60,7 @@ class DownloadQueue:
         self._open = 0
         self._in_order = options.in_order
         self._scales = options.scales
+        self._cpu_saturated = False
         self._buffers = BufferPool(options.segment_bytes)
         self._hashable: deque[IncomingFile] = deque()
         self._tasks: deque[Task] = deque()
@@ -108,7 +112,9 @@ class DownloadQueue:
         An open response is closed rather than kept waiting for another request.
         """
         condition = self._for_streams if fetcher.streaming else self._for_fetchers
+        saturated = self._check_cpu()
         with condition:
+            self._cpu_saturated = saturated
             while not self.aborted():
                 job = self._next(fetcher)
                 if job is not None:
@@ -192,7 +198,9 @@ class DownloadQueue:
 
     def hashed(self, job: SegmentJob) -> None:
         """Record that a segment is hashed, and release its buffer."""
+        saturated = self._check_cpu()
         with self._for_hasher:
+            self._cpu_saturated = saturated
             file = job.file
             file.hashed(job)
             if file.has_next_to_hash:
@@ -250,10 +258,14 @@ class DownloadQueue:
         self._buffers.release(job.buffer, keep=keep)
         self._wake_fetcher()
 
+    def _check_cpu(self) -> bool:
+        """Say whether segments should grow. Makes system calls, so call it without the lock."""
+        return self._scales and self._limits.cpu_saturated()
+
     def _available_scale(self) -> int:
         """Return the size of the next buffer in segments; 0 if the window has no room for it."""
         share = self._limits.segments_per_download
-        scale = self._limits.buffer_scale(share) if self._scales else 1
+        scale = max(1, share // _REQUESTS_WHEN_SATURATED) if self._cpu_saturated else 1
         return scale if self._buffers.segments_in_use + scale <= share else 0
 
     def _wake_fetcher(self) -> None:
