@@ -1,9 +1,9 @@
 """Restarts downloads without waiting for kubelet's next call.
 
 kubelet retries with a backoff of up to two minutes. So the plugin restarts the downloads that Pods
-wait for after its own start, a change of `spec.hub`, and a raise of the high watermark. Such a
-change also ends the backoff of the failures that it may cure. An artifact with a Secret must wait
-for kubelet, the only source of its credential.
+wait for after its own start, a change of `spec.hub`, a raise of the high watermark, and when peer
+sync is turned on. Such a change also ends the backoff of the failures that it may cure. An artifact
+with a Secret must wait for kubelet, the only source of its credential.
 
 Rules: NS-DL-18, NS-DL-22, NS-DL-26, NS-FR-01.
 """
@@ -30,6 +30,7 @@ from gpustack_delivery.node.configuration import Configuration, HubClient
 from gpustack_delivery.node.node_cache import NodeCache
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
+from gpustack_delivery.vocabulary.node_store import NodeStoreSpec
 
 _log = logging.getLogger(__name__)
 
@@ -45,7 +46,7 @@ class Resumer:
     configuration: Configuration
     clock: Clock
     _hub_client: HubClient | None = field(default=None, init=False)
-    _high_percent: int = field(default=100, init=False)
+    _spec: NodeStoreSpec | None = field(default=None, init=False)
 
     def resume(self) -> None:
         """Start the downloads that Pods wait for, if the configuration gives them a new chance."""
@@ -57,15 +58,14 @@ class Resumer:
         except AttemptFault:
             return
         previous, self._hub_client = self._hub_client, hub_client
-        raised = spec.watermarks.high_percent > self._high_percent
-        self._high_percent = spec.watermarks.high_percent
-        if raised:
-            self.attempts.clear_backoffs({FailureReason.INSUFFICIENT_CAPACITY})
+        retried, self._spec = _failures_to_retry(self._spec or spec, spec), spec
+        if retried:
+            self.attempts.clear_backoffs(retried)
         if previous is None:  # it may have changed while the plugin was down
             self.attempts.clear_backoffs(HUB_FAILURES, ("", self.configuration.hub_fingerprint))
         elif hub_client is not previous:
             self.attempts.note_hub_change()
-        elif not raised:
+        elif not retried:
             return
         # For a Pod that still waits, kubelet has called within this time.
         since = -inf if previous is None else self.clock.monotonic() - ABANDONED_SECONDS
@@ -79,3 +79,13 @@ class Resumer:
                 _log.info("a Pod waits, so its download resumes: %s", pending)
             except (Refused, NotReady, HostFault) as reason:
                 _log.info("a Pod waits, and its download does not begin now: %s", reason)
+
+
+def _failures_to_retry(before: NodeStoreSpec, spec: NodeStoreSpec) -> set[FailureReason]:
+    """Return the failures that a change outside of `spec.hub` may cure."""
+    reasons = set()
+    if spec.watermarks.high_percent > before.watermarks.high_percent:
+        reasons.add(FailureReason.INSUFFICIENT_CAPACITY)
+    if before.peer_sync_enabled is False and spec.peer_sync_enabled is not False:
+        reasons.add(FailureReason.SOURCE_UNAVAILABLE)
+    return reasons

@@ -110,6 +110,20 @@ def test_a_raised_watermark_is_tried_at_once(node: NodeHarness) -> None:
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
 
+def test_turning_peer_sync_on_is_tried_at_once(node: NodeHarness) -> None:
+    """It ends the backoff of a model that had no source; turning it off does not."""
+    digest = node.add_artifact()
+    node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.start()
+    eventually(lambda: "503" in node.publish(digest)[1], "the failure")
+    node.hub.listing_fault = None
+    node.configure(generation=2, peerSyncEnabled=False)
+    eventually(lambda: node.status().get("observedGeneration") == 2, "a report")
+    assert node.publish(digest)[0] == "UNAVAILABLE"
+    node.configure(generation=3, peerSyncEnabled=True)
+    eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
+
+
 def change_hub(node: NodeHarness) -> None:
     """Change the endpoint, and wait until the plugin has applied it."""
     node.configure(generation=2, hub={"huggingFaceEndpoint": "https://mirror.example"})
