@@ -17,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
@@ -74,9 +75,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     with (
         tempfile.TemporaryDirectory(prefix="bench-", dir=options.directory) as directory,
         in_memory(directory),
+        ThreadPoolExecutor(1) as host_network,
     ):
+        host_network.submit(lambda: None)  # start its thread, which stays in this network namespace
         tempfile.tempdir = directory  # also for the emulated cluster's files
-        bench = Bench(Path(directory), options.rounds, options.scale, console.print)
+        bench = Bench(Path(directory), options.rounds, options.scale, console.print, host_network)
         for name in chosen:
             results = MEASUREMENTS[name](bench)
             if any(result.missed for result in results):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Callable, Iterator
+from concurrent.futures import Executor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,12 +19,14 @@ class Bench:
         rounds: repetitions of each comparison.
         scale: shrinks large files for a quick, inconclusive run.
         log: prints a progress line.
+        host_network: runs calls in the host's network namespace, which a testbed leaves.
     """
 
     folder: Path
     rounds: int
     scale: float
     log: Callable[[str], None]
+    host_network: Executor
 
     @contextmanager
     def scratch(self) -> Iterator[Path]:

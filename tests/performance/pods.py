@@ -10,7 +10,6 @@ import re
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
-from functools import cache
 from pathlib import Path
 from statistics import median, quantiles
 from time import monotonic
@@ -42,8 +41,7 @@ def waiting(bench: Bench) -> list[MeasuredRow]:
         bench.log("Pods are measured on the cluster of `make cluster`, and there is none")
         return []
     sizes = {f"m{number}": size for number, size in enumerate(_sizes() * len(_NODES))}
-    with _hub(cluster, {**sizes, "long": _MIB_PER_SECOND * 240}):
-        namespace = cluster.namespace("bench")
+    with _hub(cluster, {**sizes, "long": _MIB_PER_SECOND * 240}), _namespace(cluster) as namespace:
         artifacts = {name: resolved(cluster, namespace, name, f"bench/{name}") for name in sizes}
         bench.log(f"{len(sizes)} Pods wait for downloads of {_SECONDS[0]} to {_SECONDS[1]} s")
         pods = [
@@ -57,7 +55,6 @@ def waiting(bench: Bench) -> list[MeasuredRow]:
         )
         bench.log(f"beyond the download: {', '.join(f'{seconds:.1f}' for seconds in overhead)} s")
         deletion_seconds = _deleted(cluster, resolved(cluster, namespace, "long", "bench/long"))
-        cluster.kubectl("delete", "namespace", namespace)
     p95 = quantiles(overhead, n=20)[-1]
     return [
         POD.median_of([median(overhead)]),
@@ -67,18 +64,26 @@ def waiting(bench: Bench) -> list[MeasuredRow]:
     ]
 
 
-@cache
 def baseline_start_seconds() -> float | None:
     """Return the median start of five Pods without a volume; None without a cluster."""
     cluster = _cluster()
     if cluster is None:
         return None
-    namespace = cluster.namespace("bench")
     durations: dict[str, float] = {}
-    for number in range(5):
-        durations |= _until_running(cluster, namespace, [plain_pod(f"plain-{number}", namespace)])
-    cluster.kubectl("delete", "namespace", namespace)
+    with _namespace(cluster) as namespace:
+        for name in (f"plain-{number}" for number in range(5)):
+            durations |= _until_running(cluster, namespace, [plain_pod(name, namespace)])
     return median(durations.values())
+
+
+@contextmanager
+def _namespace(cluster: Cluster) -> Iterator[str]:
+    """Yield a namespace that is deleted on exit."""
+    namespace = cluster.namespace("bench")
+    try:
+        yield namespace
+    finally:
+        cluster.kubectl("delete", "namespace", namespace)
 
 
 def _cluster() -> Cluster | None:

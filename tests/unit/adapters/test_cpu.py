@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from pathlib import Path
 
 import pytest
 
@@ -53,7 +54,7 @@ def test_a_cooldown_follows_saturation_in_the_same_download(pause: int, *, coold
     assert machine.saturated_after(COOLDOWN_SECONDS, idle=0, used=2)
 
 
-def test_without_the_kernels_idle_time_nothing_is_saturated(monkeypatch, tmp_path) -> None:
+def test_no_saturation_without_idle_time(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """A sandbox may hide /proc/uptime."""
     monkeypatch.setattr("gpustack_delivery.adapters.cpu._UPTIME", tmp_path / "missing")
     clock = ManualClock()
