@@ -175,6 +175,7 @@ class Collector:
             return CollectionResult(skipped=INVALID)
         if need_bytes or not fits(usage, self._reserved(), effective.watermarks.high_percent):
             self._remove_trees(mounted, effective.watermarks, need_bytes)
+            self._drop_links(effective.watermarks, need_bytes)
         full = not fits(self._usage(), 0, effective.watermarks.high_percent)
         return CollectionResult(nothing_to_remove=full)
 
@@ -281,6 +282,24 @@ class Collector:
             self._metrics.removed(freed_bytes)
             cache.digest_records.forget(digest)
             _log.info("collected: digest=%s size=%s", digest, format_binary(freed_bytes))
+
+    def _drop_links(self, watermarks: Watermarks, need_bytes: int) -> None:
+        """Free the files of removed trees that idle downloads link, down to the high watermark.
+
+        This comes last and stops early, because those downloads must then fetch the files.
+        """
+        trees, partials = self._cache.trees, self._cache.partials
+        for digest in sorted(partials.digests()):
+            if digest in self._running or not (files := trees.orphaned_links(digest)):
+                continue
+            if fits(self._usage(), need_bytes + self._reserved(), watermarks.high_percent):
+                return
+            before = trees.stored_bytes()
+            partials.drop_links(digest, files)
+            trees.links_changed()
+            freed_bytes = max(before - trees.stored_bytes(), 0)
+            self._metrics.removed(freed_bytes)
+            _log.info("links dropped: digest=%s size=%s", digest, format_binary(freed_bytes))
 
     def _reserved(self) -> int:
         running = self._reservations.copy()  # `end` may drop one meanwhile

@@ -5,7 +5,8 @@ writing. So links are not created in the tree that the download engine writes: t
 state directory, under the hash of their path, and are added to the tree when all other files are
 complete. An older version that finds them there ignores them and downloads the files.
 
-`linking` makes them, `downloading.checkpoints` counts them as finished files, `trees` places them.
+`linking` makes them, `downloading.checkpoints` counts them as finished files, `trees` places them,
+and `collector` drops them when space is short.
 """
 
 from __future__ import annotations
@@ -14,15 +15,18 @@ import errno
 import hashlib
 import os
 import stat
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Set
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.node.directories import walk
 from gpustack_delivery.node.inspection import FILE_MODE
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 _SUFFIX: Final = ".link"
+UNVERIFIED_SUFFIX: Final = ".new"
+"""The suffix of a link while `linking` hashes it; a kill leaves it behind."""
 
 
 def link_of(state: Path, path: str) -> Path:
@@ -59,10 +63,37 @@ def linked_files(partial: Path) -> dict[str, set[tuple[int, int]]]:
     """Return the inode and size of all links below `partial`, by their digest's directory name."""
     found: dict[str, set[tuple[int, int]]] = {}
     with suppress(OSError):  # published meanwhile, which triggers another scan
-        for link in partial.glob(f"*/*/state/*{_SUFFIX}"):
-            info = link.lstat()
-            found.setdefault(link.parents[2].name, set()).add((info.st_ino, info.st_size))
+        for link, file in _links(partial, "*/*/state/*"):
+            found.setdefault(link.parents[2].name, set()).add(file)
     return found
+
+
+def drop_links(workspace: Path, files: Set[tuple[int, int]]) -> None:
+    """Delete an idle download's links to some files, given by inode and size.
+
+    Those that a failed publication left in the tree go first: only the state directory tells them
+    from downloaded files.
+
+    Raises:
+        OSError: a filesystem call failed.
+    """
+    links = {link: file for link, file in _links(workspace, "state/*") if file in files}
+    inodes = {inode for inode, _ in links.values()}
+    for found in walk(workspace / "tree"):
+        if found.stat(follow_symlinks=False).st_ino in inodes:
+            Path(found.path).parent.chmod(0o755)  # it may be sealed
+            Path(found.path).unlink()
+    for link in links:
+        link.unlink()
+
+
+def _links(top: Path, pattern: str) -> Iterator[tuple[Path, tuple[int, int]]]:
+    """Yield the links that match a pattern, verified or not, with their inode and size."""
+    for path in top.glob(pattern):
+        if path.suffix in {_SUFFIX, UNVERIFIED_SUFFIX}:
+            with suppress(FileNotFoundError):  # renamed meanwhile, which triggers another scan
+                info = path.lstat()
+                yield path, (info.st_ino, info.st_size)
 
 
 def place_links(workspace: Path, entries: Iterable[ManifestEntry]) -> int:

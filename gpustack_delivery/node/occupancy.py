@@ -40,10 +40,7 @@ class TreeSizes:
 
     def total_bytes(self, markers: Iterable[Marker], partials: Iterable[str]) -> int:
         """Return the space of trees, and of the links in the partial downloads of some digests."""
-        with self._lock:
-            if self._links is None:  # trees are scanned later, so they see these files as shared
-                self._shared, self._links = {}, linked_files(self._root.partial)
-            links = self._links
+        links = self._linked_files()
         once = {file for digest in partials for file in links.get(hex_of(digest), ())}
         total = 0
         for marker in markers:
@@ -51,6 +48,19 @@ class TreeSizes:
             total += marker.size_bytes - _size(shared)
             once |= shared.keys()
         return total + sum(size for _, size in once)
+
+    def orphaned_links(self, markers: Iterable[Marker], digest: str) -> set[tuple[int, int]]:
+        """Return the inode and size of the files that a partial download links and no tree has."""
+        files = set(self._linked_files().get(hex_of(digest), ()))
+        for marker in markers if files else ():
+            files -= self._shared_files(marker).keys()
+        return files
+
+    def _linked_files(self) -> dict[str, set[tuple[int, int]]]:
+        with self._lock:
+            if self._links is None:  # trees are scanned later, so they see these files as shared
+                self._shared, self._links = {}, linked_files(self._root.partial)
+            return self._links
 
     def _shared_files(self, marker: Marker) -> Counter[tuple[int, int]]:
         """Count a tree's hard-linked files by inode and size."""

@@ -22,6 +22,7 @@ from gpustack_delivery.decisions.collection import STALE_SECONDS
 from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
 from gpustack_delivery.node.directories import delete_tree, subdirectories, try_delete_tree
+from gpustack_delivery.node.links import UNVERIFIED_SUFFIX, drop_links
 from gpustack_delivery.node.records import open_nofollow
 from gpustack_delivery.node.workspace import Workspace
 
@@ -59,6 +60,8 @@ class Partials:
                 _remove_non_directory(directory)
                 directory.mkdir(mode=0o755, parents=True, exist_ok=True)
             _remove_non_files(workspace.state)
+            for link in workspace.state.glob(f"*{UNVERIFIED_SUFFIX}"):
+                link.unlink()
             (workspace.path / "marker").unlink(missing_ok=True)  # of an interrupted publication
         with self._lock:
             self._workspaces[digest] = workspace
@@ -77,6 +80,13 @@ class Partials:
         with self._lock:
             self._workspaces.pop(digest, None)
         try_delete_tree(self._root.partial / hex_of(digest))
+
+    def drop_links(self, digest: str, files: Set[tuple[int, int]]) -> None:
+        """Delete some links of a download that is not running; a failure is logged."""
+        try:
+            drop_links(self._workspace(digest).path, files)
+        except OSError as error:
+            _log.warning("links not dropped, will try again: digest=%s error=%s", digest, error)
 
     def discard_orphans(self, recorded: Set[str]) -> None:
         """Delete directories with unknown names, of unrecorded digests, and of older attempts."""

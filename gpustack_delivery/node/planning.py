@@ -36,11 +36,12 @@ from gpustack_delivery.vocabulary.node_store import NodeStoreSpec, Watermarks
 
 TREE: Final = "tree"
 PARTIAL: Final = "partial download"
+LINKS: Final = "links of a partial download"
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Whether a tree or partial download would be removed, why, and the bytes freed."""
+    """Whether a tree, a partial download or its links would go, why, and the bytes freed."""
 
     digest: str
     kind: str
@@ -73,6 +74,8 @@ def plan(
 ) -> tuple[Verdict, ...]:
     """Return a verdict for each partial download and each published tree, in the order of removal.
 
+    Links get a verdict of their own only if they would be dropped.
+
     Raises:
         HostFault: the cache cannot be read.
     """
@@ -83,6 +86,7 @@ def plan(
     return (
         *_partials(content, records, inputs.now),
         *_trees(content, records, _referenced(root, mounts), inputs),
+        *_links(content, inputs),
     )
 
 
@@ -94,18 +98,28 @@ class _Content:
         self.partials = Partials(root).sizes()
         self.freed_bytes = 0
         self._sizes = TreeSizes(root)
+        self._with_links = set(self.partials)
+
+    def orphaned_bytes(self, digest: str) -> int:
+        """Return the size of the files that a partial download links and no remaining tree has."""
+        return sum(size for _, size in self._sizes.orphaned_links(self.markers.values(), digest))
 
     def remove(self, kept: Verdict) -> Verdict:
         """Turn a verdict into a removal, with the bytes that it frees."""
         before = self._stored_bytes()
-        (self.markers if kept.kind == TREE else self.partials).pop(kept.digest)
+        if kept.kind == TREE:
+            del self.markers[kept.digest]
+        else:
+            self._with_links.remove(kept.digest)
+        if kept.kind == PARTIAL:
+            del self.partials[kept.digest]
         freed_bytes = before - self._stored_bytes()
         self.freed_bytes += freed_bytes
         return replace(kept, removed=True, freed_bytes=freed_bytes)
 
     def _stored_bytes(self) -> int:
         downloaded = sum(self.partials.values())
-        return downloaded + self._sizes.total_bytes(self.markers.values(), self.partials)
+        return downloaded + self._sizes.total_bytes(self.markers.values(), self._with_links)
 
 
 def _partials(
@@ -154,6 +168,15 @@ def _trees(
     for tree in sorted(trees, key=lambda tree: tree.digest):
         if reason := why_kept(tree, **protected, now=inputs.now):
             yield Verdict(tree.digest, TREE, reason, tree.size_bytes)
+
+
+def _links(content: _Content, inputs: CollectionInputs) -> Iterator[Verdict]:
+    for digest in sorted(content.partials):
+        if fits(inputs.usage, -content.freed_bytes, inputs.watermarks.high_percent):
+            return
+        if size_bytes := content.orphaned_bytes(digest):
+            reason = "usage is still above the high watermark; they stay only if the download runs"
+            yield content.remove(Verdict(digest, LINKS, reason, size_bytes))
 
 
 def _markers(root: CacheRoot) -> Iterator[Marker]:

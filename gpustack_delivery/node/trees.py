@@ -92,6 +92,10 @@ class Trees:
         total_bytes = self._sizes.total_bytes
         return total_bytes(markers, partials) - total_bytes(others, partials)
 
+    def orphaned_links(self, digest: str) -> set[tuple[int, int]]:
+        """Return the inode and size of the files that a partial download links and no tree has."""
+        return self._sizes.orphaned_links(self.markers(), digest)
+
     def links_changed(self) -> None:
         """Note that a partial download has made or lost links."""
         self._sizes.linked()

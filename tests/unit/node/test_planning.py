@@ -140,6 +140,8 @@ def test_files_that_a_partial_links_are_freed_with_it(node: NodeHarness) -> None
     eventually(lambda: "InsufficientCapacity" in node.publish(new, name="new")[1])
     node.plugin._reporter.stop()
     root, trees = CacheRoot(node.cache, node.disk), node.plugin._cache.trees
+    # Removing the old tree reaches the high watermark, so the links stay.
+    node.disk.used_bytes, node.disk.measure = 750_000_000 - len(WEIGHTS), trees.stored_bytes
     for seconds, freed, left in ((700, 3, len(WEIGHTS)), (24 * 3600, len(WEIGHTS), 0)):
         node.clock.advance(seconds)
         usage = node.disk.usage(node.cache)
