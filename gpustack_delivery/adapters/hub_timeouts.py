@@ -2,7 +2,8 @@
 
 Each request has its own timeout, but a listing makes one request per page or directory. Without an
 overall limit, a slow hub would block a worker thread or leave a Pod waiting without a reason. The
-worker also cancels all operations when it loses its lease.
+worker also cancels all operations when it loses its lease, and those in flight when the hub
+Settings change.
 """
 
 from __future__ import annotations
@@ -22,13 +23,19 @@ HUB_CALL_SECONDS: Final = 300.0
 TOO_LONG: Final = f"the hub did not answer in full within {HUB_CALL_SECONDS / 60:.0f} minutes"
 
 
+class HubCall(OpenRequest):
+    """One hub operation; `interrupted` tells an abort by `interrupt` from a timeout."""
+
+    interrupted = False
+
+
 class HubTimeouts:
-    """Aborts hub operations on timeout or on `end`; thread-safe."""
+    """Aborts hub operations on timeout, on `interrupt` or on `end`; thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._changed = threading.Condition()
-        self._open_requests: set[OpenRequest] = set()
+        self._open_requests: set[HubCall] = set()
         self._aborted = False
 
     @property
@@ -37,13 +44,13 @@ class HubTimeouts:
         return self._aborted
 
     @contextmanager
-    def hub_call(self) -> Iterator[OpenRequest]:
+    def hub_call(self) -> Iterator[HubCall]:
         """Abort this thread's requests when five minutes have passed.
 
         Raises:
             HostFault: the timer thread cannot be started.
         """
-        open_request = OpenRequest()
+        open_request = HubCall()
         until = self._clock.monotonic() + HUB_CALL_SECONDS
         watcher = threading.Thread(
             target=self._watch, args=(open_request, until), name="hub-timeout", daemon=True
@@ -64,6 +71,13 @@ class HubTimeouts:
                 self._open_requests.remove(open_request)
                 self._changed.notify_all()
             watcher.join()
+
+    def interrupt(self) -> None:
+        """Abort the current operations, but no later ones."""
+        with self._changed:
+            for call in self._open_requests:
+                call.interrupted = True
+                call.abort()
 
     def end(self) -> None:
         """Abort all current and future operations."""

@@ -82,8 +82,10 @@ class ArtifactSources:
         credential, _ = self._read_secret(name, namespace)
         return credential
 
-    def run(self, artifact: ModelArtifact, action: ResolutionAction, *, renewed: bool) -> Outcome:
-        """Perform a resolution action and return its outcome.
+    def run(
+        self, artifact: ModelArtifact, action: ResolutionAction, *, renewed: bool
+    ) -> Outcome | None:
+        """Perform a resolution action and return its outcome; None after `interrupt`.
 
         Args:
             artifact: the artifact.
@@ -103,6 +105,8 @@ class ArtifactSources:
                 return credential.refusal
         with self._timeouts.hub_call() as call:
             outcome = self._query(artifact, source, action, token, renewed=renewed)
+        if call.interrupted:
+            return None
         unavailable = (
             isinstance(outcome, StepFailure)
             and outcome.reason is ResolutionReason.SOURCE_UNAVAILABLE
@@ -112,6 +116,10 @@ class ArtifactSources:
         if self._timeouts.aborted:
             raise Unreachable("this replica stops; the next leader asks the hub again")
         return StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, TOO_LONG)
+
+    def interrupt(self) -> None:
+        """Cancel the hub requests in flight, so that they can be repeated with new Settings."""
+        self._timeouts.interrupt()
 
     def end(self) -> None:
         """Cancel all hub requests in flight."""

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 from gpustack_delivery.decisions import resolution
 from gpustack_delivery.decisions.configuration import hub_access
 from gpustack_delivery.decisions.node_counts import count, progress_step
-from gpustack_delivery.decisions.outcomes import Outcome, SecretLookup, StepFailure
+from gpustack_delivery.decisions.outcomes import SecretLookup, StepFailure
 from gpustack_delivery.decisions.resolution import ResolutionAction, Schedule, Step
 from gpustack_delivery.decisions.settings import keeps_refused, revalidate_seconds
 from gpustack_delivery.errors import ConfigurationFault, FailureReason
@@ -137,10 +137,11 @@ class Artifacts:
             self._controller.enqueue_all(self._by_digest.keys(digest))
 
     def _settings_changed(self) -> None:
-        """Requeue all artifacts; retry failed ones at once if the hub Settings changed."""
+        """Requeue all artifacts; if the hub Settings changed, repeat failed and running queries."""
         access = self._hub_access()
         if access != self._access:
             self._access = access
+            self._sources.interrupt()
             for uid, record in list(self._records.items()):
                 if record.schedule is not None:
                     self._records[uid] = replace(record, schedule=replace(record.schedule, due=0.0))
@@ -228,9 +229,11 @@ class Artifacts:
             status = resolution.mark_resolving(artifact, self._clock.now())
             return ReconcileResult(status, 0.0, record.schedule)
         access = self._access
-        outcome: Outcome = step.outcome or self._sources.run(
+        outcome = step.outcome or self._sources.run(
             artifact, step.action, renewed=_is_new_secret(record.schedule, credential)
         )
+        if outcome is None:  # interrupted by new Settings: the step is still due
+            return ReconcileResult(artifact.status, 0.0, record.schedule)
         if step.outcome is None and isinstance(artifact.spec.source, HubSource):
             result = outcome.reason if isinstance(outcome, StepFailure) else "Answered"
             self._observer.hub_queried(result)

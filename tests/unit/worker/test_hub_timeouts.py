@@ -6,16 +6,20 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import pytest
+
 from gpustack_delivery.adapters.hub_timeouts import HUB_CALL_SECONDS, HubTimeouts
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.ports import Hub
+from gpustack_delivery.vocabulary import settings
 from gpustack_delivery.vocabulary.artifact import HubKind
 from gpustack_delivery.vocabulary.node_store import HubAccess
 from gpustack_delivery.worker.hubs import open_hub
 from spec_tests.waiting import eventually
 from tests.unit.fakes import ManualClock
-from tests.unit.worker.artifact_harness import ArtifactHarness
+from tests.unit.worker.artifact_harness import DAY, HEALTHY, ArtifactHarness
 from tests.unit.worker.fake_hub import FakeHub
+from tests.unit.worker.harness import set_setting
 
 
 class SilentHub(FakeHub):
@@ -23,19 +27,23 @@ class SilentHub(FakeHub):
 
     def __init__(self) -> None:
         super().__init__()
+        self.silent = True
         self.requested = threading.Event()
         self.released = threading.Event()
         self.server = Server(self._handle, name="silent")
 
     @contextmanager
     def open(self, kind: HubKind, access: HubAccess, ca_pem: str) -> Iterator[Hub]:
-        """Open it over HTTP."""
+        """Open it over HTTP; in memory, where it answers, once it is no longer `silent`."""
+        if not self.silent:
+            yield self
+            return
         with open_hub(kind, HubAccess(self.server.url), ca_pem) as hub:
             yield hub
 
     def _handle(self, request: Request) -> Response:
         self.requested.set()
-        self.released.wait(20)
+        self.released.wait()
         return Response(503)
 
 
@@ -83,6 +91,26 @@ def test_a_query_times_out_after_five_minutes() -> None:
         eventually(lambda: run.condition_summary == outage, "the outage")
         message = run.body["status"]["conditions"][0]["message"]
         assert message == "the hub did not answer in full within 5 minutes"
+
+
+@pytest.mark.parametrize("revalidating", [False, True])
+def test_new_hub_settings_cancel_hub_requests(
+    monkeypatch: pytest.MonkeyPatch, *, revalidating: bool
+) -> None:
+    """The query is repeated at once, and the cancelled one counts neither as failed nor as made."""
+    with silent_hub() as hub, ArtifactHarness(hub=hub) as run:
+        hub.silent = not revalidating
+        run.create()
+        if revalidating:
+            hub.silent = True
+            run.advance(DAY)
+        assert hub.requested.wait(20)
+        results: list[str] = []
+        monkeypatch.setattr(run.metrics, "hub_queried", results.append)
+        hub.silent = False
+        set_setting(run.kube, settings.HUGGING_FACE_ENDPOINT, "https://mirror.example")
+        run.until(lambda: results and run.condition_summary == HEALTHY)
+        assert results == ["Answered"]
 
 
 def test_losing_leadership_cancels_hub_requests() -> None:
