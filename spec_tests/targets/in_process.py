@@ -65,7 +65,7 @@ class _InProcessBackend:
         """
         root: Path = node.cache_root
         copy = root.with_name(root.name + ".killed")
-        shutil.copytree(root, copy, symlinks=True, copy_function=_copy_unless_gone)
+        copy_cache(root, copy)
         plugin.stop()
         remove_folder(root)
         copy.rename(root)
@@ -142,7 +142,18 @@ def _capture_log() -> Iterator[LogTail]:
         root.removeHandler(tail)
 
 
-def _copy_unless_gone(source: str, target: str) -> None:
-    """Copy a file; a temporary one may have been renamed since its folder was listed."""
-    with suppress(FileNotFoundError):
-        shutil.copy2(source, target)
+def copy_cache(root: Path, copy: Path) -> None:
+    """Copy a folder; files that are hard links to each other are so in the copy too."""
+    copies: dict[int, str] = {}  # of files with several names, by inode
+
+    def copy_file(source: str, target: str) -> None:
+        with suppress(FileNotFoundError):  # a temporary file, renamed since its folder was listed
+            info = Path(source).stat()
+            if info.st_ino in copies:
+                Path(target).hardlink_to(copies[info.st_ino])
+                return
+            shutil.copy2(source, target)
+            if info.st_nlink > 1:
+                copies[info.st_ino] = target
+
+    shutil.copytree(root, copy, symlinks=True, copy_function=copy_file)
