@@ -174,6 +174,7 @@ class Collector:
         if effective is None:  # the spec was withdrawn meanwhile
             return CollectionResult(skipped=INVALID)
         if need_bytes or not fits(usage, self._reserved(), effective.watermarks.high_percent):
+            self._cache.partials.drop_import_links()  # or removing their trees frees nothing
             self._remove_trees(mounted, effective.watermarks, need_bytes)
             self._drop_links(effective.watermarks, need_bytes)
         full = not fits(self._usage(), 0, effective.watermarks.high_percent)

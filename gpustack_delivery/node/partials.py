@@ -13,15 +13,15 @@ import fcntl
 import logging
 import os
 import threading
-from collections.abc import Set
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Set
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from gpustack_delivery.adapters.host import SystemClock
 from gpustack_delivery.decisions.collection import STALE_SECONDS
 from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.node.cache import CacheRoot, digest_of, hex_of
-from gpustack_delivery.node.directories import delete_tree, subdirectories, try_delete_tree
+from gpustack_delivery.node.directories import delete_tree, subdirectories, try_delete_tree, walk
 from gpustack_delivery.node.links import UNVERIFIED_SUFFIX, drop_links
 from gpustack_delivery.node.records import open_nofollow
 from gpustack_delivery.node.workspace import Workspace
@@ -104,13 +104,21 @@ class Partials:
         """Delete the unfinished imports that were not written to for a day and are not running."""
         now = SystemClock().now()  # the clock that file timestamps come from
         for path in subdirectories(self._root.imported):
-            with suppress(OSError), ExitStack() as stack:  # finished meanwhile, or locked
+            with suppress(OSError):  # finished meanwhile, or locked
                 if path.suffix == ".part" and now - path.stat().st_mtime > STALE_SECONDS:
-                    lock = open_nofollow(path)
-                    stack.callback(os.close, lock)
-                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    _log.info("abandoned import removed: path=%s", path)
-                    try_delete_tree(path)
+                    with _import_lock(path):
+                        _log.info("abandoned import removed: path=%s", path)
+                        try_delete_tree(path)
+
+    def drop_import_links(self) -> None:
+        """Delete the shared files of unfinished imports that are not running.
+
+        Nothing is lost: a resumed import reads such a file from its medium again in any case.
+        """
+        for path in subdirectories(self._root.imported):
+            if path.suffix == ".part":
+                with suppress(OSError), _import_lock(path):  # finished meanwhile, or locked
+                    _remove_shared_files(path)
 
     def _workspace(self, digest: str) -> Workspace:
         """Return the newest attempt's directory of a digest."""
@@ -126,6 +134,25 @@ def partial_digests(root: CacheRoot) -> frozenset[str]:
     """Return every digest that is partly in a cache."""
     found = (digest_of(path.name) for path in subdirectories(root.partial))
     return frozenset(digest for digest in found if digest)
+
+
+@contextmanager
+def _import_lock(path: Path) -> Iterator[None]:
+    """Hold the lock of an unfinished import; raise OSError if it is running."""
+    lock = open_nofollow(path)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    finally:
+        os.close(lock)
+
+
+def _remove_shared_files(top: Path) -> None:
+    """Delete the files below a directory that have another name."""
+    for found in walk(top):
+        if found.is_file(follow_symlinks=False) and found.stat().st_nlink > 1:
+            Path(found.path).parent.chmod(0o755)  # it may be sealed
+            Path(found.path).unlink()
 
 
 def _remove_non_directory(path: Path) -> None:

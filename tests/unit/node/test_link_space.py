@@ -1,7 +1,8 @@
-"""The links of a download that is not running give way when nothing else frees enough space."""
+"""The links of a download or an import that is not running give way when space is short."""
 
 from __future__ import annotations
 
+import fcntl
 import os
 from pathlib import Path
 
@@ -79,6 +80,26 @@ def test_links_in_use_stay(node: NodeHarness, workspace: Path, because: str) -> 
         node.plugin._collector.begin(DIGEST)
     node.collect()
     assert copies(workspace) == 1
+
+
+@pytest.mark.parametrize("running", [False, True])
+def test_links_of_an_idle_import_are_dropped(node: NodeHarness, *, running: bool) -> None:
+    """Removing their tree frees its files; what the import has copied stays."""
+    old = node.start_with_mount(NEW)
+    node.wait_for_attempts()
+    part = node.cache / "imported" / f"{'0' * 64}.part"
+    (part / "tree").mkdir(parents=True)
+    (part / "tree/copied").write_bytes(b"c")
+    (part / "tree/linked").hardlink_to(node.tree(old) / "w/weights")
+    lock = os.open(part, os.O_RDONLY)
+    if running:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+    release_old_tree(node)
+    node.disk.used_bytes = node.disk.total_bytes
+    node.collect()
+    os.close(lock)
+    assert copies(node.cache) == int(running)
+    assert (part / "tree/copied").exists()
 
 
 def test_a_resume_drops_a_link_that_was_being_hashed(node: NodeHarness, workspace: Path) -> None:
