@@ -2,8 +2,8 @@
 
 kubelet's timeout is two minutes, and its backoff after a failed call doubles from half a second to
 two minutes. Few long calls therefore keep the backoff short. But kubelet does not cancel the call
-of a deleted Pod, so a call waits 30 seconds, and longer only so that the download ends during a
-call.
+of a deleted Pod, so only the call in which the download ends waits longer than 30 seconds. Earlier
+ones are shortened so that the end does not fall into a backoff.
 
 Rules: NS-DL-01, NS-DL-02, NS-DL-30.
 """
@@ -20,6 +20,7 @@ RESPONSE_SECONDS: Final = 5.0
 """The part of the timeout reserved for mounting and responding."""
 _LONGEST_PAUSE_SECONDS: Final = 122.0
 _LONGEST_WAIT_SECONDS: Final = CALL_SECONDS - RESPONSE_SECONDS
+_PLANNED_CALLS: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,16 +48,22 @@ class WaitingCall:
             needed: the estimated remaining download time in seconds; None if unknown.
         """
         left = min(self.deadline_seconds, CALL_SECONDS) - RESPONSE_SECONDS - waited
-        usual = min(max(DEFAULT_WAIT_SECONDS - waited, 0.0), left)
         if needed is None:
-            return usual
+            return min(DEFAULT_WAIT_SECONDS - waited, left)
         if needed <= left:
             return left
-        pause = min(2 * self.last_pause_seconds, _LONGEST_PAUSE_SECONDS)
-        # The remaining download time when kubelet calls again, if this call waits as usual.
-        then = needed - usual - pause
-        far = then >= pause + _LONGEST_WAIT_SECONDS / 2
-        if far or 0.15 <= then / _LONGEST_WAIT_SECONDS <= 0.85:
-            return usual
-        # Otherwise it would finish during a backoff: aim for the middle of the next call.
-        return min(needed - pause - _LONGEST_WAIT_SECONDS / 2, left)
+        return min(self._planned_wait(waited + needed) - waited, left)
+
+    def _planned_wait(self, needed: float) -> float:
+        """Return the length of this call that lets the download end in the middle of a later one.
+
+        Each plan spreads the waiting evenly over a number of calls; the closest one wins.
+        """
+        pause, to_wait = self.last_pause_seconds, needed - _LONGEST_WAIT_SECONDS / 2
+        plans = []
+        for calls in range(1, _PLANNED_CALLS + 1):
+            pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
+            to_wait -= pause
+            each = min(max(to_wait / calls, 0.0), DEFAULT_WAIT_SECONDS)
+            plans.append((round(abs(to_wait - each * calls)), calls, each))
+        return min(plans)[-1]

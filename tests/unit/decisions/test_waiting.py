@@ -9,6 +9,7 @@ import pytest
 from gpustack_delivery.decisions.waiting import CALL_SECONDS, WaitingCall
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.5, 122.0
+DURATIONS = [*range(1, 1800, 7), *range(1800, 10_800, 101)]
 
 
 def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[float]]:
@@ -24,7 +25,7 @@ def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[f
         if now >= download_seconds:
             return now - download_seconds, lengths
         began, call = now, WaitingCall(CALL_SECONDS, pause if known or lengths else inf)
-        while (left := call.seconds_left(now - began, download_seconds - now)) > 0:
+        while (left := call.seconds_left(now - began, download_seconds - now)) > 1e-6:
             now += min(left, 5)
             if now >= download_seconds:
                 return 0.0, lengths
@@ -35,21 +36,21 @@ def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[f
 @pytest.mark.parametrize("known", [True, False])
 def test_a_download_ends_during_a_call(*, known: bool) -> None:
     """This holds from one second to three hours, even if the first backoff is unknown."""
-    durations = [*range(1, 1800, 7), *range(1800, 10_800, 101)]
-    late = {seconds: calls(seconds, known=known)[0] for seconds in durations}
+    late = {seconds: calls(seconds, known=known)[0] for seconds in DURATIONS}
     assert {seconds: by for seconds, by in late.items() if by > 1} == {}
 
 
-def test_calls_usually_take_half_a_minute() -> None:
-    """A call delays its Pod's deletion, so only the last two may be longer."""
-    _, lengths = calls(3600)
-    assert max(lengths[:-2]) <= 30
+@pytest.mark.parametrize("known", [True, False])
+def test_only_the_last_call_takes_more_than_half_a_minute(*, known: bool) -> None:
+    """A call delays its Pod's deletion."""
+    lengths = [length for seconds in DURATIONS for length in calls(seconds, known=known)[1]]
+    assert max(lengths) == pytest.approx(30)
 
 
 def test_without_a_known_speed_a_call_takes_half_a_minute() -> None:
     """A call that has already waited longer returns at once."""
     call = WaitingCall(CALL_SECONDS, 1)
-    assert (call.seconds_left(0, None), call.seconds_left(31, None)) == (30, 0)
+    assert (call.seconds_left(0, None), call.seconds_left(31, None)) == (30, -1)
 
 
 def test_a_call_ends_before_its_deadline() -> None:
