@@ -6,7 +6,7 @@
 
 The first call for a target returns the progress at once. Later calls wait for the download, so that
 the Pod starts as soon as it ends. They hold no lock meanwhile, so the target can be unmounted. If
-the Pod is older than the plugin, kubelet has tried before, and the first call waits too.
+kubelet's backoff has already grown, by refusals or while no plugin ran, the first call waits too.
 
 A call whose target already has the same digest mounted read-only succeeds without authorization:
 kubelet republishes running volumes after its restart, and a revocation stops only new mounts. Any
@@ -59,6 +59,7 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 
 _MAX_STACKED_MOUNTS: Final = 64
+_SHORT_BACKOFF_SECONDS: Final = 4.0
 _log = logging.getLogger(__name__)
 
 
@@ -115,17 +116,19 @@ class Mounter:
         check_required_fields(request)
         try:
             self._publish_or_wait(request, token, caller)
-        except ExpectedError:
+        except (Pending, NotReady):
             raise
-        except Exception:
-            self.metrics.mount_call("failed")
+        except Exception as error:
+            self.cache.waiting.mark_failed(request.resolved_target, self.clock)
+            if not isinstance(error, ExpectedError):
+                self.metrics.mount_call("failed")
             raise
 
     def _publish_or_wait(self, request: MountRequest, token: Token | None, caller: Caller) -> None:
         last_pending_at = self.cache.waiting.last_pending_at(request.resolved_target)
         pending = self._publish(request, token, caller)
-        if pending and last_pending_at is None and self._pod_is_older_than_plugin(request):
-            last_pending_at = -inf  # kubelet's backoff is unknown
+        if pending and last_pending_at is None:
+            last_pending_at = self._long_backoff_since(request)
         if pending and last_pending_at is not None and self._wait(request, caller, last_pending_at):
             pending = self._publish(request, token, caller, waited=True)
         if pending:
@@ -184,6 +187,13 @@ class Mounter:
             _log.warning("a mount call is answered without waiting: %s", fault)
             return False
         return True
+
+    def _long_backoff_since(self, request: MountRequest) -> float | None:
+        """Return when kubelet's backoff before this call began, -inf if unknown; None if short."""
+        failed_at = self.cache.waiting.last_failed_at(request.resolved_target)
+        if failed_at is None:
+            return -inf if self._pod_is_older_than_plugin(request) else None
+        return failed_at if self.clock.monotonic() - failed_at > _SHORT_BACKOFF_SECONDS else None
 
     def _pod_is_older_than_plugin(self, request: MountRequest) -> bool:
         """Check the Pod's directory, which kubelet leaves unchanged until its volumes mount."""

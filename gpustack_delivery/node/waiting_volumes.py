@@ -1,9 +1,9 @@
 """The volumes whose Pods wait for a download, in memory and on disk.
 
 After a restart these records say which downloads to resume and which calls are retries. A record is
-written when a volume's call is first pending, and removed on mount or unmount. At the start,
-records are dropped if kubelet has removed the volume's folder. No credential is ever written.
-The records only speed up resuming, so a failed write is logged and fails no call.
+written when a volume's call is first pending, and removed on mount, unmount or a final error. At
+the start, records are dropped if kubelet has removed the volume's folder. No credential is ever
+written. The records only speed up resuming, so a failed write is logged and fails no call.
 
 Rules: NS-DL-22, NS-REF-06.
 """
@@ -40,6 +40,7 @@ _FIELDS: Final = {
     "manifestDigest": "manifest_digest",
 }
 _SINCE: Final = "waitingSince"
+_REMEMBERED_FAILURES: Final = 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +60,7 @@ class WaitingVolumes:
         self._disk = disk
         self._lock = threading.Lock()
         self._waits: dict[str, _Wait] = {}
+        self._failed_at: dict[str, float] = {}  # monotonic, oldest first
 
     def load(self) -> None:
         """Read the records, and drop those of deleted Pods."""
@@ -85,6 +87,20 @@ class WaitingVolumes:
                     self._folder.mkdir(mode=0o700, exist_ok=True)
                 record = _to_wire(request) | {_SINCE: since}
                 write_record(self._path(target), record, self._disk)
+
+    def mark_failed(self, target: str, clock: Clock) -> None:
+        """Forget a volume after a final error, which kubelet follows with no unpublish."""
+        self.forget(target)
+        with self._lock:
+            self._failed_at.pop(target, None)
+            self._failed_at[target] = clock.monotonic()
+            if len(self._failed_at) > _REMEMBERED_FAILURES:
+                del self._failed_at[next(iter(self._failed_at))]
+
+    def last_failed_at(self, target: str) -> float | None:
+        """Return when a volume last got a final error, if that is still known."""
+        with self._lock:
+            return self._failed_at.get(target)
 
     def last_pending_at(self, target: str) -> float | None:
         """Return when a volume was last pending: -inf if before a restart, None if never."""

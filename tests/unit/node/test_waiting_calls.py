@@ -100,6 +100,26 @@ def test_the_first_call_waits_for_a_pod_that_is_older_than_the_plugin(node: Node
     assert call.result(timeout=20) == ("OK", "")
 
 
+def test_the_first_call_waits_after_a_long_series_of_refusals(node: NodeHarness) -> None:
+    """The pause since the last refusal shows how long kubelet's backoff is."""
+    digest = node.start_blocked_download()
+    node.call_seconds = 120
+    assert node.publish(digest, "early", name="missing")[0] == "PERMISSION_DENIED"
+    node.clock.advance(64)
+    assert node.publish(digest, "late", name="missing")[0] == "PERMISSION_DENIED"
+    assert node.publish(digest, "late")[0] == "ABORTED"
+    call = start_waiting_call(node, digest, "early")
+    node.hub.gate.set()
+    assert call.result(timeout=20) == ("OK", "")
+
+
+def test_a_refused_volume_no_longer_waits(node: NodeHarness, digest: str) -> None:
+    """After a refusal kubelet sends no unpublish, which would remove its record."""
+    assert node.publish(digest, name="missing")[0] == "PERMISSION_DENIED"
+    assert node.metric("gpustack_model_manager_waiting_pods") == 0
+    assert not list((node.cache / "ledger" / "waiting").iterdir())
+
+
 def test_an_unpublish_right_after_the_first_try_is_final(
     node: NodeHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
