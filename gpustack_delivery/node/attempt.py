@@ -116,6 +116,11 @@ class Attempt:
             self._received = dict.fromkeys(ByteSource, 0)
             self._samples.clear()
 
+    def found_locally(self, size_bytes: int) -> None:
+        """Count bytes that another tree has, until `listed` sets the exact number."""
+        with self._lock:
+            self._resumed_bytes = min(self._resumed_bytes + size_bytes, self._size_bytes or 0)
+
     def received(self, source: ByteSource, size_bytes: int) -> None:
         """Count bytes that arrived and were kept."""
         with self._lock:

@@ -58,6 +58,8 @@ class HubClient(Protocol):
         span: tuple[int, int],
         credential: Callable[[], Token | None],
         cancellation: Cancellation,
+        *,
+        patient: bool,
     ) -> bytes:
         """Return a piece of a file, as `sampling.Sampler.sample` does."""
 

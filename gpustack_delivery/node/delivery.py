@@ -118,8 +118,8 @@ class Delivery:
         attempt, digest = self.attempt, self.attempt.digest
         hub_client = self.configuration.hub_client()
         hub = self._hub(hub_client)
-        if search is not None and hub is not None:
-            search.next_peer(wait=True)  # before listing: another node may be about to have it
+        # Before listing: another node may be about to have the tree.
+        peer = None if search is None or hub is None else search.next_peer(wait=True)
         manifest = self._manifest(hub, search)
         targets = self._targets(hub, manifest)
         self.workspace.keep(manifest.entries)
@@ -128,7 +128,7 @@ class Delivery:
         )
         attempt.listed(manifest.size_bytes, resumable_bytes(targets, self.workspace.state))
         self.changed()
-        if hub is not None and self._link_known(hub_client, targets):
+        if hub is not None and self._link_known(hub_client, targets, patient=peer is None):
             self.workspace.keep(manifest.entries)
             attempt.listed(manifest.size_bytes, resumable_bytes(targets, self.workspace.state))
         own_bytes = manifest.size_bytes - linked_bytes(self.workspace.state, manifest.entries)
@@ -224,15 +224,24 @@ class Delivery:
             for entry in manifest.entries
         )
 
-    def _link_known(self, hub_client: HubClient, targets: Sequence[TargetFile]) -> bool:
-        """Link files that published trees have; say whether there are any."""
+    def _link_known(
+        self, hub_client: HubClient, targets: Sequence[TargetFile], *, patient: bool
+    ) -> bool:
+        """Link files that published trees have; say whether there are any.
+
+        Args:
+            patient: wait for a failing hub, because no peer could send the files instead.
+        """
         credential = partial(self.attempt.credential, self.grant)
+        cancellation = self.attempt.cancellation
         linker = Linker(
             trees=self.cache.trees,
-            hub_client=hub_client,
             state=self.workspace.state,
-            credential=credential,
-            cancellation=self.attempt.cancellation,
+            sample=lambda target, span: hub_client.sample(
+                target, span, credential, cancellation, patient=patient
+            ),
+            hashed=self.attempt.found_locally,
+            cancellation=cancellation,
         )
         return linker.link(targets)
 

@@ -28,13 +28,11 @@ from gpustack_delivery.adapters.hashing import Hashing
 from gpustack_delivery.adapters.threads import start
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.cache import digest_of
-from gpustack_delivery.node.configuration import HubClient
 from gpustack_delivery.node.downloading import Cancellation, TargetFile
 from gpustack_delivery.node.links import link_of, linked
 from gpustack_delivery.node.markers import read_listing
 from gpustack_delivery.node.trees import Trees
 from gpustack_delivery.node.verifying import compare
-from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 SAMPLE_BYTES: Final = 4096
@@ -108,22 +106,23 @@ class Linker:
 
     Args:
         state: the attempt's state directory, where the links are created.
-        credential: returns the artifact's current token.
+        sample: returns a range of a file from the hub, requested with the artifact's credential.
+        hashed: called with the size of each piece of a local file that has been hashed.
     """
 
     def __init__(
         self,
         *,
         trees: Trees,
-        hub_client: HubClient,
         state: Path,
-        credential: Callable[[], Token | None],
+        sample: Callable[[TargetFile, tuple[int, int]], bytes],
+        hashed: Callable[[int], None],
         cancellation: Cancellation,
     ) -> None:
         self._trees = trees
-        self._hub_client = hub_client
         self._state = state
-        self._credential = credential
+        self._sample = sample
+        self._hashed = hashed
         self._cancellation = cancellation
         self._hashing = Hashing()
         self._hashers = threading.Semaphore(_HASHERS)
@@ -190,9 +189,7 @@ class Linker:
         """Link one file if the hub would send it and a copy is intact."""
         begin = secrets.randbelow(target.entry.size_bytes - SAMPLE_BYTES)
         try:
-            sample = self._hub_client.sample(
-                target, (begin, begin + SAMPLE_BYTES), self._credential, self._cancellation
-            )
+            sample = self._sample(target, (begin, begin + SAMPLE_BYTES))
         except AttemptFault as fault:
             self._hub_failed = fault.reason is not FailureReason.INTEGRITY_MISMATCH
             return False
@@ -213,7 +210,9 @@ class Linker:
         """Say whether a copy has its digest; a tree that holds a damaged one is removed."""
         cancellation = self._cancellation
         with self._hashers:
-            damage = compare(temporary, target.entry, self._hashing, lambda: cancellation.requested)
+            damage = compare(
+                temporary, target.entry, self._hashing, lambda: cancellation.requested, self._hashed
+            )
         if damage and not cancellation.requested:
             self._trees.discard_damaged(copy.tree, f"{target.entry.path!r}: {damage}")
         return not damage

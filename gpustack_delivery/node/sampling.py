@@ -12,10 +12,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from gpustack_delivery.adapters.http import CredentialFault, Http, TransportFault
+from gpustack_delivery.adapters.http import CredentialFault, Http, RateLimited, TransportFault
 from gpustack_delivery.adapters.redirects import same_origin
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
+from gpustack_delivery.node.downloading.fetching import RETRIES
 from gpustack_delivery.node.downloading.limits import TransferAborted
 from gpustack_delivery.node.downloading.responses import (
     RangeRequest,
@@ -27,7 +28,7 @@ from gpustack_delivery.redaction import Token
 
 _LIMIT_BYTES: Final = 1 << 20
 """The most that is read from a hub that ignores ranges; larger files are not linked."""
-_RETRY_DELAYS: Final = (1.0, 3.0)
+_IMPATIENT_SECONDS: Final = 4.0
 
 
 class Sampler:
@@ -44,20 +45,28 @@ class Sampler:
         span: tuple[int, int],
         credential: Callable[[], Token | None],
         cancellation: Cancellation,
+        *,
+        patient: bool,
     ) -> bytes:
         """Return a file's bytes in the half-open range `span`.
 
+        Args:
+            patient: retry for as long as a download would, not only for a few seconds.
+
         Raises:
-            AttemptFault: the hub refuses, fails three times in a row, or has another file.
+            AttemptFault: the hub refuses, keeps failing, or has another file.
         """
-        for pause in (*_RETRY_DELAYS, None):
+        failures, waited = 0, 0.0
+        while True:
             try:
                 return self._request(target, span, credential(), cancellation)
             except RetryableFailure as failure:
-                if pause is None:
+                failures += 1
+                pause = max(failures, failure.retry_after_seconds)
+                waited += pause
+                if failures > RETRIES or (not patient and waited > _IMPATIENT_SECONDS):
                     raise AttemptFault(failure.reason, str(failure)) from None
-                cancellation.pause(self._clock, max(pause, failure.retry_after_seconds))
-        raise AssertionError("the last pause is None")
+                cancellation.pause(self._clock, pause)
 
     def _request(
         self,
@@ -80,6 +89,8 @@ class Sampler:
                 )
         except CredentialFault as fault:
             raise AttemptFault(FailureReason.ACCESS_DENIED, str(fault)) from None
+        except RateLimited as limited:
+            raise RetryableFailure(str(limited), limited.seconds) from None
         except TransportFault as fault:
             raise RetryableFailure(str(fault)) from None
         except TransferAborted:

@@ -215,11 +215,13 @@ def compare(
     entry: ManifestEntry,
     hashing: Hashing,
     cancelled: Callable[[], bool] = lambda: False,
+    hashed: Callable[[int], None] = lambda _: None,
 ) -> str:
     """Return how a file differs from its entry, "" if it does not.
 
     Args:
         cancelled: stops the reading early; the file is then reported as different.
+        hashed: called with the size of each piece.
 
     Raises:
         OSError: it cannot be read.
@@ -234,6 +236,7 @@ def compare(
         buffer = memoryview(bytearray(READ_BYTES))
         while not cancelled() and (count := file.readinto(buffer)):
             hasher.update(buffer[:count])
+            hashed(count)
     if hasher.hexdigest() != entry.hex:
         return f"its content does not have its {entry.algorithm} digest"
     return "" if stat.S_IMODE(info.st_mode) == FILE_MODE else "its mode has changed"

@@ -31,7 +31,6 @@ from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading.limits import NodeDownloadLimits, TransferAborted
 from gpustack_delivery.node.downloading.responses import (
     CONTENT,
-    LONGEST_RETRY_AFTER_SECONDS,
     ContentRange,
     RangeRequest,
     RetryableFailure,
@@ -175,9 +174,7 @@ class Fetcher:
             except CredentialFault as fault:
                 raise AttemptFault(FailureReason.ACCESS_DENIED, str(fault)) from None
             except RateLimited as limited:
-                again = RetryableFailure(
-                    str(limited), min(limited.seconds, LONGEST_RETRY_AFTER_SECONDS)
-                )
+                again = RetryableFailure(str(limited), limited.seconds)
             except TransportFault as fault:
                 stalled = self.activity is not None and self.activity.stalled
                 again = RetryableFailure("a timeout" if stalled else str(fault))

@@ -57,7 +57,7 @@ class RetryableFailure(Exception):
     ) -> None:
         super().__init__(message)
         self.refuses_ranges = refuses_ranges
-        self.retry_after_seconds = retry_after_seconds
+        self.retry_after_seconds = min(retry_after_seconds, LONGEST_RETRY_AFTER_SECONDS)
         self.reason = reason
 
 
@@ -104,7 +104,7 @@ def check_response(status: int, headers: Mapping[str, str], request: RangeReques
     if status in _DENIED:
         raise AttemptFault(FailureReason.ACCESS_DENIED, f"HTTP {status}")
     if status not in CONTENT:
-        retry_after = min(requested_pause(headers, request.now), LONGEST_RETRY_AFTER_SECONDS)
+        retry_after = requested_pause(headers, request.now)
         message, ranges = with_status_hint(status, f"HTTP {status}"), status in _NO_RANGES
         raise RetryableFailure(message, retry_after, refuses_ranges=ranges)
     if headers.get("Content-Encoding", "identity").strip().lower() not in {"", "identity"}:

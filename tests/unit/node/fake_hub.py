@@ -67,6 +67,8 @@ class FakeHub:
         span: tuple[int, int],
         credential: Callable[[], Token | None],
         cancellation: Cancellation,
+        *,
+        patient: bool,
     ) -> bytes:
         """Send a piece of a file, unless `sample_fault` is set."""
         self.sampled.append((target.entry.path, credential()))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import threading
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -11,7 +12,7 @@ import pytest
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.errors import AttemptFault, FailureReason
-from gpustack_delivery.node import verifying
+from gpustack_delivery.node import linking, verifying
 from gpustack_delivery.redaction import Token
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NodeHarness, read_files
@@ -81,10 +82,31 @@ def test_a_file_that_the_hub_does_not_send_is_not_linked(
 
 def test_a_file_whose_sample_differs_is_not_linked(node: NodeHarness, first: str) -> None:
     """A hub cannot get a local file by listing its digest."""
-    node.hub.sample = lambda *_: b"\0" * 4096  # type: ignore[method-assign]
+    node.hub.sample = lambda *_, patient: b"\0" * 4096  # type: ignore[method-assign]
     digest = second_revision(node)
     assert sorted(node.hub.fetched) == sorted(SECOND)
     assert not shared_inodes(node.tree(first), node.tree(digest))
+
+
+def test_hashing_a_local_file_counts_as_progress(
+    node: NodeHarness, first: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It takes minutes for a large model, and waiting calls need an estimate of its end."""
+    hashed, go_on = threading.Event(), threading.Event()
+
+    def compare_and_block(*arguments):
+        damage = verifying.compare(*arguments)
+        hashed.set()
+        go_on.wait(20)
+        return damage
+
+    monkeypatch.setattr(linking, "compare", compare_and_block)
+    digest = node.add_artifact("next", repository="org/next", files={"same.bin": WEIGHTS})
+    node.publish(digest, "u2", name="next")
+    assert hashed.wait(20)
+    _, message = node.publish(digest, "u2", name="next")
+    go_on.set()
+    assert "10.0 KiB of 10.0 KiB" in message
 
 
 def test_damage_does_not_spread(node: NodeHarness, first: str) -> None:
@@ -94,7 +116,7 @@ def test_damage_does_not_spread(node: NodeHarness, first: str) -> None:
     damaged.chmod(0o644)
     damaged.write_bytes(b"\xff" * 10 + WEIGHTS[10:])
     damaged.chmod(0o444)
-    node.hub.sample = lambda target, span, *_: damaged.read_bytes()[slice(*span)]  # type: ignore
+    node.hub.sample = lambda _, span, *__, patient: damaged.read_bytes()[slice(*span)]  # type: ignore
     second = second_revision(node)
     assert read_files(node.tree(second)) == SECOND
     assert "w/model.bin" in node.hub.fetched

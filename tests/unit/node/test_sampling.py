@@ -3,32 +3,44 @@
 from __future__ import annotations
 
 import hashlib
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.adapters.host import SystemClock
 from gpustack_delivery.adapters.http import Http
+from gpustack_delivery.adapters.rate_limits import RateLimits
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node import sampling
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
+from gpustack_delivery.node.downloading.fetching import RETRIES
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from tests.unit.fakes import ManualClock
 from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter
 
 CONTENT = bytes(range(256)) * 20
 ENTRY = ManifestEntry("a b", len(CONTENT), "sha256:" + hashlib.sha256(CONTENT).hexdigest())
 
 
-def sample(url: str, cancellation: Cancellation | None = None) -> bytes:
+class SkippedPauses(Cancellation):
+    """Lets each pause pass at once."""
+
+    def pause(self, clock, seconds):
+        clock.advance(seconds)
+
+
+def sample(url: str, cancellation: Cancellation | None = None, *, patient: bool = True) -> bytes:
     """Request 100 bytes in the middle, with a token."""
-    clock = SystemClock()
-    sampler = sampling.Sampler(Http(environment={}), NodeDownloadLimits(clock), clock)
+    clock = ManualClock()
+    http = Http(environment={}, rate_limits=RateLimits(clock))
+    sampler = sampling.Sampler(http, NodeDownloadLimits(clock), clock)
     return sampler.sample(
         TargetFile(ENTRY, f"{url}/file", Path("unused")),
         (1000, 1100),
         lambda: Token("hf_secret"),
-        cancellation or Cancellation(),
+        cancellation or SkippedPauses(),
+        patient=patient,
     )
 
 
@@ -56,10 +68,9 @@ def test_a_small_file_is_sampled_from_a_200_response() -> None:
     ],
 )
 def test_other_responses_fail_with_their_reason(
-    status: int, body: bytes, reason: FailureReason, monkeypatch: pytest.MonkeyPatch
+    status: int, body: bytes, reason: FailureReason
 ) -> None:
     """A refusal, a login page and repeated server errors are no proof of access."""
-    monkeypatch.setattr(sampling, "_RETRY_DELAYS", (0.0,))
 
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond(status, body)
@@ -67,6 +78,23 @@ def test_other_responses_fail_with_their_reason(
     with Origin(handler) as hub, pytest.raises(AttemptFault) as fault:
         sample(hub.url)
     assert fault.value.reason is reason
+
+
+@pytest.mark.parametrize("patient", [True, False])
+@pytest.mark.parametrize(
+    ("status", "headers", "times"), [(429, {"Retry-After": "30"}, 1), (503, {}, RETRIES)]
+)
+def test_a_passing_failure_is_waited_out(status, headers, times, patient):
+    """Giving up means downloading the whole file again, unless a peer can send it."""
+
+    def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
+        if len(hub.seen) <= times:
+            wire.respond(status, **headers)
+        else:
+            wire.respond_range(seen, CONTENT)
+
+    with Origin(handler) as hub, nullcontext() if patient else pytest.raises(AttemptFault):
+        assert sample(hub.url, patient=patient) == CONTENT[1000:1100]
 
 
 def test_a_cancelled_attempt_is_not_retried() -> None:
