@@ -29,7 +29,7 @@ from gpustack_delivery.adapters.threads import start
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
 from gpustack_delivery.node.cache import digest_of
 from gpustack_delivery.node.downloading import Cancellation, TargetFile
-from gpustack_delivery.node.links import link_of, linked
+from gpustack_delivery.node.links import UNVERIFIED_SUFFIX, link_of, linked
 from gpustack_delivery.node.markers import read_listing
 from gpustack_delivery.node.trees import Trees
 from gpustack_delivery.node.verifying import compare
@@ -193,7 +193,7 @@ class Linker:
         except AttemptFault as fault:
             self._hub_failed = fault.reason is not FailureReason.INTEGRITY_MISMATCH
             return False
-        temporary = link.with_suffix(".new")
+        temporary = link.with_suffix(UNVERIFIED_SUFFIX)
         for copy in copies:
             temporary.unlink(missing_ok=True)
             with suppress(FileNotFoundError):  # collected meanwhile
