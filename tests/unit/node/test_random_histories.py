@@ -83,7 +83,7 @@ class History:
         self.cut_at = self.random.choice([0, SEGMENT, CHECKPOINT + SEGMENT])
         client, other = Mock(fetch=self.engine.downloader.fetch), Mock()
         client.hub().file_url = lambda _repository, _commit, path: f"{self.engine.url}/{path}"
-        client.sample = lambda target, span, *_: FILES[target.entry.path][slice(*span)]
+        client.sample = lambda target, span, *_, patient: FILES[target.entry.path][slice(*span)]
         if {"no sample", "version without links"} & set(self.faults):
             client.sample = Mock(side_effect=AttemptFault(FailureReason.SOURCE_UNAVAILABLE))
         other.hub_client = lambda: client
