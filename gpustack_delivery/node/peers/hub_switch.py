@@ -38,6 +38,8 @@ class HubSwitch:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
+        self.slow_node = ""
+        """The peer that was left for a trial; it is not read from unless the trial is lost."""
         self._tried = False
         self._to_beat: float | None = None
         self._since = (0.0, 0)
@@ -51,10 +53,11 @@ class HubSwitch:
         """Start measuring a rate from this byte count."""
         self._since = (self._clock.monotonic(), held_bytes)
 
-    def check_peer(self, held_bytes: int, size_bytes: int) -> HubTrial | None:
+    def check_peer(self, node: str, held_bytes: int, size_bytes: int) -> HubTrial | None:
         """Return a fault if the hub is to be tried instead of the peer that reads from it.
 
         Args:
+            node: the peer's name.
             held_bytes: the peer's downloaded bytes.
             size_bytes: the tree's size.
         """
@@ -62,7 +65,7 @@ class HubSwitch:
         worth_it = size_bytes - held_bytes > rate * TRIAL_SECONDS * MIN_REMAINING_TRIALS
         if self._tried or seconds < MEASURED_SECONDS or not worth_it:
             return None
-        self._tried, self._to_beat = True, rate
+        self._tried, self._to_beat, self.slow_node = True, rate, node
         return HubTrial(
             FailureReason.SOURCE_UNAVAILABLE, "it is slow, and its source may be faster"
         )
@@ -87,6 +90,7 @@ class HubSwitch:
                 if seconds < TRIAL_SECONDS:
                     return None
                 if rate < 2 * to_beat:
+                    self.slow_node = ""
                     return BetterSource(FailureReason.SOURCE_UNAVAILABLE, "it is not much faster")
                 to_beat = None
             if seconds < next_check:

@@ -105,6 +105,8 @@ class PeerSearch:
             AttemptFault: `Canceled`.
         """
         own = self._directory.own_node
+        if not wait:  # a slow peer may be the only source
+            self._hub_switch.slow_node = ""
         while not self._hub_switch.due:
             states = self._directory.states(self._digest)
             ready = self._holder(states)
@@ -148,27 +150,32 @@ class PeerSearch:
             states = self._directory.states(self._digest)
             return bool(self._holder(states) or self._predecessor(states)[0])
 
-        trial, check = self._hub_switch.due, self._hub_switch.hub_check(held_bytes, has_better)
+        check = self._hub_switch.hub_check(held_bytes, has_better)
         self._own.at_hub = True
         try:
             with monitored(check, self._clock, self._cancellation) as download:
                 yield download
         except AttemptFault as fault:
-            if not trial or _is_local(fault):
+            hub_failed = not (isinstance(fault, BetterSource) or _is_local(fault))
+            if not (hub_failed and self._hub_switch.slow_node):
                 raise
+            self._hub_switch.slow_node = ""  # better than a hub that fails
             raise BetterSource(fault.reason, str(fault), detail=fault.detail) from None
         finally:
             self._own.at_hub = False
 
+    def _usable(self, peer: Peer) -> bool:
+        return peer.url not in self._failed and peer.node != self._hub_switch.slow_node
+
     def _holder(self, states: PeerStates) -> Peer | None:
         ready = holders(self._directory.own_node, states)
-        self._ready.update([peer for peer in ready if peer.url not in self._failed])
+        self._ready.update([peer for peer in ready if self._usable(peer)])
         return self._ready.first()
 
     def _predecessor(self, states: PeerStates, previous: str = "") -> tuple[Peer | None, set[str]]:
-        """Return the result of `DownloadChain.predecessor` for the peers that have not failed."""
+        """Return the result of `DownloadChain.predecessor` for the usable peers."""
         self._others = list(states.peers.values())
-        running = {n: p for n, p in downloading(states).items() if p.url not in self._failed}
+        running = {n: p for n, p in downloading(states).items() if self._usable(p)}
         return self._chain.predecessor(running, previous)
 
     def _may_chain(self, states: PeerStates) -> bool:
@@ -211,9 +218,10 @@ class PeerSearch:
 
         def check() -> AttemptFault | None:
             fault, state = monitor.check(self._digest), monitor.state
-            if fault or state.source:
+            if fault or state.source:  # only its time as the head counts
+                self._hub_switch.start_measuring(state.readable_bytes)
                 return fault
-            return self._hub_switch.check_peer(state.readable_bytes, manifest.size_bytes)
+            return self._hub_switch.check_peer(peer.node, state.readable_bytes, manifest.size_bytes)
 
         servers = self._peers.servers([peer], self._digest)
         try:
