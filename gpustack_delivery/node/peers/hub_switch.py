@@ -1,6 +1,6 @@
 """Decides when a download switches from a peer to the hub, and back.
 
-Cold nodes read in a chain, so a first node with a slow link to the hub would slow all of them. If
+Cold nodes read in a chain, so a first node that downloads or serves slowly slows all of them. If
 the rest would take minutes, the second node tries the hub once for a few seconds, and stays there
 if that is twice as fast. In a chain that starts at ready peers, it tries those instead.
 
@@ -33,6 +33,21 @@ class HubTrial(AttemptFault):
     """Leave the peer to measure the hub; the peer has not failed."""
 
 
+class _Meter:
+    """Measures how fast a byte count grows from now on."""
+
+    def __init__(self, clock: Clock, held_bytes: int) -> None:
+        self._clock = clock
+        self._began, self._before = clock.monotonic(), held_bytes
+
+    @property
+    def seconds(self) -> float:
+        return self._clock.monotonic() - self._began
+
+    def rate(self, held_bytes: int) -> float:
+        return (held_bytes - self._before) / max(self.seconds, 1e-9)
+
+
 class HubSwitch:
     """Decides for one attempt. Used by one thread at a time."""
 
@@ -42,30 +57,43 @@ class HubSwitch:
         """The peer that was left for a trial; it is not read from unless the trial is lost."""
         self._tried = False
         self._to_beat: float | None = None
-        self._since = (0.0, 0)
+        self._downloaded = self._passed_on = _Meter(clock, 0)
 
     @property
     def due(self) -> bool:
         """Say whether the hub is to be tried now."""
         return self._to_beat is not None
 
-    def start_measuring(self, held_bytes: int) -> None:
-        """Start measuring a rate from this byte count."""
-        self._since = (self._clock.monotonic(), held_bytes)
+    def start_measuring(self, peer_bytes: int, own_bytes: int) -> None:
+        """Start measuring a peer from its byte count and this node's."""
+        self._downloaded = _Meter(self._clock, peer_bytes)
+        self._passed_on = _Meter(self._clock, min(peer_bytes, own_bytes))
 
-    def check_peer(self, node: str, held_bytes: int, size_bytes: int) -> HubTrial | None:
+    def check_peer(
+        self, node: str, peer_bytes: int, own_bytes: int, size_bytes: int
+    ) -> HubTrial | None:
         """Return a fault if the hub is to be tried instead of the peer that reads from it.
+
+        The peer may download slowly, or pass its bytes on slowly. A node that has more than the
+        peer, from linked files, receives nothing through no fault of the peer.
 
         Args:
             node: the peer's name.
-            held_bytes: the peer's downloaded bytes.
+            peer_bytes: its downloaded bytes.
+            own_bytes: this node's.
             size_bytes: the tree's size.
         """
-        seconds, rate = self._measured(held_bytes)
-        worth_it = size_bytes - held_bytes > rate * TRIAL_SECONDS * MIN_REMAINING_TRIALS
-        if self._tried or seconds < MEASURED_SECONDS or not worth_it:
+        if self._tried or self._downloaded.seconds < MEASURED_SECONDS:
             return None
-        self._tried, self._to_beat, self.slow_node = True, rate, node
+        counts = {self._downloaded: peer_bytes, self._passed_on: min(peer_bytes, own_bytes)}
+        slow_rates = [
+            rate
+            for meter, held in counts.items()
+            if size_bytes - held > (rate := meter.rate(held)) * TRIAL_SECONDS * MIN_REMAINING_TRIALS
+        ]
+        if not slow_rates:
+            return None
+        self._tried, self._to_beat, self.slow_node = True, min(slow_rates), node
         return HubTrial(
             FailureReason.SOURCE_UNAVAILABLE, "it is slow, and its source may be faster"
         )
@@ -79,13 +107,13 @@ class HubSwitch:
             held_bytes: returns this node's downloaded bytes.
             has_better: says whether there is another source.
         """
-        self.start_measuring(held_bytes())
+        meter = _Meter(self._clock, held_bytes())
         to_beat, self._to_beat = self._to_beat, None
         pause, next_check = FIRST_CHECK_SECONDS, FIRST_CHECK_SECONDS
 
         def check() -> BetterSource | None:
             nonlocal to_beat, pause, next_check
-            seconds, rate = self._measured(held_bytes())
+            seconds, rate = meter.seconds, meter.rate(held_bytes())
             if to_beat is not None:
                 if seconds < TRIAL_SECONDS:
                     return None
@@ -102,9 +130,3 @@ class HubSwitch:
             return BetterSource(FailureReason.SOURCE_UNAVAILABLE, "another node has more")
 
         return check
-
-    def _measured(self, held_bytes: int) -> tuple[float, float]:
-        """Return how long the source has been read, and its bytes per second."""
-        began, before = self._since
-        seconds = self._clock.monotonic() - began
-        return seconds, (held_bytes - before) / max(seconds, 1e-9)

@@ -164,6 +164,9 @@ class PeerSearch:
         finally:
             self._own.at_hub = False
 
+    def _held_bytes(self) -> int:
+        return self._own.state.readable_bytes
+
     def _usable(self, peer: Peer) -> bool:
         return peer.url not in self._failed and peer.node != self._hub_switch.slow_node
 
@@ -214,14 +217,15 @@ class PeerSearch:
         monitor = SourceMonitor(self._peers, self._clock, own_node, self._own, peer, self._others)
         self._own.source = peer.node
         monitor.started(self._digest)
-        self._hub_switch.start_measuring(monitor.state.readable_bytes)
+        self._hub_switch.start_measuring(monitor.state.readable_bytes, self._held_bytes())
 
         def check() -> AttemptFault | None:
             fault, state = monitor.check(self._digest), monitor.state
+            held = state.readable_bytes, self._held_bytes()
             if fault or state.source:  # only its time as the head counts
-                self._hub_switch.start_measuring(state.readable_bytes)
+                self._hub_switch.start_measuring(*held)
                 return fault
-            return self._hub_switch.check_peer(peer.node, state.readable_bytes, manifest.size_bytes)
+            return self._hub_switch.check_peer(peer.node, *held, manifest.size_bytes)
 
         servers = self._peers.servers([peer], self._digest)
         try:
@@ -238,7 +242,7 @@ class PeerSearch:
     def _fetch_ready(
         self, peer: Peer, manifest: Manifest, workspace: Workspace, received: Callable[[int], None]
     ) -> None:
-        missing_bytes = manifest.size_bytes - self._own.state.readable_bytes
+        missing_bytes = manifest.size_bytes - self._held_bytes()
         peers = [peer, *self._ready.additional(peer, missing_bytes)]
         for each in peers:
             if each.url not in self._listed:
@@ -249,7 +253,7 @@ class PeerSearch:
         servers = self._peers.servers(peers, self._digest)
         self._ready.start_measuring()
         self._reads_ready = True
-        trial = self._hub_switch.hub_check(lambda: self._own.state.readable_bytes, lambda: False)
+        trial = self._hub_switch.hub_check(self._held_bytes, lambda: False)
 
         def check() -> ChangePeers | None:
             if lost := trial():

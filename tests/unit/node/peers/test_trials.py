@@ -107,3 +107,37 @@ def test_a_slow_head_replaces_a_hub_that_fails(chain: Chain) -> None:
     with pytest.raises(BetterSource):
         chain.try_hub(hub_fails)
     assert chain.source_of(SECOND) == HEAD
+
+
+@pytest.mark.parametrize(
+    ("head_mib", "own_mib", "tries"),
+    [((0, 900), (0, 9), True), ((300, 309), (0, 309), True), ((0, 300), (0, 290), False)],
+    ids=["slow uplink", "slow head after catching up", "healthy"],
+)
+def test_the_slower_of_head_and_reader_decides(
+    chain: Chain, head_mib: tuple[int, int], own_mib: tuple[int, int], *, tries: bool
+) -> None:
+    """A head that downloads fast may still serve slowly."""
+
+    def hold(step: int) -> None:
+        chain.hold(head_mib[step] << 20, HEAD)
+        chain.hold(own_mib[step] << 20, SECOND, THIRD)
+
+    def half_a_minute() -> Iterator[int]:
+        hold(1)
+        yield 30
+
+    hold(0)
+    assert isinstance(chain.read(SECOND, half_a_minute), HubTrial) is tries
+
+
+def test_a_slow_head_is_not_its_own_alternative_once_ready(chain: Chain) -> None:
+    """Its uplink is as slow as before, so the trial uses the hub."""
+
+    def head_finishes() -> Iterator[int]:
+        chain.hold(chain.size_bytes, HEAD)
+        chain.ready = [HEAD]
+        yield 30
+
+    assert isinstance(chain.read(SECOND, head_finishes), HubTrial)
+    assert chain.source_of(SECOND) == "hub"
