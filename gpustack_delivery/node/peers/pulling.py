@@ -97,7 +97,7 @@ class PeerClients:
         disk: Disk,
         downloads: Callable[[], int] = lambda: 1,
     ) -> None:
-        self._downloads = downloads
+        self.downloads = downloads
         self._options = options
         self._limits = limits
         self._slots: dict[str, RequestSlots] = {}
@@ -178,7 +178,7 @@ class PeerClients:
         return servers
 
     def _share(self) -> int:
-        return max(1, self._limits.concurrency // self._downloads())
+        return max(1, self._limits.concurrency // self.downloads())
 
     def fetch(
         self,

@@ -14,6 +14,7 @@ from typing import Final
 from gpustack_delivery.decisions.peering import Peer, fast_enough
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading import FileServer
+from gpustack_delivery.node.downloading.fetching import STALL_SECONDS
 from gpustack_delivery.ports import Clock
 
 PEERS_AT_ONCE: Final = 4
@@ -37,7 +38,7 @@ class ReadyPeers:
         self._clock = clock
         self._candidates: Sequence[Peer] = ()
         self._rates: dict[Peer, float] = {}
-        self._started_at = self._measured_at = 0.0
+        self._started_at = self._measured_at = self._progress_at = 0.0
         self._retry_seconds = RETRY_SECONDS
         self._max_peers = PEERS_AT_ONCE
 
@@ -60,7 +61,12 @@ class ReadyPeers:
 
     def start_measuring(self) -> None:
         """Record that a download with a new choice of peers starts."""
-        self._started_at = self._measured_at = self._clock.monotonic()
+        self._started_at = self._measured_at = self._progress_at = self._clock.monotonic()
+
+    @property
+    def stalled(self) -> bool:
+        """Say whether the peers in use have had requests, and sent nothing, for a whole timeout."""
+        return self._measured_at - self._progress_at >= STALL_SECONDS
 
     def check(self, servers: Mapping[Peer, FileServer]) -> ChangePeers | None:
         """Return a fault if a peer in use is too slow, or slow ones are due for another try."""
@@ -68,9 +74,10 @@ class ReadyPeers:
         if now - self._measured_at < MEASURED_SECONDS:
             return None
         self._measured_at = now
-        for peer, server in servers.items():
-            if (rate := server.measure()) is not None:
-                self._rates[peer] = rate
+        rates = {p: rate for p, server in servers.items() if (rate := server.measure()) is not None}
+        self._rates |= rates
+        if not rates or any(rates.values()):
+            self._progress_at = now
         if slow := servers.keys() - fast_enough(self._candidates, self._rates):
             nodes = ", ".join(sorted(peer.node for peer in slow))
             return ChangePeers(FailureReason.SOURCE_UNAVAILABLE, f"slower than others: {nodes}")

@@ -76,6 +76,7 @@ class PeerSearch:
         self._ready = ReadyPeers(clock)
         self._chain = DownloadChain(directory.own_node, peers, clock, digest, cancellation, own)
         self._previous = ""
+        self._has_hub = False
         self._gathered = False
         self._reads_ready = False
         self._missing_bytes = 0
@@ -105,6 +106,7 @@ class PeerSearch:
             AttemptFault: `Canceled`.
         """
         own = self._directory.own_node
+        self._has_hub = wait
         if not wait:  # a slow peer may be the only source
             self._hub_switch.slow_node = ""
         while not self._hub_switch.due:
@@ -255,11 +257,18 @@ class PeerSearch:
         self._reads_ready = True
         trial = self._hub_switch.hub_check(self._held_bytes, lambda: False)
 
-        def check() -> ChangePeers | None:
+        def check() -> AttemptFault | None:
             if lost := trial():
                 self._reads_ready = False
                 return ChangePeers(lost.reason, str(lost))
-            return self._ready.check(servers)
+            change = self._ready.check(servers)
+            # Beside other downloads, the requests may be waiting for this node's own slots.
+            if not (self._ready.stalled and self._has_hub and self._peers.downloads() == 1):
+                return change
+            stall = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "it sends nothing")
+            for server in servers.values():
+                server.fault = stall
+            return stall
 
         try:
             with monitored(check, self._clock, self._cancellation) as cancellation:
