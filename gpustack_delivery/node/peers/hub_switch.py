@@ -2,7 +2,8 @@
 
 Cold nodes read in a chain, so a first node that downloads or serves slowly slows all of them. If
 the rest would take minutes, the second node tries the hub once for a few seconds, and stays there
-if that is twice as fast. In a chain that starts at ready peers, it tries those instead.
+if that is twice as fast. The second may be slow too, so the third does the same, if it has waited
+twice as long and twice as much remains. In a chain that starts at ready peers, they try those.
 
 Nodes that saw each other's status too late have all started at the hub. So a node that reads from
 the hub checks at doubling intervals whether a peer is ahead of it.
@@ -22,7 +23,7 @@ FIRST_CHECK_SECONDS: Final = 5.0
 MEASURED_SECONDS: Final = 30.0
 TRIAL_SECONDS: Final = 6.0
 MIN_REMAINING_TRIALS: Final = 25.0
-"""The rest must last this many trials, so that one costs the hub at most 4% of the tree."""
+"""The rest must last this many times all trials, so that they cost the hub at most 4% of a tree."""
 
 
 class BetterSource(AttemptFault):
@@ -56,6 +57,7 @@ class HubSwitch:
         self.slow_node = ""
         """The peer that was left for a trial; it is not read from unless the trial is lost."""
         self._tried = False
+        self._position = 0
         self._to_beat: float | None = None
         self._downloaded = self._passed_on = _Meter(clock, 0)
 
@@ -64,32 +66,37 @@ class HubSwitch:
         """Say whether the hub is to be tried now."""
         return self._to_beat is not None
 
-    def start_measuring(self, peer_bytes: int, own_bytes: int) -> None:
-        """Start measuring a peer from its byte count and this node's."""
+    def start_measuring(self, position: int, peer_bytes: int, own_bytes: int) -> None:
+        """Start measuring a peer; the arguments are those of `check_peer`."""
+        self._position = position
         self._downloaded = _Meter(self._clock, peer_bytes)
         self._passed_on = _Meter(self._clock, min(peer_bytes, own_bytes))
 
     def check_peer(
-        self, node: str, peer_bytes: int, own_bytes: int, size_bytes: int
+        self, node: str, position: int, peer_bytes: int, own_bytes: int, size_bytes: int
     ) -> HubTrial | None:
-        """Return a fault if the hub is to be tried instead of the peer that reads from it.
+        """Return a fault if the hub is to be tried instead of a peer.
 
         The peer may download slowly, or pass its bytes on slowly. A node that has more than the
         peer, from linked files, receives nothing through no fault of the peer.
 
         Args:
             node: the peer's name.
+            position: see `SourceMonitor.position`.
             peer_bytes: its downloaded bytes.
             own_bytes: this node's.
             size_bytes: the tree's size.
         """
-        if self._tried or self._downloaded.seconds < MEASURED_SECONDS:
+        if position != self._position:  # e.g. it looks like the head during its own trial
+            self.start_measuring(position, peer_bytes, own_bytes)
+        if self._tried or not position or self._downloaded.seconds < MEASURED_SECONDS * position:
             return None
+        min_seconds = position * TRIAL_SECONDS * MIN_REMAINING_TRIALS
         counts = {self._downloaded: peer_bytes, self._passed_on: min(peer_bytes, own_bytes)}
         slow_rates = [
             rate
             for meter, held in counts.items()
-            if size_bytes - held > (rate := meter.rate(held)) * TRIAL_SECONDS * MIN_REMAINING_TRIALS
+            if size_bytes - held > (rate := meter.rate(held)) * min_seconds
         ]
         if not slow_rates:
             return None

@@ -219,16 +219,15 @@ class PeerSearch:
         monitor = SourceMonitor(self._peers, self._clock, own_node, self._own, peer, self._others)
         self._own.source = peer.node
         monitor.started(self._digest)
-        self._hub_switch.start_measuring(monitor.state.readable_bytes, self._held_bytes())
+
+        def progress() -> tuple[int, int, int]:
+            return monitor.position, monitor.state.readable_bytes, self._held_bytes()
 
         def check() -> AttemptFault | None:
-            fault, state = monitor.check(self._digest), monitor.state
-            held = state.readable_bytes, self._held_bytes()
-            if fault or state.source:  # only its time as the head counts
-                self._hub_switch.start_measuring(*held)
-                return fault
-            return self._hub_switch.check_peer(peer.node, *held, manifest.size_bytes)
+            fault = monitor.check(self._digest)
+            return fault or self._hub_switch.check_peer(peer.node, *progress(), manifest.size_bytes)
 
+        self._hub_switch.start_measuring(*progress())
         servers = self._peers.servers([peer], self._digest)
         try:
             with monitored(check, self._clock, self._cancellation) as cancellation:

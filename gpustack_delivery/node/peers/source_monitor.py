@@ -123,11 +123,19 @@ class SourceMonitor:
         self._restarts = 0
         self.state = DownloadState(0)
         """The source's, when it was last seen."""
+        self._head = ""  # the source's source, if that was the head when it was last seen
         self._missed_checks = 0
         self._checks = 0
         self._own_bytes = 0
         self._progress_at = clock.monotonic()
         self._compared = ("", 0, 0)  # (other node, own bytes, its bytes) at the last comparison
+
+    @property
+    def position(self) -> int:
+        """Return the source's place in the chain: 1 for the head, 2 for its reader, else 0."""
+        if not self.state.source:
+            return 1
+        return 2 if self.state.source == self._head else 0
 
     def started(self, digest: str) -> None:
         """Note the source's state before anything is read from it."""
@@ -166,6 +174,8 @@ class SourceMonitor:
         # Only the node right behind a slow link leaves. If all nodes further down did, they would
         # share the link of the last fast node.
         upstream = states.get(source.source)
+        if upstream:
+            self._head = "" if upstream.source else source.source
         slow = upstream and self._much_slower(own_bytes, source.source, upstream.readable_bytes)
         message = "another node is much faster"
         return SlowSource(FailureReason.SOURCE_UNAVAILABLE, message) if slow else None

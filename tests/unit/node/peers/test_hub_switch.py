@@ -17,7 +17,7 @@ class Reader:
         self.clock = ManualClock()
         self.held = 0
         self.switch = HubSwitch(self.clock)
-        self.switch.start_measuring(0, 0)
+        self.switch.start_measuring(1, 0, 0)
         self.receive(MEASURED_SECONDS, RATE)
 
     def receive(self, seconds: float, bytes_per_second: int) -> None:
@@ -33,22 +33,22 @@ def test_the_hub_is_tried_once_and_kept_if_it_is_twice_as_fast(
 ) -> None:
     """The trial takes a few seconds, and its bytes are kept either way."""
     reader = Reader()
-    assert reader.switch.check_peer("head", reader.held, reader.held, 300 * RATE) is not None
+    assert reader.switch.check_peer("head", 1, reader.held, reader.held, 300 * RATE) is not None
     assert reader.switch.due
     check = reader.switch.hub_check(lambda: reader.held, lambda: False)
     assert not reader.switch.due
     assert check() is None
     reader.receive(TRIAL_SECONDS, rate)
     assert (check() is None) is stays
-    reader.switch.start_measuring(reader.held, reader.held)
+    reader.switch.start_measuring(1, reader.held, reader.held)
     reader.receive(MEASURED_SECONDS, 1)
-    assert reader.switch.check_peer("head", reader.held, reader.held, 300 * RATE) is None
+    assert reader.switch.check_peer("head", 1, reader.held, reader.held, 300 * RATE) is None
 
 
 def test_the_hub_is_not_tried_for_a_short_rest() -> None:
     """It would cost more than it could save."""
     reader = Reader()
-    assert reader.switch.check_peer("head", reader.held, reader.held, 150 * RATE) is None
+    assert reader.switch.check_peer("head", 1, reader.held, reader.held, 150 * RATE) is None
 
 
 def test_a_node_at_the_hub_checks_for_peers_at_growing_intervals() -> None:

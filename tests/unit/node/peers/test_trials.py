@@ -141,3 +141,23 @@ def test_a_slow_head_is_not_its_own_alternative_once_ready(chain: Chain) -> None
 
     assert isinstance(chain.read(SECOND, head_finishes), HubTrial)
     assert chain.source_of(SECOND) == "hub"
+
+
+@pytest.mark.parametrize(
+    ("node", "seconds_left", "tries"),
+    [(THIRD, 400, True), (THIRD, 200, False), (NODES[3], 400, False)],
+    ids=["third", "third, short rest", "fourth"],
+)
+def test_the_third_node_tries_the_hub_if_the_chain_stays_slow(
+    chain: Chain, node: str, seconds_left: int, *, tries: bool
+) -> None:
+    """The second may have lost its trial because it is slow too. Both trials cost 4% at most."""
+    chain.form_chain(NODES[3:4])
+    chain.size_bytes = (60 + seconds_left) * 1000
+
+    def slow_chain() -> Iterator[int]:
+        for second in range(3, 90, 3):
+            chain.hold(second * 1000, *NODES[:4])
+            yield 3
+
+    assert isinstance(chain.read(node, slow_chain), HubTrial) is tries
