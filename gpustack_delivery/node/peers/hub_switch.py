@@ -24,6 +24,8 @@ MEASURED_SECONDS: Final = 30.0
 TRIAL_SECONDS: Final = 6.0
 MIN_REMAINING_TRIALS: Final = 25.0
 """The rest must last this many times all trials, so that they cost the hub at most 4% of a tree."""
+MAX_LAG_BYTES: Final = 16 << 20
+"""A reader may be this far behind a healthy peer, because ranges in flight do not count yet."""
 
 
 class BetterSource(AttemptFault):
@@ -77,8 +79,7 @@ class HubSwitch:
     ) -> HubTrial | None:
         """Return a fault if the hub is to be tried instead of a peer.
 
-        The peer may download slowly, or pass its bytes on slowly. A node that has more than the
-        peer, from linked files, receives nothing through no fault of the peer.
+        The peer may download slowly, or pass its bytes on slowly and leave this node behind.
 
         Args:
             node: the peer's name.
@@ -92,7 +93,9 @@ class HubSwitch:
         if self._tried or not position or self._downloaded.seconds < MEASURED_SECONDS * position:
             return None
         min_seconds = position * TRIAL_SECONDS * MIN_REMAINING_TRIALS
-        counts = {self._downloaded: peer_bytes, self._passed_on: min(peer_bytes, own_bytes)}
+        counts = {self._downloaded: peer_bytes}
+        if peer_bytes - own_bytes > MAX_LAG_BYTES:
+            counts[self._passed_on] = own_bytes
         slow_rates = [
             rate
             for meter, held in counts.items()

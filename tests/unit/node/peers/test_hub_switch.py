@@ -64,3 +64,12 @@ def test_a_node_at_the_hub_checks_for_peers_at_growing_intervals() -> None:
     while check() is None:
         reader.clock.advance(1)
     assert asked == [5, 15, 35, 75]
+
+
+def test_ranges_in_flight_do_not_make_a_peer_look_slow() -> None:
+    """Over slow links they are most of the bytes, and a hub that is no faster would win."""
+    reader = Reader()
+    assert reader.switch.check_peer("head", 1, reader.held, 0, 300 * RATE) is not None
+    check = reader.switch.hub_check(lambda: reader.held, lambda: False)
+    reader.receive(TRIAL_SECONDS, RATE)
+    assert check() is not None
