@@ -57,8 +57,9 @@ class HubSwitch:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.slow_node = ""
-        """The peer that was left for a trial; it is not read from unless the trial is lost."""
+        """The peer that was left for a trial, unless the trial was lost."""
         self._tried = False
+        self._serves_slowly = False
         self._position = 0
         self._to_beat: float | None = None
         self._downloaded = self._passed_on = _Meter(clock, 0)
@@ -67,6 +68,10 @@ class HubSwitch:
     def due(self) -> bool:
         """Say whether the hub is to be tried now."""
         return self._to_beat is not None
+
+    def avoids(self, node: str) -> bool:
+        """Say whether a peer serves slowly, so that it is no source however far ahead it is."""
+        return self._serves_slowly and node == self.slow_node
 
     def start_measuring(self, position: int, peer_bytes: int, own_bytes: int) -> None:
         """Start measuring a peer; the arguments are those of `check_peer`."""
@@ -103,6 +108,7 @@ class HubSwitch:
         ]
         if not slow_rates:
             return None
+        self._serves_slowly = self._passed_on in counts
         self._tried, self._to_beat, self.slow_node = True, min(slow_rates), node
         return HubTrial(
             FailureReason.SOURCE_UNAVAILABLE, "it is slow, and its source may be faster"

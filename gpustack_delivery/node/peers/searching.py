@@ -149,6 +149,7 @@ class PeerSearch:
         """
 
         def has_better() -> bool:
+            self._previous = ""  # not called during a trial, nor after a lost one
             states = self._directory.states(self._digest)
             return bool(self._holder(states) or self._predecessor(states)[0])
 
@@ -161,7 +162,8 @@ class PeerSearch:
             hub_failed = not (isinstance(fault, BetterSource) or _is_local(fault))
             if not (hub_failed and self._hub_switch.slow_node):
                 raise
-            self._hub_switch.slow_node = ""  # better than a hub that fails
+            # A slow peer is better than a hub that fails.
+            self._previous, self._hub_switch.slow_node = self._hub_switch.slow_node, ""
             raise BetterSource(fault.reason, str(fault), detail=fault.detail) from None
         finally:
             self._own.at_hub = False
@@ -170,7 +172,7 @@ class PeerSearch:
         return self._own.state.readable_bytes
 
     def _usable(self, peer: Peer) -> bool:
-        return peer.url not in self._failed and peer.node != self._hub_switch.slow_node
+        return peer.url not in self._failed and not self._hub_switch.avoids(peer.node)
 
     def _holder(self, states: PeerStates) -> Peer | None:
         ready = holders(self._directory.own_node, states)

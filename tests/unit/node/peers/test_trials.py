@@ -161,3 +161,16 @@ def test_the_third_node_tries_the_hub_if_the_chain_stays_slow(
             yield 3
 
     assert isinstance(chain.read(node, slow_chain), HubTrial) is tries
+
+
+def test_a_head_that_gets_ahead_again_is_read_from(chain: Chain) -> None:
+    """It only seemed slow, and staying at the hub would cost a second copy."""
+
+    def head_overtakes() -> Iterator[int]:
+        chain.hold(1000, SECOND)
+        chain.hold(2000, HEAD)
+        yield 6
+
+    with pytest.raises(BetterSource):
+        chain.try_hub(head_overtakes)
+    assert chain.source_of(SECOND) == HEAD
