@@ -8,7 +8,7 @@ Rules: PS-CLI-02.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from gpustack_delivery.decisions.peering import Peer, fast_enough
@@ -24,7 +24,7 @@ BYTES_PER_PEER: Final = 16 << 20
 """Less is not worth another listing and connection."""
 MEASURED_SECONDS: Final = 6.0
 RETRY_SECONDS: Final = 60.0
-"""When slow peers are first measured again; the interval doubles."""
+"""When slow peers are first measured again, or more are looked for; the interval doubles."""
 
 
 class ChangePeers(AttemptFault):
@@ -32,10 +32,15 @@ class ChangePeers(AttemptFault):
 
 
 class ReadyPeers:
-    """One attempt's choice. Used by one thread at a time."""
+    """One attempt's choice. Used by one thread at a time.
 
-    def __init__(self, clock: Clock) -> None:
+    Args:
+        look_up: asks the API server which peers are ready.
+    """
+
+    def __init__(self, clock: Clock, look_up: Callable[[], Sequence[Peer]]) -> None:
         self._clock = clock
+        self._look_up = look_up
         self._candidates: Sequence[Peer] = ()
         self._rates: dict[Peer, float] = {}
         self._started_at = self._measured_at = self._progress_at = 0.0
@@ -69,7 +74,7 @@ class ReadyPeers:
         return self._measured_at - self._progress_at >= STALL_SECONDS
 
     def check(self, servers: Mapping[Peer, FileServer]) -> ChangePeers | None:
-        """Return a fault if a peer in use is too slow, or slow ones are due for another try."""
+        """Return a fault if a peer in use is too slow, or others are due for a try."""
         now = self._clock.monotonic()
         if now - self._measured_at < MEASURED_SECONDS:
             return None
@@ -81,9 +86,13 @@ class ReadyPeers:
         if slow := servers.keys() - fast_enough(self._candidates, self._rates):
             nodes = ", ".join(sorted(peer.node for peer in slow))
             return ChangePeers(FailureReason.SOURCE_UNAVAILABLE, f"slower than others: {nodes}")
-        left = any(peer in self._rates and peer not in servers for peer in self._candidates)
-        if left and now - self._started_at >= self._retry_seconds:
+        if now - self._started_at < self._retry_seconds:
+            return None
+        self._retry_seconds *= 2
+        if any(peer in self._rates and peer not in servers for peer in self._candidates):
             self._rates.clear()
-            self._retry_seconds *= 2
             return ChangePeers(FailureReason.SOURCE_UNAVAILABLE, "slow peers get another try")
+        ready = self._look_up()[:CANDIDATES] if len(servers) < self._max_peers else ()
+        if any(peer not in self._candidates for peer in ready):
+            return ChangePeers(FailureReason.SOURCE_UNAVAILABLE, "another peer has become ready")
         return None

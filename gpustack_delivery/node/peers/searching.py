@@ -73,7 +73,7 @@ class PeerSearch:
         self._others: list[Peer] = []
         self._retried: set[str] = set()
         self._hub_switch = HubSwitch(clock)
-        self._ready = ReadyPeers(clock)
+        self._ready = ReadyPeers(clock, lambda: self._holders(directory.states(digest)))
         self._chain = DownloadChain(directory.own_node, peers, clock, digest, cancellation, own)
         self._previous = ""
         self._has_hub = False
@@ -174,9 +174,11 @@ class PeerSearch:
     def _usable(self, peer: Peer) -> bool:
         return peer.url not in self._failed and not self._hub_switch.avoids(peer.node)
 
+    def _holders(self, states: PeerStates) -> list[Peer]:
+        return list(filter(self._usable, holders(self._directory.own_node, states)))
+
     def _holder(self, states: PeerStates) -> Peer | None:
-        ready = holders(self._directory.own_node, states)
-        self._ready.update([peer for peer in ready if self._usable(peer)])
+        self._ready.update(self._holders(states))
         return self._ready.first()
 
     def _predecessor(self, states: PeerStates, previous: str = "") -> tuple[Peer | None, set[str]]:

@@ -192,7 +192,7 @@ def test_peers_below_a_third_of_the_best_rate_are_left_out(rates, kept):
 def test_a_peer_that_was_slow_is_measured_again_ever_more_rarely():
     """It may have been busy for a moment, or a limit of this node may have slowed it."""
     clock, a, b = ManualClock(), Peer("a", ""), Peer("b", "")
-    ready, servers, used_at = ready_peers.ReadyPeers(clock), dict[Peer, FileServer](), []
+    ready, servers, used_at = ready_peers.ReadyPeers(clock, list), dict[Peer, FileServer](), []
     ready.update([a, b])
     for second in range(0, 600, 6):
         if not servers or ready.check(servers):
@@ -208,3 +208,16 @@ def test_a_peer_that_was_slow_is_measured_again_ever_more_rarely():
                 server.received(100 if peer == a else 1)
             clock.advance(6)
     assert used_at == [0, 66, 192, 438]
+
+
+def test_a_peer_that_becomes_ready_later_is_noticed():
+    """Lookups get rarer, and one that fails or finds nothing new does not disturb the download."""
+    clock, a, b = ManualClock(), Peer("a", ""), Peer("b", "")
+    ready = ready_peers.ReadyPeers(clock, iter([[], [a], [a, b]]).__next__)
+    ready.update([a])
+    ready.start_measuring()
+    servers, changed_at = {a: FileServer(clock, "", RequestSlots(clock, 1))}, []
+    for second in range(6, 480, 6):
+        clock.advance(6)
+        changed_at += [second] if ready.check(servers) else []
+    assert changed_at == [240]
