@@ -21,6 +21,8 @@ RESPONSE_SECONDS: Final = 5.0
 _LONGEST_PAUSE_SECONDS: Final = 122.0
 _LONGEST_WAIT_SECONDS: Final = CALL_SECONDS - RESPONSE_SECONDS
 _PLANNED_CALLS: Final = 16
+_SHORT_PAUSE_SECONDS: Final = 6.0
+"""Up to this backoff no call is shortened: a miss costs little, and later calls can still aim."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,10 +50,10 @@ class WaitingCall:
             needed: the estimated remaining download time in seconds; None if unknown.
         """
         left = min(self.deadline_seconds, CALL_SECONDS) - RESPONSE_SECONDS - waited
-        if needed is None:
-            return min(DEFAULT_WAIT_SECONDS - waited, left)
-        if needed <= left:
+        if needed is not None and needed <= left:
             return left
+        if needed is None or self.last_pause_seconds <= _SHORT_PAUSE_SECONDS:
+            return min(DEFAULT_WAIT_SECONDS - waited, left)
         return min(self._planned_wait(waited + needed) - waited, left)
 
     def _planned_wait(self, needed: float) -> float:

@@ -67,3 +67,10 @@ def test_a_caller_with_a_short_timeout_does_not_wait() -> None:
         True,
         True,
     ]
+
+
+@pytest.mark.parametrize("pause", [0.5, 1, 2, 4])
+def test_no_call_is_shortened_while_the_backoff_is_short(pause: float) -> None:
+    """Early estimates are poor where downloads share a link, and each answer doubles it."""
+    call = WaitingCall(CALL_SECONDS, pause)
+    assert min(call.seconds_left(0, needed) for needed in DURATIONS) == 30
