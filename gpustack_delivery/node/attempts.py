@@ -149,11 +149,11 @@ class Attempts:
         Args:
             seconds_left: returns how much longer to wait, given how long the download still needs.
         """
-        clock = self._clock
+        clock, needed = self._clock, None
         with self._condition:
             while not self._waiters_released and (attempt := self._running.get(digest)) is not None:
-                left = seconds_left(attempt.seconds_needed(clock.monotonic()))
-                if left <= 0:
+                needed = attempt.seconds_needed(clock.monotonic()) or needed  # none between sources
+                if (left := seconds_left(needed)) <= 0:
                     return
                 clock.wait(self._condition, min(left, POLL_SECONDS))
 

@@ -5,10 +5,13 @@ from __future__ import annotations
 import os
 import threading
 from concurrent.futures import Future
+from itertools import chain, repeat
+from unittest.mock import Mock
 
 import pytest
 
 from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.node.attempt import Attempt
 from gpustack_delivery.node.mounting import Mounter
 from gpustack_delivery.node.socket_server import WORKERS
 from spec_tests.waiting import eventually
@@ -45,6 +48,25 @@ def test_a_call_answers_after_half_a_minute(node: NodeHarness, digest: str) -> N
     code, message = call.result()
     assert (code, "received" in message) == ("ABORTED", True)
     assert node.clock.now() - began >= 30
+
+
+def test_the_last_call_outlasts_a_change_of_source(
+    node: NodeHarness, digest: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The speed is unknown for a moment then, which must not end the call."""
+    estimates = Mock(side_effect=chain([40.0], repeat(None)))
+    monkeypatch.setattr(Attempt, "seconds_needed", estimates)
+    call = start_waiting_call(node, digest)
+    eventually(lambda: estimates.called)
+    node.clock.advance(35)
+
+    def decided_again() -> bool:
+        node.clock.advance(0.2)
+        return call.done() or estimates.call_count > 2
+
+    eventually(decided_again)
+    node.hub.gate.set()
+    assert call.result(timeout=20) == ("OK", "")
 
 
 def test_a_failure_is_returned_at_once(node: NodeHarness, digest: str) -> None:
