@@ -76,7 +76,7 @@ class PeerSearch:
         self._ready = ReadyPeers(clock, lambda: self._holders(directory.states(digest)))
         self._chain = DownloadChain(directory.own_node, peers, clock, digest, cancellation, own)
         self._previous = ""
-        self._has_hub = False
+        self._has_hub = True
         self._gathered = False
         self._reads_ready = False
         self._missing_bytes = 0
@@ -106,7 +106,7 @@ class PeerSearch:
             AttemptFault: `Canceled`.
         """
         own = self._directory.own_node
-        self._has_hub = wait
+        self._has_hub &= wait  # false from the first listing that the hub could not give
         if not wait:  # a slow peer may be the only source
             self._hub_switch.slow_node = ""
         while not self._hub_switch.due:
