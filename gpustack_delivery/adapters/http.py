@@ -31,6 +31,7 @@ from gpustack_delivery.adapters.proxies import ProxyRule
 from gpustack_delivery.adapters.rate_limits import RateLimits
 from gpustack_delivery.adapters.redirects import RedirectChain, RedirectRefused
 from gpustack_delivery.adapters.transport import (
+    BodyTooLarge,
     CredentialFault,
     HttpResponse,
     RateLimited,
@@ -310,7 +311,7 @@ def _read_body(raw: Any, limit_bytes: int) -> bytes:
     while piece := raw.read1(64 << 10, decode_content=True):
         body += piece
         if len(body) > limit_bytes:
-            raise TransportFault(f"a body over {limit_bytes >> 20} MiB")
+            raise BodyTooLarge(f"a body over {limit_bytes >> 20} MiB")
     return bytes(body)
 
 

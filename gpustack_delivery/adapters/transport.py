@@ -58,6 +58,10 @@ class RateLimited(TransportFault):
         self.seconds = seconds
 
 
+class BodyTooLarge(TransportFault):
+    """The response's body is over the caller's limit."""
+
+
 class CredentialFault(TransportFault):
     """The credential is not a valid header value."""
 

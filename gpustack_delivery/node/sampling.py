@@ -14,6 +14,7 @@ from typing import Final
 
 from gpustack_delivery.adapters.http import CredentialFault, Http, RateLimited, TransportFault
 from gpustack_delivery.adapters.redirects import same_origin
+from gpustack_delivery.adapters.transport import BodyTooLarge
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.node.downloading import Cancellation, NodeDownloadLimits, TargetFile
 from gpustack_delivery.node.downloading.fetching import RETRIES
@@ -89,6 +90,8 @@ class Sampler:
                 )
         except CredentialFault as fault:
             raise AttemptFault(FailureReason.ACCESS_DENIED, str(fault)) from None
+        except BodyTooLarge as fault:
+            raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, str(fault)) from None
         except RateLimited as limited:
             raise RetryableFailure(str(limited), limited.seconds) from None
         except TransportFault as fault:

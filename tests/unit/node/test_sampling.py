@@ -97,6 +97,14 @@ def test_a_passing_failure_is_waited_out(status, headers, times, patient):
         assert sample(hub.url, patient=patient) == CONTENT[1000:1100]
 
 
+def test_a_hub_that_ignores_ranges_is_asked_once() -> None:
+    """A retry would get the same body, too large to read for a sample."""
+    with Origin(lambda seen, wire: wire.respond(200, bytes(2 << 20))) as hub:
+        with pytest.raises(AttemptFault):
+            sample(hub.url)
+        assert len(hub.seen) == 1
+
+
 def test_a_cancelled_attempt_is_not_retried() -> None:
     """Cancellation ends the retry delay, and no further request is sent."""
     cancellation = Cancellation()
