@@ -50,10 +50,10 @@ def run_artifact(kube: EmulatedKube) -> None:
     kube.put(MODEL_DEPLOYMENTS, artifact_harness.DEPLOYMENT)
     with artifact_harness.ArtifactHarness(kube) as run:
         run.create()
-        kube.delete(MODEL_DEPLOYMENTS, "chat", "team")
         if kube.find(MODEL_ARTIFACTS, "model", "team"):
             kube.delete(MODEL_ARTIFACTS, "model", "team")
         run.settle()
+        kube.delete(MODEL_DEPLOYMENTS, "chat", "team")
         run.advance(2)
 
 
