@@ -192,10 +192,10 @@ class Collector:
         sizes = cache.partials.sizes() if stale else {}
         for digest in stale:
             _log.info("partial download removed, not requested for a day: digest=%s", digest)
-            before = cache.trees.stored_bytes()
+            before = cache.trees.occupied_bytes()
             cache.partials.discard(digest)
             # The difference is what only its links kept, unless a tree was published meanwhile.
-            linked_bytes = max(before - cache.trees.stored_bytes(), 0)
+            linked_bytes = max(before - cache.trees.occupied_bytes(), 0)
             cache.trees.links_changed()
             self._metrics.removed(sizes.get(digest, 0) + linked_bytes)
         cache.partials.discard_abandoned_imports()
@@ -295,10 +295,10 @@ class Collector:
                 continue
             if fits(self._usage(), need_bytes + self._reserved(), watermarks.high_percent):
                 return
-            before = trees.stored_bytes()
+            before = trees.occupied_bytes()
             partials.drop_links(digest, files)
             trees.links_changed()
-            freed_bytes = max(before - trees.stored_bytes(), 0)
+            freed_bytes = max(before - trees.occupied_bytes(), 0)
             self._metrics.removed(freed_bytes)
             _log.info("links dropped: digest=%s size=%s", digest, format_binary(freed_bytes))
 

@@ -10,13 +10,18 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Set
 from contextlib import suppress
+from pathlib import Path
+from typing import TypeAlias
 
 from gpustack_delivery.node.cache import CacheRoot, hex_of
 from gpustack_delivery.node.directories import walk
 from gpustack_delivery.node.links import linked_files
 from gpustack_delivery.node.markers import Marker
+
+File: TypeAlias = tuple[int, int]
+"""A file's inode and size."""
 
 
 class TreeSizes:
@@ -25,8 +30,8 @@ class TreeSizes:
     def __init__(self, root: CacheRoot) -> None:
         self._root = root
         self._lock = threading.Lock()
-        self._shared: dict[str, Counter[tuple[int, int]]] = {}  # inode and size, by tree
-        self._links: dict[str, set[tuple[int, int]]] | None = None
+        self._shared: dict[str, Counter[File]] = {}
+        self._links: dict[str, set[File]] | None = None
 
     def linked(self) -> None:
         """Drop the cached scans: files of any tree may have new links."""
@@ -38,10 +43,12 @@ class TreeSizes:
         with self._lock:
             self._shared.pop(digest, None)
 
-    def total_bytes(self, markers: Iterable[Marker], partials: Iterable[str]) -> int:
-        """Return the space of trees, and of the links in the partial downloads of some digests."""
+    def total_bytes(
+        self, markers: Iterable[Marker], partials: Iterable[str], trashed: Set[File] = frozenset()
+    ) -> int:
+        """Return the space of trees, of some digests' links, and of files in the trash."""
         links = self._linked_files()
-        once = {file for digest in partials for file in links.get(hex_of(digest), ())}
+        once = {file for digest in partials for file in links.get(hex_of(digest), ())} | trashed
         total = 0
         for marker in markers:
             shared = self._shared_files(marker)
@@ -49,37 +56,51 @@ class TreeSizes:
             once |= shared.keys()
         return total + sum(size for _, size in once)
 
-    def orphaned_links(self, markers: Iterable[Marker], digest: str) -> set[tuple[int, int]]:
-        """Return the inode and size of the files that a partial download links and no tree has."""
-        files = set(self._linked_files().get(hex_of(digest), ()))
+    def orphaned_links(
+        self, markers: Iterable[Marker], digest: str, trashed: Set[File]
+    ) -> set[File]:
+        """Return the files that a partial download links and that no tree has."""
+        files = self._linked_files().get(hex_of(digest), set()) - trashed
         for marker in markers if files else ():
             files -= self._shared_files(marker).keys()
         return files
 
-    def _linked_files(self) -> dict[str, set[tuple[int, int]]]:
+    def _linked_files(self) -> dict[str, set[File]]:
         with self._lock:
             if self._links is None:  # trees are scanned later, so they see these files as shared
                 self._shared, self._links = {}, linked_files(self._root.partial)
             return self._links
 
-    def _shared_files(self, marker: Marker) -> Counter[tuple[int, int]]:
-        """Count a tree's hard-linked files by inode and size."""
+    def _shared_files(self, marker: Marker) -> Counter[File]:
         with self._lock:
             cached = self._shared
             known = cached.get(marker.digest)
         if known is not None:
             return known
-        found: Counter[tuple[int, int]] = Counter()
+        found: Counter[File] = Counter()
         with suppress(OSError):  # removed meanwhile, or a disk error that `health` reports
-            for file in walk(self._root.published / hex_of(marker.digest) / "tree"):
-                if file.is_file(follow_symlinks=False):
-                    info = file.stat(follow_symlinks=False)
-                    if info.st_nlink > 1:
-                        found[info.st_ino, info.st_size] += 1
+            found.update(_hard_linked(self._root.published / hex_of(marker.digest)))
             with self._lock:
                 cached[marker.digest] = found
         return found
 
 
-def _size(files: Counter[tuple[int, int]]) -> int:
+def trashed_files(directories: Iterable[Path]) -> set[File]:
+    """Return the files that trees in the trash share; removing another name frees none of them."""
+    found: set[File] = set()
+    for directory in directories:
+        with suppress(OSError):  # deleted meanwhile
+            found.update(_hard_linked(directory))
+    return found
+
+
+def _hard_linked(directory: Path) -> Iterator[File]:
+    for file in walk(directory / "tree"):
+        if file.is_file(follow_symlinks=False):
+            info = file.stat(follow_symlinks=False)
+            if info.st_nlink > 1:
+                yield info.st_ino, info.st_size
+
+
+def _size(files: Counter[File]) -> int:
     return sum(size * count for (_, size), count in files.items())

@@ -9,7 +9,7 @@ where it measures the disk again after each removal, the freed bytes are added u
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -27,10 +27,11 @@ from gpustack_delivery.node.cache import CacheRoot, digest_of
 from gpustack_delivery.node.digest_records import DigestRecord, DigestRecords
 from gpustack_delivery.node.directories import subdirectories
 from gpustack_delivery.node.markers import Marker, read_marker
-from gpustack_delivery.node.occupancy import TreeSizes
+from gpustack_delivery.node.occupancy import TreeSizes, trashed_files
 from gpustack_delivery.node.partials import Partials
 from gpustack_delivery.node.records import read_record
 from gpustack_delivery.node.references import digest_of_mount
+from gpustack_delivery.node.trees import mounted_trash
 from gpustack_delivery.ports import Disk, FilesystemUsage, Mount
 from gpustack_delivery.vocabulary.node_store import NodeStoreSpec, Watermarks
 
@@ -70,7 +71,7 @@ def effective_watermarks(spec: NodeStoreSpec, disk: Disk, kubelet: Path, cache: 
 
 
 def plan(
-    root: CacheRoot, disk: Disk, mounts: Iterable[Mount], inputs: CollectionInputs
+    root: CacheRoot, disk: Disk, mounts: Sequence[Mount], inputs: CollectionInputs
 ) -> tuple[Verdict, ...]:
     """Return a verdict for each partial download and each published tree, in the order of removal.
 
@@ -82,7 +83,7 @@ def plan(
     stored = DigestRecords(root, disk)
     stored.load()
     records = stored.all()
-    content = _Content(root)
+    content = _Content(root, mounts)
     return (
         *_partials(content, records, inputs.now),
         *_trees(content, records, _referenced(root, mounts), inputs),
@@ -93,16 +94,18 @@ def plan(
 class _Content:
     """What is left of a cache as the planned removals go on."""
 
-    def __init__(self, root: CacheRoot) -> None:
+    def __init__(self, root: CacheRoot, mounts: Iterable[Mount]) -> None:
         self.markers = {marker.digest: marker for marker in _markers(root)}
         self.partials = Partials(root).sizes()
         self.freed_bytes = 0
         self._sizes = TreeSizes(root)
         self._with_links = set(self.partials)
+        self._trashed = trashed_files(mounted_trash(root, (mount.root for mount in mounts)))
 
     def orphaned_bytes(self, digest: str) -> int:
         """Return the size of the files that a partial download links and no remaining tree has."""
-        return sum(size for _, size in self._sizes.orphaned_links(self.markers.values(), digest))
+        files = self._sizes.orphaned_links(self.markers.values(), digest, self._trashed)
+        return sum(size for _, size in files)
 
     def remove(self, kept: Verdict) -> Verdict:
         """Turn a verdict into a removal, with the bytes that it frees."""
@@ -118,8 +121,8 @@ class _Content:
         return replace(kept, removed=True, freed_bytes=freed_bytes)
 
     def _stored_bytes(self) -> int:
-        downloaded = sum(self.partials.values())
-        return downloaded + self._sizes.total_bytes(self.markers.values(), self._with_links)
+        stored = self._sizes.total_bytes(self.markers.values(), self._with_links, self._trashed)
+        return stored + sum(self.partials.values())
 
 
 def _partials(

@@ -30,7 +30,7 @@ from gpustack_delivery.node.directories import subdirectories, try_delete_tree
 from gpustack_delivery.node.inspection import TreeInspector
 from gpustack_delivery.node.links import place_links
 from gpustack_delivery.node.markers import Marker, read_listing, read_marker
-from gpustack_delivery.node.occupancy import TreeSizes
+from gpustack_delivery.node.occupancy import File, TreeSizes, trashed_files
 from gpustack_delivery.node.partials import partial_digests
 from gpustack_delivery.node.records import log_host_fault, raise_if_exhausted
 from gpustack_delivery.node.sealing import seal
@@ -39,6 +39,11 @@ from gpustack_delivery.vocabulary.manifest import Manifest
 
 _TRASHED: Final = re.compile(r"/trash/([^/]+)/(?:views/.+/)?tree$")
 _log = logging.getLogger(__name__)
+
+
+def mounted_trash(root: CacheRoot, mounted_roots: Iterable[str]) -> set[Path]:
+    """Return the directories in the trash whose tree, or a view of it, is one of these roots."""
+    return {root.trash / match[1] for each in mounted_roots if (match := _TRASHED.search(each))}
 
 
 class Trees:
@@ -54,6 +59,7 @@ class Trees:
         self._inspectors: dict[str, TreeInspector] = {}
         self._serial = count()
         self._sizes = TreeSizes(root)
+        self._trashed: Set[File] = frozenset()
 
     def load(self) -> None:
         """Read every marker; clean up after interrupted publications."""
@@ -85,16 +91,20 @@ class Trees:
         """Return the space of the trees and of the files that downloads link, each counted once."""
         return self._sizes.total_bytes(self.markers(), partial_digests(self._root))
 
+    def occupied_bytes(self) -> int:
+        """Like `stored_bytes`, plus the shared files of what `empty_trash` had to keep."""
+        return self._sizes.total_bytes(self.markers(), partial_digests(self._root), self._trashed)
+
     def own_bytes(self, digest: str) -> int:
         """Return the bytes that removing a tree would free; 0 if it is not published."""
         markers, partials = self.markers(), partial_digests(self._root)
         others = (marker for marker in markers if marker.digest != digest)
-        total_bytes = self._sizes.total_bytes
-        return total_bytes(markers, partials) - total_bytes(others, partials)
+        total_bytes, trashed = self._sizes.total_bytes, self._trashed
+        return total_bytes(markers, partials, trashed) - total_bytes(others, partials, trashed)
 
-    def orphaned_links(self, digest: str) -> set[tuple[int, int]]:
-        """Return the inode and size of the files that a partial download links and no tree has."""
-        return self._sizes.orphaned_links(self.markers(), digest)
+    def orphaned_links(self, digest: str) -> set[File]:
+        """Return the files that a partial download links and that no tree has."""
+        return self._sizes.orphaned_links(self.markers(), digest, self._trashed)
 
     def links_changed(self) -> None:
         """Note that a partial download has made or lost links."""
@@ -200,10 +210,11 @@ class Trees:
         Args:
             mounted_roots: the roots of all live mounts, as the mount table writes them.
         """
-        mounted = {match[1] for root in mounted_roots if (match := _TRASHED.search(root))}
+        mounted = mounted_trash(self._root, mounted_roots)
         for path in subdirectories(self._root.trash):
-            if path.name not in mounted:
+            if path not in mounted:
                 try_delete_tree(path)
+        self._trashed = trashed_files(mounted)
 
     def _intact_tree(self, digest: str) -> Path | None:
         """Return the published tree if it is intact; move a damaged one to the trash."""

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import fcntl
 import os
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from gpustack_delivery.node.cache import CacheRoot
 from gpustack_delivery.node.links import place_links
-from gpustack_delivery.node.planning import CollectionInputs, plan
+from gpustack_delivery.node.planning import CollectionInputs, Verdict, plan
 from gpustack_delivery.vocabulary.node_store import Watermarks
 from spec_tests.waiting import eventually
 from tests.unit.node.fake_hub import manifest_of
@@ -40,6 +41,13 @@ def copies(folder: Path) -> int:
     return list(read_files(folder).values()).count(WEIGHTS)
 
 
+def dry_run(node: NodeHarness) -> tuple[Verdict, ...]:
+    """Return the verdicts of `gc --dry-run`."""
+    usage = node.disk.usage(node.cache)
+    inputs = CollectionInputs(usage, Watermarks(75, 70), set(), node.clock.now())
+    return plan(CacheRoot(node.cache, node.disk), node.disk, node.mounts.table(), inputs)
+
+
 def release_old_tree(node: NodeHarness) -> None:
     """Make the old revision a candidate for collection."""
     node.unpublish()
@@ -59,9 +67,7 @@ def test_links_of_an_idle_download_are_dropped(
         place_links(workspace, manifest_of(NEW).entries)
         (workspace / "tree/w").chmod(0o555)
     release_old_tree(node)
-    usage = node.disk.usage(node.cache)
-    inputs = CollectionInputs(usage, Watermarks(75, 70), set(), node.clock.now())
-    verdicts = plan(CacheRoot(node.cache, node.disk), node.disk, (), inputs)
+    verdicts = dry_run(node)
     node.collect()
     assert (copies(node.cache), read_files(workspace / "tree")) == (0, {"name": b"n"})
     assert [verdict.freed_bytes for verdict in verdicts] == [0, len("old"), len(WEIGHTS)]
@@ -108,3 +114,25 @@ def test_a_resume_drops_a_link_that_was_being_hashed(node: NodeHarness, workspac
     os.link(link, link.with_suffix(".new"))
     resumed = node.plugin._cache.partials.begin(DIGEST, 0)
     assert [path.suffix for path in resumed.state.iterdir()] == [".link"]
+
+
+def test_files_of_a_mounted_tree_in_the_trash_do_not_count_as_freed(
+    node: NodeHarness, workspace: Path
+) -> None:
+    """A damaged tree stays until its Pod ends, so dropping links to it would gain nothing."""
+    (old,) = node.plugin._cache.trees.markers()
+    node.disk.used_bytes = 0
+    other = node.add_artifact("other", repository="org/other", files=NEW | {"name": b"other"})
+    node.mount(other, "u3", name="other")
+    node.wait_for_attempts()
+    node.unpublish("u3")
+    node.plugin._cache.trees.discard_damaged(old.digest, "a file was edited")
+    (mount,), (trashed,) = node.mounts.table(), node.cache.glob("trash/*/tree")
+    node.mounts.mounts = [replace(mount, root=str(trashed))]  # as the kernel follows a rename
+    node.clock.advance(700)
+    node.disk.used_bytes = node.disk.total_bytes
+    verdicts = dry_run(node)
+    node.collect()
+    removed = node.metric("gpustack_model_manager_gc_removed_bytes_total")
+    planned = sum(verdict.freed_bytes for verdict in verdicts)
+    assert (planned, removed, copies(workspace)) == (len("other"), len("other"), 1)
