@@ -59,7 +59,7 @@ class HubSwitch:
         self.slow_node = ""
         """The peer that was left for a trial, unless the trial was lost."""
         self._tried = False
-        self._serves_slowly = False
+        self._slow_servers: set[str] = set()
         self._position = 0
         self._to_beat: float | None = None
         self._downloaded = self._passed_on = _Meter(clock, 0)
@@ -71,7 +71,11 @@ class HubSwitch:
 
     def avoids(self, node: str) -> bool:
         """Say whether a peer serves slowly, so that it is no source however far ahead it is."""
-        return self._serves_slowly and node == self.slow_node
+        return bool(self.slow_node) and node in self._slow_servers
+
+    def cancel_trial(self) -> None:
+        """Give up a trial that is due, because there is no source to try."""
+        self._to_beat, self.slow_node = None, ""
 
     def start_measuring(self, position: int, peer_bytes: int, own_bytes: int) -> None:
         """Start measuring a peer; the arguments are those of `check_peer`."""
@@ -95,21 +99,29 @@ class HubSwitch:
         """
         if position != self._position:  # e.g. it looks like the head during its own trial
             self.start_measuring(position, peer_bytes, own_bytes)
-        if self._tried or not position or self._downloaded.seconds < MEASURED_SECONDS * position:
+        behind = peer_bytes - own_bytes > MAX_LAG_BYTES
+        if not behind:  # waiting for its download says nothing about its uplink
+            self._passed_on = _Meter(self._clock, own_bytes)
+        elif self._passed_on.seconds < MEASURED_SECONDS / 2:
+            return None
+        # Leaving a slow uplink may have led to another one, so that trial does not count.
+        tried = self._tried and not self.avoids(self.slow_node)
+        if tried or not position or self._downloaded.seconds < MEASURED_SECONDS * position:
             return None
         min_seconds = position * TRIAL_SECONDS * MIN_REMAINING_TRIALS
         counts = {self._downloaded: peer_bytes}
-        if peer_bytes - own_bytes > MAX_LAG_BYTES:
+        if behind:
             counts[self._passed_on] = own_bytes
-        slow_rates = [
-            rate
+        slow_rates = {
+            meter: rate
             for meter, held in counts.items()
             if size_bytes - held > (rate := meter.rate(held)) * min_seconds
-        ]
+        }
         if not slow_rates:
             return None
-        self._serves_slowly = self._passed_on in counts
-        self._tried, self._to_beat, self.slow_node = True, min(slow_rates), node
+        self._tried, self._to_beat, self.slow_node = True, min(slow_rates.values()), node
+        if slow_rates.get(self._passed_on) == self._to_beat:
+            self._slow_servers.add(node)
         return HubTrial(
             FailureReason.SOURCE_UNAVAILABLE, "it is slow, and its source may be faster"
         )

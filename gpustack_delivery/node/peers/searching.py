@@ -76,6 +76,7 @@ class PeerSearch:
         self._ready = ReadyPeers(clock, lambda: self._holders(directory.states(digest)))
         self._chain = DownloadChain(directory.own_node, peers, clock, digest, cancellation, own)
         self._previous = ""
+        self._left_for_trial: Peer | None = None
         self._has_hub = True
         self._gathered = False
         self._reads_ready = False
@@ -135,7 +136,10 @@ class PeerSearch:
             ):
                 self._stuck.add(node)
         # A trial uses the source of the chain's head: ready peers, or else the hub.
-        return self._holder(self._directory.states(self._digest))
+        if (ready := self._holder(self._directory.states(self._digest))) or wait:
+            return ready
+        self._hub_switch.cancel_trial()
+        return self._left_for_trial
 
     @contextmanager
     def monitor_hub(self, held_bytes: Callable[[], int]) -> Iterator[Cancellation]:
@@ -318,6 +322,7 @@ class PeerSearch:
         if isinstance(fault, HubTrial | StartedOver):
             self._previous = peer.node  # after a restart, the node furthest ahead is the faulty one
         if isinstance(fault, HubTrial):
+            self._left_for_trial = peer
             return
         if isinstance(fault, StartedOver | CircularSource) and peer.url not in self._retried:
             self._retried.add(peer.url)
