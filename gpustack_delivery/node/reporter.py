@@ -186,9 +186,12 @@ class Reporter:
 
     def _report(self, body: Json, collection: CollectionResult) -> None:
         """Write the status if it is due; on a conflict, read the object again and retry."""
+        uid, applied = _identity(body)
         for _ in range(_CONFLICT_TRIES):
+            if _identity(body)[0] != uid:
+                return  # recreated; the informer reports that
             stored = _stored_status(body)
-            facts = self._facts(body, collection)
+            facts = self._facts(applied, collection)
             status = content(facts, stored.conditions, now=self._clock.now())
             since = self._clock.monotonic() - self._written_at
             if not should_write(stored, status, seconds_since_write=since):
@@ -205,7 +208,7 @@ class Reporter:
                 return  # deleted; the informer reports a recreated one
         self._trigger.fire()
 
-    def _facts(self, body: Json, collection: CollectionResult) -> ReportFacts:
+    def _facts(self, generation: int, collection: CollectionResult) -> ReportFacts:
         markers, cache_error = self._cache.trees.markers(), self._health.problem
         cap_note = ""
         try:
@@ -214,7 +217,7 @@ class Reporter:
             if not cache_error:
                 raise
         return ReportFacts(
-            generation=body["metadata"].get("generation", 0),
+            generation=generation,
             capacity=self._capacity,
             models=tuple(self._entries(markers)),
             cache_error=cache_error,

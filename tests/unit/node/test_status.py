@@ -8,6 +8,7 @@ import threading
 import pytest
 
 from gpustack_delivery.errors import ConfigurationFault, Conflict
+from gpustack_delivery.node import report_trigger
 from gpustack_delivery.node.report_trigger import BURST
 from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
@@ -111,8 +112,32 @@ def test_repeated_conflicts_trigger_another_reconcile(node: NodeHarness) -> None
     assert len(tries) >= 5
 
 
-def test_status_writes_are_rate_limited(node: NodeHarness) -> None:
+def test_a_conflict_reports_no_generation_that_is_not_applied(
+    node: NodeHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The spec becomes invalid between a reconcile's read and its write."""
+    update = node.kube.update
+
+    def change_spec_first(*arguments, **keywords):
+        monkeypatch.setattr(node.kube, "update", update)
+        node.configure(generation=2, watermarks={"highPercent": 50, "lowPercent": 60})
+        return update(*arguments, **keywords)
+
+    monkeypatch.setattr(node.kube, "update", change_spec_first)
+    node.start()
+    eventually(lambda: node.condition("Ready").get("status") == "False", "the refusal")
+    statuses = [body["status"] for body in node.kube.writes]
+    assert {
+        condition["status"]
+        for status in statuses
+        for condition in status["conditions"]
+        if (status["observedGeneration"], condition["type"]) == (2, "Ready")
+    } == {"False"}
+
+
+def test_status_writes_are_rate_limited(node: NodeHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """Fifty mounts cause a few status writes, and the last one is up to date."""
+    monkeypatch.setattr(report_trigger, "BURST", BURST)
     digest = node.add_artifact()
     start_serving(node)
     node.mount(digest)
