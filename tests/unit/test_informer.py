@@ -107,9 +107,9 @@ def test_410_gone_causes_a_relist(harness: InformerHarness, *, as_event: bool) -
     else:
         harness.kube.next_errors = [gone()]
     harness.clock.advance(60)
-    eventually(lambda: harness.values() == {"new": "2"}, "the second list")
-    assert (("ns", "old"), "1", None) in harness.seen
-    assert (("ns", "new"), None, "2") in harness.seen
+    eventually(lambda: len(harness.seen) == 3, "the second list")
+    assert harness.values() == {"new": "2"}
+    assert harness.seen[1:] == [(("ns", "old"), "1", None), (("ns", "new"), None, "2")]
 
 
 def test_failures_back_off_and_keep_the_cache(harness: InformerHarness) -> None:

@@ -15,6 +15,7 @@ import grpc
 from emulator.folders import remove_folder
 from gpustack_delivery.csi_wire import csi_pb2
 from gpustack_delivery.node.collector import CollectionResult
+from gpustack_delivery.node.configuration import NOT_CONFIGURED
 from gpustack_delivery.node.downloading import NodeDownloadLimits
 from gpustack_delivery.node.hub_clients import HubClientFactory
 from gpustack_delivery.node.plugin import Plugin, PluginOptions
@@ -99,6 +100,15 @@ class NodeHarness:
         self._plugin.start()
         if wait:
             eventually(self.is_ready, "readiness")
+            eventually(self._is_started, "the watches and the first configuration")
+
+    def _is_started(self) -> bool:
+        """Say whether the watches are open and the spec is applied; readiness needs neither."""
+        plugin = self.plugin
+        informers = (plugin._artifacts, plugin._reporter._stores, plugin._reporter._bundles)
+        has_spec = self.kube.find(NODE_MODEL_STORES, NODE) is not None
+        unapplied = has_spec and plugin._configuration.fault == NOT_CONFIGURED
+        return all(informer._watch for informer in informers) and not unapplied
 
     def start_with_mount(self, files: dict[str, bytes] = FILES) -> str:
         """Start a plugin and mount one artifact for the Pod u1; return its digest."""
