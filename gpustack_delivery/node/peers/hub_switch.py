@@ -23,7 +23,7 @@ FIRST_CHECK_SECONDS: Final = 5.0
 MEASURED_SECONDS: Final = 30.0
 TRIAL_SECONDS: Final = 6.0
 MIN_REMAINING_TRIALS: Final = 25.0
-"""The rest must last this many times all trials, so that they cost the hub at most 4% of a tree."""
+"""The rest must last this many times all trials, so that they take at most 4% of its time."""
 MAX_LAG_BYTES: Final = 16 << 20
 """A reader may be this far behind a healthy peer, because ranges in flight do not count yet."""
 

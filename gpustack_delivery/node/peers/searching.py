@@ -77,7 +77,7 @@ class PeerSearch:
         self._chain = DownloadChain(directory.own_node, peers, clock, digest, cancellation, own)
         self._previous = ""
         self._left_for_trial: Peer | None = None
-        self._has_hub = True
+        self._hub_listed = True
         self._gathered = False
         self._reads_ready = False
         self._missing_bytes = 0
@@ -107,7 +107,6 @@ class PeerSearch:
             AttemptFault: `Canceled`.
         """
         own = self._directory.own_node
-        self._has_hub &= wait  # false from the first listing that the hub could not give
         if not wait:  # a slow peer may be the only source
             self._hub_switch.slow_node = ""
         while not self._hub_switch.due:
@@ -207,7 +206,8 @@ class PeerSearch:
         """
         while (peer := self.next_peer(wait=False)) is not None:
             with self._recording_failure(peer):
-                return self._listing(peer)
+                manifest, self._hub_listed = self._listing(peer), False
+                return manifest
         return None
 
     def fetch(
@@ -270,7 +270,7 @@ class PeerSearch:
                 return ChangePeers(lost.reason, str(lost))
             change = self._ready.check(servers)
             # Beside other downloads, the requests may be waiting for this node's own slots.
-            if not (self._ready.stalled and self._has_hub and self._peers.downloads() == 1):
+            if not (self._ready.stalled and self._hub_listed and self._peers.downloads() == 1):
                 return change
             stall = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "it sends nothing")
             for server in servers.values():

@@ -13,15 +13,14 @@ from tests.unit.node.peers.test_trials import HEAD, Chain
 
 
 @pytest.mark.parametrize(
-    ("ready", "rate", "waits", "downloads", "blamed"),
+    ("ready", "rate", "hub_lists", "downloads", "blamed"),
     [
-        pytest.param("a", 0, [True], 1, "a", id="one frozen peer"),
-        pytest.param("ab", 0, [True], 1, "ab", id="two frozen peers"),
-        pytest.param("a", 1, [True], 1, "", id="a slow peer"),
-        pytest.param("a", None, [True], 1, "", id="no open request"),
-        pytest.param("a", 0, [False], 1, "", id="no hub"),
-        pytest.param("a", 0, [True, False, True], 1, "", id="the hub's listing failed"),
-        pytest.param("a", 0, [True], 2, "", id="another download may hold the slots"),
+        pytest.param("a", 0, True, 1, "a", id="one frozen peer"),
+        pytest.param("ab", 0, True, 1, "ab", id="two frozen peers"),
+        pytest.param("a", 1, True, 1, "", id="a slow peer"),
+        pytest.param("a", None, True, 1, "", id="no open request"),
+        pytest.param("a", 0, False, 1, "", id="no hub, or its listing failed"),
+        pytest.param("a", 0, True, 2, "", id="another download may hold the slots"),
     ],
 )
 def test_one_stall_is_enough_if_there_is_a_hub(
@@ -29,7 +28,7 @@ def test_one_stall_is_enough_if_there_is_a_hub(
     *,
     ready: str,
     rate: int | None,
-    waits: list[bool],
+    hub_lists: bool,
     downloads: int,
     blamed: str,
 ) -> None:
@@ -44,7 +43,9 @@ def test_one_stall_is_enough_if_there_is_a_hub(
     cluster.start(HEAD)
     search, skipped = cluster.searches[HEAD], list[Any]()
     search._directory.start_cooldown = skipped.append
-    *_, peer = (search.next_peer(wait=wait) for wait in waits)
+    if not hub_lists:
+        search.listing()
+    peer = search.next_peer(wait=True)
     try:
         search.fetch(peer, SimpleNamespace(size_bytes=cluster.size_bytes), None, None)
     except AttemptFault as fault:
