@@ -6,6 +6,7 @@ Tests can write to the store directly, inspect the calls and inject errors.
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -54,6 +55,7 @@ class EmulatedWatch:
         self._stream = stream
         self.planned: list[WatchEvent | ApiFault] = []
         self.closed = self.silent = False
+        self.reader = threading.get_native_id()  # the thread that opens a watch reads it
 
     def __iter__(self) -> Iterator[WatchEvent]:
         """Yield the server's events, then the planned ones."""
@@ -143,8 +145,8 @@ class EmulatedKube:
     @property
     def watchers_idle(self) -> bool:
         """Whether every watcher has handled all events and waits for the next."""
-        watching = sum(not watch.closed for watch in self.watches)
-        return not self.clock.has_pending_wakeups() and len(self.clock.asleep()) >= watching
+        readers = {watch.reader for watch in self.watches if not watch.closed}
+        return not self.clock.has_pending_wakeups() and readers <= self.clock.asleep()
 
     def compact(self) -> None:
         """Expire every resourceVersion but the newest."""

@@ -143,7 +143,7 @@ class FakeMounts:
 
     def at(self, target: Path) -> list[Mount]:
         """Return the mounts of one target."""
-        return [mount for mount in self.mounts if mount.target == target]
+        return [mount for mount in self.mounts.copy() if mount.target == target]
 
 
 class FakeDisk:

@@ -43,7 +43,7 @@ class InformerHarness:
     def start(self) -> None:
         """Start and wait until it watches."""
         self.informer.start()
-        eventually(lambda: self.kube.watches, "a watch")
+        eventually(lambda: self.kube.watches and self.kube.watchers_idle, "a watch")
 
     def values(self) -> dict[str, str]:
         """Return the cached values by name."""
@@ -196,12 +196,9 @@ def test_a_cache_miss_restarts_the_watch(harness: InformerHarness) -> None:
     harness.kube.put(CONFIG_MAPS, config_map("a", "1"))
     assert not harness.values()
     harness.informer.restart_watch()
-
-    def seen() -> bool:
-        harness.clock.advance(1)
-        return harness.values() == {"a": "1"}
-
-    eventually(seen, "the object")
+    eventually(lambda: harness.clock.waiting, "the pause")
+    harness.clock.advance(1)
+    eventually(lambda: harness.values() == {"a": "1"}, "the object")
     harness.informer.restart_watch()
     assert not harness.kube.watches[-1].closed
 

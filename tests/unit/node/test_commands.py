@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import grpc
@@ -70,15 +71,18 @@ def test_the_registrar_recreates_its_socket_after_a_refusal(
     thread = threading.Thread(target=registrar.run, args=(stopping,))
     thread.start()
     path = registry / "model.csi.gpustack.ai-reg.sock"
-    eventually(path.exists, "the driver is announced")
-    first = path.stat().st_ino, path.stat().st_mtime_ns
+
+    def identity():
+        with suppress(FileNotFoundError):
+            found = path.stat()
+            return found.st_ino, found.st_mtime_ns
+        return None
+
+    first = eventually(identity, "the driver is announced")
     with grpc.insecure_channel(f"unix:{path}") as channel:
         notify = method(channel, f"{REGISTRATION}NotifyRegistrationStatus")
         notify(plugins_pb2.RegistrationStatus(error="no"), timeout=10, wait_for_ready=True)
-    eventually(
-        lambda: path.exists() and (path.stat().st_ino, path.stat().st_mtime_ns) != first,
-        "there is a new socket",
-    )
+    eventually(lambda: identity() not in (None, first), "there is a new socket")
     stopping.set()
     thread.join()
     registrar.stop()

@@ -26,7 +26,9 @@ def test_a_status_that_cannot_be_read_is_replaced(node: NodeHarness, status: obj
     """A malformed stored status does not stop the report."""
     body = node.kube.get(NODE_MODEL_STORES, NODE)
     node.kube.put(NODE_MODEL_STORES, body | {"status": status})
-    start_serving(node)
+    node.start()
+    eventually(lambda: node.status() != status, "a report")
+    assert node.condition("Ready")["reason"] == "Serving"
 
 
 def test_a_missing_ca_bundle_is_an_invalid_configuration_until_it_comes(node: NodeHarness) -> None:
