@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -16,12 +17,24 @@ from tests.unit.fakes import FakeDisk
 from tests.unit.node.harness import NodeHarness
 
 
+def remove(path: Path) -> None:
+    """Delete a path, again if the plugin has written below it meanwhile."""
+
+    def removed() -> bool:
+        with suppress(OSError):
+            delete_tree(path)
+            return True
+        return not path.exists()
+
+    eventually(removed, "the deletion")
+
+
 def test_a_cache_that_was_emptied_is_laid_out_again(node: NodeHarness) -> None:
     """The next mount delivers the tree again, and the next start accepts the root."""
     digest = node.start_with_mount()
     assert node.unpublish() == ("OK", "")
     for entry in node.cache.iterdir():
-        delete_tree(entry)
+        remove(entry)
     node.mount(digest, "u2")
     node.restart()
     assert node.publish(digest, "u3") == ("OK", "")
@@ -31,7 +44,7 @@ def test_a_removed_root_is_recreated_and_locked(node: NodeHarness) -> None:
     """Another plugin must not use the new one at the same time."""
     digest = node.add_artifact()
     node.start()
-    delete_tree(node.cache)
+    remove(node.cache)
     node.mount(digest)
     with pytest.raises(ConfigurationFault, match="in use by another model manager"):
         CacheRoot(node.cache, node.disk).open()

@@ -142,8 +142,13 @@ def test_wrong_bytes_blame_no_honest_peer(download, liar, blamed):
 def test_a_peer_that_hangs_is_left_in_mid_file(download, monkeypatch):
     """That happens before its request times out, which would blame it."""
     monkeypatch.setattr(source_monitor, "CHECK_SECONDS", 0.3)
-    monkeypatch.setattr(ready_peers, "MEASURED_SECONDS", 0.3)
-    blamed, _ = download(1, a=lambda _, wire: wire.wait_for_hangup(), b=serve)
+
+    def hang(_, wire):
+        # Only now, so that the first measurement covers bytes of both peers.
+        monkeypatch.setattr(ready_peers, "MEASURED_SECONDS", 0.3)
+        wire.wait_for_hangup()
+
+    blamed, _ = download(1, a=hang, b=serve)
     assert blamed == []
 
 

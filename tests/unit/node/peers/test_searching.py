@@ -73,13 +73,14 @@ class SearchSetup:
         self.kube.put(NODE_MODEL_STORES, {"metadata": {"name": name}, "status": {"models": models}})
 
     def next_peer(self, *, wait: bool, step_seconds: float = 1) -> Peer | None:
-        """Return the next peer while time passes in small steps."""
+        """Return the next peer; time passes in small steps while the search waits."""
         found: list[Peer | None] = []
         thread = threading.Thread(target=lambda: found.append(self.search.next_peer(wait=wait)))
         thread.start()
 
         def finished() -> bool:
-            self.clock.advance(step_seconds)
+            if self.clock.waiting:
+                self.clock.advance(step_seconds)
             return not thread.is_alive()
 
         eventually(finished, "the search")
