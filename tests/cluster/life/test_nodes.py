@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import os
 import signal
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from tests.cluster import nodes
 from tests.cluster.cluster import NAMESPACE, Cluster, resolved
+from tests.cluster.config import ProgramFailed
 from tests.cluster.pods import hashes, pod, wait_for_more_reads
 from tests.cluster.waiting import eventually
 
@@ -33,7 +35,7 @@ def kill_plugin(cluster: Cluster, node: int) -> None:
 
 
 def test_a_node_reboots(cluster: Cluster, artifact: dict[str, Any]) -> None:
-    """After a hard reboot the Pod restarts with the cached model."""
+    """After a hard reboot the Pod restarts with the cached model, and the worker answers."""
     namespace = artifact["metadata"]["namespace"]
     cluster.apply(pod("reader", artifact, "node-2", _READ))
     hashes(cluster, "reader", namespace)
@@ -47,6 +49,13 @@ def test_a_node_reboots(cluster: Cluster, artifact: dict[str, Any]) -> None:
     )
     wait_for_more_reads(cluster, "reader", namespace)
     assert cluster.received("node-2").total() == 0
+
+    def create() -> dict[str, Any] | None:
+        with suppress(ProgramFailed):  # the worker may have run on that node
+            return resolved(cluster, namespace, "later", "demo/model")
+        return None
+
+    eventually(create, "the webhook admits an artifact")
 
 
 def test_a_mount_survives_killing_kubelet_and_plugin(
