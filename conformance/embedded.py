@@ -19,7 +19,7 @@ from emulator.chart import render
 from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions
 from emulator.node import Node
-from gpustack_delivery.decisions.pods import PodAdditions
+from gpustack_delivery.decisions.pods.rendering import PodAdditions
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.node.csi.registrar import Registrar

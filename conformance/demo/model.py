@@ -13,7 +13,7 @@ from typing import Final, Self
 
 from gpustack_delivery.decisions.addresses import guess_repository, is_repository
 from gpustack_delivery.decisions.admission import validate_artifact
-from gpustack_delivery.decisions.needed_files import describe_patterns
+from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.folders import list_folder, read_folder, read_pointer

@@ -15,7 +15,7 @@ from conformance.demo.model import Model, RemoteHub
 from conformance.demo.outcome import Outcome
 from conformance.demo.screen import Screen
 from conformance.demo.weights import has_digest, tensor_sizes
-from gpustack_delivery.decisions.pods import volume
+from gpustack_delivery.decisions.pods.rendering import volume
 from gpustack_delivery.errors import Fault, ResolutionReason
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION, Json

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from gpustack_delivery.cli.locations import add_cache_root
-from gpustack_delivery.decisions.reporting import format_size
+from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.errors import ConfigurationFault, HostFault
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.store.check import select_digests

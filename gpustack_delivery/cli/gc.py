@@ -15,7 +15,7 @@ from typing import Final
 from gpustack_delivery.cli.cluster_flags import add_kubeconfig_argument, kubeconfig_of
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir
 from gpustack_delivery.decisions.addresses import object_name_fault
-from gpustack_delivery.decisions.reporting import format_size
+from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.errors import ConfigurationFault, NotFound
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.kube.client import connect

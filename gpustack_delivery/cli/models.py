@@ -20,8 +20,8 @@ from gpustack_delivery.decisions.inventory import (
     describe_source,
 )
 from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.decisions.reporting import format_size
-from gpustack_delivery.decisions.volumes import model_volumes
+from gpustack_delivery.decisions.node.reporting import format_size
+from gpustack_delivery.decisions.pods.volumes import model_volumes
 from gpustack_delivery.errors import ApiFault, ConfigurationFault, Forbidden, NotFound
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube

@@ -20,8 +20,8 @@ from gpustack_delivery.cli.revisions import (
 from gpustack_delivery.cli.source_urls import read_ca_file
 from gpustack_delivery.cli.wait.display import Display, open_display
 from gpustack_delivery.cli.wait.observing import Observation
+from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.decisions.readiness import Stage
-from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Source

@@ -22,7 +22,7 @@ from gpustack_delivery.decisions.addresses import (
     unserved_fault,
 )
 from gpustack_delivery.decisions.admission import validate_artifact
-from gpustack_delivery.decisions.needed_files import describe_patterns
+from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.errors import ConfigurationFault, HubFault
 from gpustack_delivery.redaction import Token, redacted_url
 from gpustack_delivery.sources.checksums import check_complete

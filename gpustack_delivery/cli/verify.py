@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.cli.locations import add_cache_root
-from gpustack_delivery.decisions.reporting import format_size
+from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.host.linux import KernelMounts, SystemClock

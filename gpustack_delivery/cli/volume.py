@@ -15,8 +15,8 @@ from typing import Final
 
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.decisions.addresses import object_name_fault
-from gpustack_delivery.decisions.consuming import mounted
-from gpustack_delivery.decisions.volumes import ATTRIBUTE_NAME
+from gpustack_delivery.decisions.pods.consuming import mounted
+from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME
 from gpustack_delivery.errors import ConfigurationFault, NotFound
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.terminal import add_output_argument, write_data

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from gpustack_delivery.decisions.fallback import is_fallback
+from gpustack_delivery.decisions.artifacts.fallback import is_fallback
 from gpustack_delivery.vocabulary.artifact import DEGRADED, ArtifactStatus
 from gpustack_delivery.vocabulary.conditions import TRUE, find, holds
 from gpustack_delivery.vocabulary.node_store import CAPACITY_LOW, READY, NodeModelStore

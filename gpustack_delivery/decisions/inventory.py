@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from gpustack_delivery.decisions.volumes import model_volumes, volumes_are_mounted
+from gpustack_delivery.decisions.pods.volumes import model_volumes, volumes_are_mounted
 from gpustack_delivery.vocabulary.artifact import (
     DEGRADED,
     RESOLVED,

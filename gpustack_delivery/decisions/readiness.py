@@ -15,7 +15,7 @@ from gpustack_delivery.decisions.authorization import (
     authorize,
 )
 from gpustack_delivery.decisions.messages import count
-from gpustack_delivery.decisions.volumes import VolumeAttributes
+from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
 from gpustack_delivery.errors import Refused, ResolutionReason
 from gpustack_delivery.vocabulary import prefetch as prefetches
 from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ModelArtifact

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.decisions.authorization import MountGrant
-from gpustack_delivery.decisions.backoff import source_id
+from gpustack_delivery.decisions.node.backoff import source_id
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.errors import AttemptFault
 from gpustack_delivery.redaction import Token

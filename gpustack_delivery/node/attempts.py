@@ -20,8 +20,17 @@ from math import inf
 from typing import Final, NoReturn
 
 from gpustack_delivery.decisions.authorization import MountGrant
-from gpustack_delivery.decisions.backoff import backoff_after, is_backing_off, shortest, source_id
-from gpustack_delivery.decisions.reporting import backoff_message, failure_message, progress_message
+from gpustack_delivery.decisions.node.backoff import (
+    backoff_after,
+    is_backing_off,
+    shortest,
+    source_id,
+)
+from gpustack_delivery.decisions.node.reporting import (
+    backoff_message,
+    failure_message,
+    progress_message,
+)
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, NotReady, Pending
 from gpustack_delivery.host.threads import lower_priority, start

@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, Protocol
 
-from gpustack_delivery.decisions.capacity import fits
-from gpustack_delivery.decisions.collection import (
+from gpustack_delivery.decisions.node.capacity import fits
+from gpustack_delivery.decisions.node.collection import (
     FailureRecord,
     Partial,
     StoredTree,
@@ -29,7 +29,7 @@ from gpustack_delivery.decisions.collection import (
     choose_trees,
     last_use,
 )
-from gpustack_delivery.decisions.reporting import format_size
+from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault, as_host_fault
 from gpustack_delivery.node.configuration import NOT_CONFIGURED, Configuration
 from gpustack_delivery.node.metrics import Metrics

@@ -17,8 +17,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from gpustack_delivery.decisions import capacity
-from gpustack_delivery.decisions.configuration import check
+from gpustack_delivery.decisions.node import capacity
+from gpustack_delivery.decisions.node.configuration import check
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Source
 from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason

@@ -21,8 +21,8 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Final
 
-from gpustack_delivery.decisions.access import audience_of
 from gpustack_delivery.decisions.authorization import MountGrant
+from gpustack_delivery.decisions.node.access import audience_of
 from gpustack_delivery.download.reuse import reuse_files
 from gpustack_delivery.download.sampling import Sampler
 from gpustack_delivery.download.scheduler import Scheduler

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.decisions.access import REFUSAL
+from gpustack_delivery.decisions.node.access import REFUSAL
 from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault, ResolutionReason
 from gpustack_delivery.vocabulary.sources import HubKind
 

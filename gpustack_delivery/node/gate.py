@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from gpustack_delivery.decisions.access import may_have
 from gpustack_delivery.decisions.authorization import MountGrant
+from gpustack_delivery.decisions.node.access import may_have
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.vocabulary.artifact import ModelArtifact

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 
-from gpustack_delivery.decisions.capacity import DiskUsage
+from gpustack_delivery.decisions.node.capacity import DiskUsage
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.vocabulary.node_store import ByteSource, Watermarks
 

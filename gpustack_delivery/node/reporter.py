@@ -18,8 +18,8 @@ from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.capacity import used_percent
-from gpustack_delivery.decisions.reporting import ReportFacts, content, should_write
+from gpustack_delivery.decisions.node.capacity import used_percent
+from gpustack_delivery.decisions.node.reporting import ReportFacts, content, should_write
 from gpustack_delivery.errors import ApiFault, Conflict, FailureReason, HostFault, NotFound
 from gpustack_delivery.kube.informer import Informer, Key
 from gpustack_delivery.node.attempts import Attempts

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from gpustack_delivery.decisions.authorization import MountRequest
-from gpustack_delivery.decisions.reporting import STALL_SECONDS
+from gpustack_delivery.decisions.node.reporting import STALL_SECONDS
 from gpustack_delivery.node.attempt import AttemptProgress
 from gpustack_delivery.ports import Clock
 

@@ -15,7 +15,7 @@ from collections.abc import Collection
 from itertools import islice
 from typing import Final
 
-from gpustack_delivery.decisions.ring import READY_SOURCES
+from gpustack_delivery.decisions.node.ring import READY_SOURCES
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.reuse import SAMPLE_BYTES, Sample, prove_access
 from gpustack_delivery.errors import AttemptFault, FailureReason

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from gpustack_delivery.decisions.ring import Follower
+from gpustack_delivery.decisions.node.ring import Follower
 
 SUSPECT_HEADER: Final = "X-Gpustack-Suspect"
 """On a request for a tree: the caller has read wrong bytes from it. Earlier versions ignore it."""

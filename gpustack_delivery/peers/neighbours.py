@@ -12,7 +12,7 @@ from math import inf
 from operator import gt
 from typing import Final
 
-from gpustack_delivery.decisions.ring import PERIOD_SECONDS, Neighbour, backwards, rank, spread
+from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS, Neighbour, backwards, rank, spread
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.errors import AttemptFault, FailureReason
 from gpustack_delivery.peers.client import (

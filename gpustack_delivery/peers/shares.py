@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.ring import PERIOD_SECONDS, Course, Follower, first_follower
+from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS, Course, Follower, first_follower
 from gpustack_delivery.peers.messages import Asking, PeerProgress
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.ingest import Ingest

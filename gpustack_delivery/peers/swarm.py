@@ -12,8 +12,8 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions import ring
-from gpustack_delivery.decisions.ring import PERIOD_SECONDS, Course, Follower, Sources, View
+from gpustack_delivery.decisions.node import ring
+from gpustack_delivery.decisions.node.ring import PERIOD_SECONDS, Course, Follower, Sources, View
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.reuse import Sample
 from gpustack_delivery.download.transfer import Transfer

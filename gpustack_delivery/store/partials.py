@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.decisions.collection import STALE_SECONDS
+from gpustack_delivery.decisions.node.collection import STALE_SECONDS
 from gpustack_delivery.errors import as_host_fault
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.store.files import (

@@ -14,8 +14,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.decisions.capacity import effective, fits
-from gpustack_delivery.decisions.collection import (
+from gpustack_delivery.decisions.node.capacity import effective, fits
+from gpustack_delivery.decisions.node.collection import (
     Partial,
     StoredTree,
     choose_partials,

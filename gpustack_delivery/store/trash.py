@@ -17,7 +17,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.decisions.collection import STALE_SECONDS
+from gpustack_delivery.decisions.node.collection import STALE_SECONDS
 from gpustack_delivery.store.files import subdirectories
 
 _NOTE: Final = "damaged"

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager
 from typing import TypeAlias
 
-from gpustack_delivery.decisions.configuration import hub_access
+from gpustack_delivery.decisions.node.configuration import hub_access
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.net.http import Http

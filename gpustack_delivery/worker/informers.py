@@ -14,14 +14,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from gpustack_delivery.decisions.consuming import CONSUMER_LABEL
-from gpustack_delivery.decisions.pods import Taint, WarmUpPod
-from gpustack_delivery.decisions.pulling import (
+from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL
+from gpustack_delivery.decisions.pods.pulling import (
     PULL_EARLY_LABEL,
     PULL_POD_LABEL,
     PullPod,
     StartingPod,
 )
+from gpustack_delivery.decisions.pods.rendering import Taint, WarmUpPod
 from gpustack_delivery.kube.informer import Informer, ListWatcher, Record
 from gpustack_delivery.kube.optional import OptionalKinds
 from gpustack_delivery.ports import Clock, Kube, ListSelection

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.decisions.addresses import listening_fault, object_name_fault
-from gpustack_delivery.decisions.pods import NO_ADDITIONS, PodAdditions
+from gpustack_delivery.decisions.pods.rendering import NO_ADDITIONS, PodAdditions
 from gpustack_delivery.decisions.settings import check_seeds
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.httpd import wildcard_address

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from gpustack_delivery.decisions.addresses import object_name_fault
-from gpustack_delivery.decisions.pods import PodAdditions
+from gpustack_delivery.decisions.pods.rendering import PodAdditions
 
 KEY: Final = re.compile(
     r"(?:[a-z0-9][a-z0-9.-]{0,252}/)?[A-Za-z0-9](?:[A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.decisions.pulling import PULL_EARLY_LABEL, PULL_POD_LABEL
+from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL, PULL_POD_LABEL
 from tests.cluster.cluster import Cluster, resolved
 from tests.cluster.pods import events, hashes, named_pod
 from tests.cluster.waiting import eventually

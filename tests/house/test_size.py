@@ -14,11 +14,11 @@ FUNCTION_LINES: Final = 60
 
 
 def test_folders_stay_small() -> None:
-    """A folder of the product holds one subject; the pure decisions are a list of many."""
+    """A folder of the product holds one subject."""
     files = Counter(
         source.package
         for source in sources("gpustack_delivery")
-        if source.path.name != "__init__.py" and source.package != "gpustack_delivery.decisions"
+        if source.path.name != "__init__.py"
     )
     assert {folder: count for folder, count in files.items() if count > FOLDER_FILES} == {}
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from gpustack_delivery.decisions import artifact_conditions, node_counts, resolution
-from gpustack_delivery.decisions.outcomes import SecretLookup, StepSuccess
-from gpustack_delivery.decisions.resolution import ResolutionAction, Step
+from gpustack_delivery.decisions.artifacts import artifact_conditions, node_counts, resolution
+from gpustack_delivery.decisions.artifacts.outcomes import SecretLookup, StepSuccess
+from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Step
 from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ArtifactStatus
 from gpustack_delivery.vocabulary.conditions import find

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from gpustack_delivery.decisions import capacity, collection
+from gpustack_delivery.decisions.node import capacity, collection
 from gpustack_delivery.node import collector, reporter
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from gpustack_delivery.decisions import configuration
-from gpustack_delivery.decisions.configuration import read_thresholds
+from gpustack_delivery.decisions.node import configuration
+from gpustack_delivery.decisions.node.configuration import read_thresholds
 from gpustack_delivery.decisions.settings import check, check_seeds, effective
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.vocabulary.node_store import KubeletThresholds

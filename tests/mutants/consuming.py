@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.decisions import consuming, pods, preference
+from gpustack_delivery.decisions.pods import consuming, preference
+from gpustack_delivery.decisions.pods import rendering as pods
 from tests.mutants.seams import Patch, breaks
 
 

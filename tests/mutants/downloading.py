@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from gpustack_delivery.decisions import reporting
+from gpustack_delivery.decisions.node import reporting
 from gpustack_delivery.download.limits import Bandwidth
 from gpustack_delivery.download.plan import FilePlan
 from gpustack_delivery.download.scheduler import Scheduler

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from gpustack_delivery.decisions import backoff, capacity, reporting
+from gpustack_delivery.decisions.node import backoff, capacity, reporting
 from gpustack_delivery.download import responses
 from gpustack_delivery.download.origin import Origin
 from gpustack_delivery.errors import FailureReason, HubFault, NotReady, ResolutionReason

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from gpustack_delivery.decisions import budget
-from gpustack_delivery.decisions import prefetch_admission as verdicts
-from gpustack_delivery.decisions.budget import Footprint, measure
-from gpustack_delivery.decisions.prefetch_admission import validate_binding_update, validate_budget
+from gpustack_delivery.decisions.prefetches import admission as verdicts
+from gpustack_delivery.decisions.prefetches import budget
+from gpustack_delivery.decisions.prefetches.admission import (
+    validate_binding_update,
+    validate_budget,
+)
+from gpustack_delivery.decisions.prefetches.budget import Footprint, measure
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, MODEL_STORE_BINDINGS, Resource
 from gpustack_delivery.vocabulary.stores import ModelStoreBinding

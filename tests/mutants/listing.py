@@ -7,8 +7,8 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Any
 
-from gpustack_delivery.decisions.outcomes import ResolvedRevision
-from gpustack_delivery.decisions.resolution import ResolutionAction
+from gpustack_delivery.decisions.artifacts.outcomes import ResolvedRevision
+from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction
 from gpustack_delivery.errors import HubFault, ResolutionReason
 from gpustack_delivery.sources import huggingface, huggingface_entries, modelscope, next_page
 from gpustack_delivery.vocabulary import manifest, patterns

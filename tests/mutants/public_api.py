@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from gpustack_delivery.decisions.progress import measure
+from gpustack_delivery.decisions.artifacts.progress import measure
 from gpustack_delivery.worker.public_api import models, progress, settings_store, targets
 from gpustack_delivery.worker.public_api.access import RequestedAccess
 from gpustack_delivery.worker.public_api.progress import ProgressApi

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from gpustack_delivery.decisions import reporting
+from gpustack_delivery.decisions.node import reporting
 from gpustack_delivery.errors import AttemptFault, NotReady
 from gpustack_delivery.node import configuration, reporter
 from gpustack_delivery.node.attempt import Attempt

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from gpustack_delivery.decisions import availability, pods, prefetching
-from gpustack_delivery.decisions.availability import TargetState, TargetSummary
-from gpustack_delivery.decisions.pods import WarmUpPod, WarmUpTemplate, warm_up
+from gpustack_delivery.decisions.pods import rendering as pods
+from gpustack_delivery.decisions.pods.rendering import WarmUpPod, WarmUpTemplate, warm_up
+from gpustack_delivery.decisions.prefetches import availability
+from gpustack_delivery.decisions.prefetches import planning as prefetching
+from gpustack_delivery.decisions.prefetches.availability import TargetState, TargetSummary
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition
 from gpustack_delivery.vocabulary.prefetch import DEGRADED, LAPSED
@@ -23,7 +25,7 @@ def keeps_the_pins_of_deleted_prefetches(patch: Patch) -> None:
 
 @breaks("MP-PLC-01")
 def matches_every_instance_type(patch: Patch) -> None:
-    patch.setattr("gpustack_delivery.decisions.placement.covers", lambda *_: True)
+    patch.setattr("gpustack_delivery.decisions.prefetches.placement.covers", lambda *_: True)
 
 
 @breaks("MP-PLC-02")

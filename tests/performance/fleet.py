@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.decisions.ring import rank
+from gpustack_delivery.decisions.node.ring import rank
 from spec_tests.targets.loopback import free_port
 from tests.performance.bench import Bench
 from tests.performance.contenders import snapshot

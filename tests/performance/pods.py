@@ -17,7 +17,7 @@ from statistics import median, quantiles
 from time import monotonic
 from typing import Any, Final
 
-from gpustack_delivery.decisions.pulling import PULL_EARLY_LABEL
+from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.ports import ListSelection
 from gpustack_delivery.vocabulary.resources import PODS

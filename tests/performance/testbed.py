@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from emulator.folders import remove_folder
 from emulator.hubs import HuggingFaceHub, LfsRule
-from gpustack_delivery.decisions.waiting import CALL_SECONDS
+from gpustack_delivery.decisions.node.waiting import CALL_SECONDS
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.vocabulary import manifest as vocabulary

@@ -25,7 +25,7 @@ from typing import Any, Final
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.decisions import collection
+from gpustack_delivery.decisions.node import collection
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host.linux import KernelMounts
 from gpustack_delivery.node import attempts

@@ -13,7 +13,7 @@ from gpustack_delivery.cli.doctor.cluster import check_clock
 from gpustack_delivery.cli.doctor.finding import Finding, Problem, check
 from gpustack_delivery.cli.doctor.hubs import check_hubs
 from gpustack_delivery.decisions.health import judge_store
-from gpustack_delivery.decisions.reporting import format_size
+from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts
 from gpustack_delivery.kube.client import KubeClient

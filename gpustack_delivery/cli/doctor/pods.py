@@ -12,12 +12,16 @@ from typing import Final
 
 from gpustack_delivery.cli.doctor.finding import Notice, Problem
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
-from gpustack_delivery.decisions.access import REFUSAL
 from gpustack_delivery.decisions.health import is_stranded
 from gpustack_delivery.decisions.messages import abbreviate, count
+from gpustack_delivery.decisions.node.access import REFUSAL
+from gpustack_delivery.decisions.node.reporting import is_stalled
+from gpustack_delivery.decisions.pods.volumes import (
+    VolumeAttributes,
+    model_volumes,
+    volumes_are_mounted,
+)
 from gpustack_delivery.decisions.readiness import never_mounts, refusal
-from gpustack_delivery.decisions.reporting import is_stalled
-from gpustack_delivery.decisions.volumes import VolumeAttributes, model_volumes, volumes_are_mounted
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.kube.objects import last_message, list_all
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState

@@ -18,8 +18,8 @@ from rich.table import Table
 from rich.text import Text
 
 from gpustack_delivery.cli.wait.observing import Observation
+from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.decisions.readiness import Stage
-from gpustack_delivery.decisions.reporting import format_size
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import plain, say
 

@@ -12,6 +12,11 @@ from dataclasses import dataclass, replace
 from functools import cache
 from typing import Final
 
+from gpustack_delivery.decisions.pods.volumes import (
+    VolumeAttributes,
+    model_volumes,
+    volumes_are_mounted,
+)
 from gpustack_delivery.decisions.readiness import (
     Readiness,
     Stage,
@@ -21,7 +26,6 @@ from gpustack_delivery.decisions.readiness import (
     of_prefetch,
     refusal,
 )
-from gpustack_delivery.decisions.volumes import VolumeAttributes, model_volumes, volumes_are_mounted
 from gpustack_delivery.errors import ApiFault, Forbidden, Unreachable
 from gpustack_delivery.kube.objects import get_or_none, last_message, list_all
 from gpustack_delivery.kube.responses import decode

@@ -27,7 +27,6 @@ from math import inf
 from pathlib import Path
 from typing import Final, Protocol
 
-from gpustack_delivery.decisions.access import REFUSAL
 from gpustack_delivery.decisions.authorization import (
     HUB_CACHE,
     KubeletDirectory,
@@ -39,7 +38,8 @@ from gpustack_delivery.decisions.authorization import (
     completed,
     is_under,
 )
-from gpustack_delivery.decisions.waiting import ARTIFACT_WAIT_SECONDS, WaitingCall
+from gpustack_delivery.decisions.node.access import REFUSAL
+from gpustack_delivery.decisions.node.waiting import ARTIFACT_WAIT_SECONDS, WaitingCall
 from gpustack_delivery.errors import (
     ExpectedError,
     HostFault,

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.decisions.authorization import MountRequest
-from gpustack_delivery.decisions.reporting import format_size
+from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.kube.events import NORMAL, WARNING
 from gpustack_delivery.node.attempt import AttemptProgress
 from gpustack_delivery.node.attempts import Attempts

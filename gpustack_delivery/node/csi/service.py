@@ -21,7 +21,7 @@ import grpc
 
 from gpustack_delivery.csi_wire import csi_pb2
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest
-from gpustack_delivery.decisions.volumes import read_attributes
+from gpustack_delivery.decisions.pods.volumes import read_attributes
 from gpustack_delivery.errors import DeliveryError, Malformed, NotReady, Pending, Refused
 from gpustack_delivery.node.csi.mounting import Mounter, resolve_target
 from gpustack_delivery.node.csi.socket_server import SocketServer

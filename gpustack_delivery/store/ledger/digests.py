@@ -15,8 +15,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Self
 
-from gpustack_delivery.decisions.backoff import Backoff
-from gpustack_delivery.decisions.collection import GRACE_SECONDS
+from gpustack_delivery.decisions.node.backoff import Backoff
+from gpustack_delivery.decisions.node.collection import GRACE_SECONDS
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.store.files import log_host_fault, read_record, remove_record, write_record

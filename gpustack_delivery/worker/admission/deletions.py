@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.decisions.volumes import model_volumes, volumes_are_mounted
+from gpustack_delivery.decisions.pods.volumes import model_volumes, volumes_are_mounted
 from gpustack_delivery.errors import ApiFault, NotFound
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube

@@ -14,9 +14,7 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from gpustack_delivery.decisions.admission import Denial
-from gpustack_delivery.decisions.budget import PrefetchDemand
-from gpustack_delivery.decisions.placement import Nodes, derive, expand, matcher
-from gpustack_delivery.decisions.prefetch_admission import (
+from gpustack_delivery.decisions.prefetches.admission import (
     read_prefetch,
     validate_binding,
     validate_binding_update,
@@ -25,6 +23,8 @@ from gpustack_delivery.decisions.prefetch_admission import (
     validate_stores,
     validate_targets,
 )
+from gpustack_delivery.decisions.prefetches.budget import PrefetchDemand
+from gpustack_delivery.decisions.prefetches.placement import Nodes, derive, expand, matcher
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.kube.objects import get_or_none, list_all

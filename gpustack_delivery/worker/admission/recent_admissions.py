@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from gpustack_delivery.decisions.budget import PrefetchDemand
+from gpustack_delivery.decisions.prefetches.budget import PrefetchDemand
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchSpec

@@ -32,7 +32,7 @@ from gpustack_delivery.decisions.admission import (
     validate_store_status,
 )
 from gpustack_delivery.decisions.cluster import mounts_images
-from gpustack_delivery.decisions.completing import (
+from gpustack_delivery.decisions.pods.completing import (
     IncompleteVolume,
     complete,
     incomplete_volumes,

@@ -10,15 +10,15 @@ from __future__ import annotations
 
 import logging
 
-from gpustack_delivery.decisions.needed_files import describe_patterns
-from gpustack_delivery.decisions.outcomes import (
+from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
+from gpustack_delivery.decisions.artifacts.outcomes import (
     Outcome,
     ResolvedRevision,
     SecretLookup,
     StepFailure,
     StepSuccess,
 )
-from gpustack_delivery.decisions.resolution import ResolutionAction
+from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction
 from gpustack_delivery.errors import (
     ApiFault,
     ConfigurationFault,

@@ -14,11 +14,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from gpustack_delivery.decisions import fallback, resolution, signing
-from gpustack_delivery.decisions.configuration import hub_access
-from gpustack_delivery.decisions.node_counts import count, progress_step
-from gpustack_delivery.decisions.outcomes import SecretLookup, StepFailure
-from gpustack_delivery.decisions.resolution import ResolutionAction, Schedule, Step
+from gpustack_delivery.decisions.artifacts import fallback, resolution, signing
+from gpustack_delivery.decisions.artifacts.node_counts import count, progress_step
+from gpustack_delivery.decisions.artifacts.outcomes import SecretLookup, StepFailure
+from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Schedule, Step
+from gpustack_delivery.decisions.node.configuration import hub_access
 from gpustack_delivery.decisions.settings import keeps_refused, revalidate_seconds
 from gpustack_delivery.errors import ConfigurationFault, FailureReason
 from gpustack_delivery.kube.controller import Controller, Observer

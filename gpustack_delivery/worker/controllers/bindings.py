@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final
 
-from gpustack_delivery.decisions.budget import account, measure
+from gpustack_delivery.decisions.prefetches.budget import account, measure
 from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import apply_status

@@ -16,8 +16,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from gpustack_delivery.decisions.consuming import MountedArtifact, PodOwner, render, template_fault
-from gpustack_delivery.decisions.preference import HOSTNAME, holders
+from gpustack_delivery.decisions.pods.consuming import (
+    MountedArtifact,
+    PodOwner,
+    render,
+    template_fault,
+)
+from gpustack_delivery.decisions.pods.preference import HOSTNAME, holders
 from gpustack_delivery.decisions.settings import NODE_DELIVERY
 from gpustack_delivery.errors import AlreadyExists, Conflict, Forbidden, Invalid, NotFound
 from gpustack_delivery.kube.controller import Controller, Observer

@@ -21,8 +21,8 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import quote
 
-from gpustack_delivery.decisions.capacity import earliest
-from gpustack_delivery.decisions.configuration import read_thresholds
+from gpustack_delivery.decisions.node.capacity import earliest
+from gpustack_delivery.decisions.node.configuration import read_thresholds
 from gpustack_delivery.errors import ApiFault
 from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from gpustack_delivery.decisions.configuration import Merged, merge
+from gpustack_delivery.decisions.node.configuration import Merged, merge
 from gpustack_delivery.errors import NotFound
 from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key

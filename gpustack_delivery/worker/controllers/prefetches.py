@@ -17,14 +17,14 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
-from gpustack_delivery.decisions.pods import (
+from gpustack_delivery.decisions.pods.rendering import (
     NO_ADDITIONS,
     PodAdditions,
     WarmUpPod,
     WarmUpTemplate,
     warm_up,
 )
-from gpustack_delivery.decisions.prefetching import (
+from gpustack_delivery.decisions.prefetches.planning import (
     PodProgress,
     PrefetchFacts,
     PrefetchPlan,

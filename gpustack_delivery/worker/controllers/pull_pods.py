@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from gpustack_delivery.decisions.pulling import PullPod, StartingPod
-from gpustack_delivery.decisions.volumes import VolumeAttributes
+from gpustack_delivery.decisions.pods.pulling import PullPod, StartingPod
+from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
 from gpustack_delivery.errors import AlreadyExists, Forbidden, Invalid, NotFound
 from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.events import NORMAL, WARNING, EventRecorder

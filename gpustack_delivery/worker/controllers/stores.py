@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from gpustack_delivery.decisions.pooling import PoolNode, describe, has_overrides
+from gpustack_delivery.decisions.prefetches.pooling import PoolNode, describe, has_overrides
 from gpustack_delivery.kube.controller import Controller, Observer
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import apply_status

@@ -11,7 +11,14 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from gpustack_delivery.decisions.placement import Labels, Nodes, derive, expand, fault_of, matcher
+from gpustack_delivery.decisions.prefetches.placement import (
+    Labels,
+    Nodes,
+    derive,
+    expand,
+    fault_of,
+    matcher,
+)
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, Placement
 from gpustack_delivery.worker.informers import Informers, NodeFacts

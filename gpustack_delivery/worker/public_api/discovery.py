@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from gpustack_delivery.decisions.progress import KIND
+from gpustack_delivery.decisions.artifacts.progress import KIND
 from gpustack_delivery.vocabulary.resources import GROUP, Json
 from gpustack_delivery.worker.public_api.targets import PROGRESS, SERVED, VERSION, PublicResource
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from gpustack_delivery.decisions.progress import measure, no_progress_reason
+from gpustack_delivery.decisions.artifacts.progress import measure, no_progress_reason
 from gpustack_delivery.errors import ApiFault, HostFault
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.ports import (

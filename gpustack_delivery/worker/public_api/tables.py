@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from gpustack_delivery.decisions.reporting import format_size
+from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.vocabulary.conditions import find, read_conditions
 from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource

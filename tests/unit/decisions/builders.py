@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from gpustack_delivery.decisions.pods import Taint, WarmUpPod, WarmUpTemplate
+from gpustack_delivery.decisions.pods.rendering import Taint, WarmUpPod, WarmUpTemplate
 from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from gpustack_delivery.vocabulary.metadata import Metadata
 from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState

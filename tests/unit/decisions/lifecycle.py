@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from gpustack_delivery.decisions.outcomes import (
+from gpustack_delivery.decisions.artifacts.outcomes import (
     Outcome,
     ResolvedRevision,
     SecretLookup,
     StepFailure,
 )
-from gpustack_delivery.decisions.resolution import (
+from gpustack_delivery.decisions.artifacts.resolution import (
     Conclusion,
     Schedule,
     Step,

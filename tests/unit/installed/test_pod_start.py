@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.decisions.pulling import PULL_EARLY_LABEL
+from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL
 from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from spec_tests.targets.loopback import free_port
 from tests.unit.installed.installation import FILES, Installation, installed

@@ -12,7 +12,7 @@ from typing import Any, Final
 import pytest
 
 from emulator.clock import ManualClock
-from gpustack_delivery.decisions.ring import rank
+from gpustack_delivery.decisions.node.ring import rank
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Wanted

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.decisions import ring
+from gpustack_delivery.decisions.node import ring
 from gpustack_delivery.errors import FailureReason, Forbidden, Unreachable
 from gpustack_delivery.peers import server
 from gpustack_delivery.store.ingest import Ingest

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.decisions.pulling import PULL_EARLY_LABEL, PULL_POD_LABEL
+from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL, PULL_POD_LABEL
 from gpustack_delivery.errors import Forbidden, Unreachable
 from gpustack_delivery.vocabulary.resources import (
     DRIVER_NAME,

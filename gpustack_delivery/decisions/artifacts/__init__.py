@@ -1,0 +1,1 @@
+"""How an artifact resolves, and what its status says."""

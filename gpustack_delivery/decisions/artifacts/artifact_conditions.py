@@ -1,0 +1,100 @@
+"""Reads and sets an artifact's Resolved and Degraded conditions."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
+from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ArtifactStatus, Resolved
+from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, UNKNOWN, Condition, assign, find
+
+HUB_REACHABLE_NOTE: Final = "; the hub answers, so the expected digest does not stand in for it"
+_MAX_SKEW_SECONDS: Final = 600.0
+
+
+def held_seconds(
+    status: ArtifactStatus, types: tuple[str, ...], reason: str, now: float
+) -> float | None:
+    """Return how long these conditions all have had this reason; None if one has not.
+
+    An error response and an unreachable hub count as different reasons.
+    """
+    held = []
+    for kind in types:
+        condition = find(status.conditions, kind)
+        if condition is None or condition.reason != reason or _is_reached(condition):
+            return None
+        seconds = now - (condition.transition_time or 0.0)
+        # Slightly in the future is clock skew; far in the future, our clock was set back.
+        held.append(-seconds if seconds < -_MAX_SKEW_SECONDS else seconds)
+    return max(0.0, min(held))
+
+
+def resolved_message(status: ArtifactStatus) -> str:
+    """Return the message of the Resolved condition if it is True."""
+    condition = find(status.conditions, RESOLVED)
+    return condition.message if condition is not None and condition.status == TRUE else ""
+
+
+def with_resolved(
+    status: ArtifactStatus, value: str, reason: str, message: str, now: float
+) -> ArtifactStatus:
+    """Return the status with this Resolved condition."""
+    return _with_condition(status, Condition(RESOLVED, value, reason, message), now)
+
+
+def with_degraded(
+    status: ArtifactStatus, value: str, reason: str, message: str, now: float
+) -> ArtifactStatus:
+    """Return the status with this Degraded condition."""
+    return _with_condition(status, Condition(DEGRADED, value, reason, message), now)
+
+
+def with_success(
+    status: ArtifactStatus, resolved: Resolved, now: float, message: str
+) -> ArtifactStatus:
+    """Return the status resolved and healthy."""
+    settled = with_resolved(replace(status, resolved=resolved), TRUE, "Resolved", message, now)
+    return with_degraded(settled, FALSE, "Healthy", "", now)
+
+
+def with_failure(status: ArtifactStatus, refusal: StepFailure, now: float) -> ArtifactStatus:
+    """Return the status Degraded by a failure; Resolved stays."""
+    return with_degraded(status, TRUE, refusal.reason, refusal.message, now)
+
+
+def with_revocation(status: ArtifactStatus, refusal: StepFailure, now: float) -> ArtifactStatus:
+    """Return the status Degraded and not resolved."""
+    degraded = with_failure(status, refusal, now)
+    return with_resolved(degraded, FALSE, refusal.reason, refusal.message, now)
+
+
+def with_local_failure(status: ArtifactStatus, refusal: StepFailure, now: float) -> ArtifactStatus:
+    """Return the status for a failure that happened before any request to the source.
+
+    While Resolved is Unknown it gets the message too, since most users look there.
+    """
+    degraded = with_failure(status, refusal, now)
+    resolved = find(status.conditions, RESOLVED)
+    if resolved is None or resolved.status != UNKNOWN:
+        return degraded
+    message = f"the source cannot be asked: {refusal.message}"
+    return with_resolved(degraded, UNKNOWN, resolved.reason, message, now)
+
+
+def _is_reached(condition: Condition) -> bool:
+    return condition.message.endswith(HUB_REACHABLE_NOTE)
+
+
+def _with_condition(status: ArtifactStatus, wanted: Condition, now: float) -> ArtifactStatus:
+    stored = find(status.conditions, wanted.type)
+    # A new reason resets Degraded's transition time, from which a refusal is confirmed.
+    restamp = (
+        wanted.type == DEGRADED
+        and stored is not None
+        and (stored.reason, _is_reached(stored)) != (wanted.reason, _is_reached(wanted))
+    )
+    wanted = replace(wanted, observed_generation=status.observed_generation)
+    conditions = assign(status.conditions, wanted, now=now, restamp=restamp)
+    return replace(status, conditions=conditions)

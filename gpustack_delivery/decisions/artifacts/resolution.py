@@ -1,0 +1,362 @@
+"""The state machine that resolves an artifact once and then revalidates it.
+
+`plan` returns the next step, the worker performs it, and `conclude` turns the outcome into the next
+status and requeue delay. Neither calls a hub.
+
+An artifact is announced (Resolved=Unknown) before the first contact with its source. A hub source
+is then resolved to a commit and a digest, only once: afterwards only access to it is checked, and
+the commit changes only if it is gone and the spec's revision has the same digest. A
+refusal must be confirmed a minute later before it revokes, a failure to reach the hub never
+revokes, and a Secret that is gone revokes at once. An artifact that names its expected digest
+resolves to that digest once the hub has been unreachable for a minute. The hub is then asked
+at the pace of `fallback` until it lists that digest; no other answer revokes. If the refused-source
+Setting is Keep, an artifact without a Secret stays resolved when its hub denies anonymous access.
+
+Rules: AR-HF-01, AR-REV-01..04, AR-ANC-01..03, AR-CLM-01, AR-RES-05.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Final
+
+from gpustack_delivery.decisions.artifacts import fallback
+from gpustack_delivery.decisions.artifacts.artifact_conditions import (
+    HUB_REACHABLE_NOTE,
+    held_seconds,
+    resolved_message,
+    with_degraded,
+    with_failure,
+    with_local_failure,
+    with_resolved,
+    with_revocation,
+    with_success,
+)
+from gpustack_delivery.decisions.artifacts.outcomes import (
+    Outcome,
+    ResolvedRevision,
+    SecretLookup,
+    StepFailure,
+    StepSuccess,
+)
+from gpustack_delivery.errors import ResolutionReason
+from gpustack_delivery.vocabulary.artifact import (
+    DEGRADED,
+    RESOLVED,
+    SOURCE_REFUSED,
+    ArtifactSpec,
+    ArtifactStatus,
+    ClaimSource,
+    DigestSource,
+    ImageSource,
+    ModelArtifact,
+    Resolved,
+)
+from gpustack_delivery.vocabulary.conditions import TRUE, UNKNOWN, find, holds
+from gpustack_delivery.vocabulary.patterns import Patterns
+from gpustack_delivery.vocabulary.sources import HubSource
+
+CONFIRM_SECONDS: Final = 60.0
+UNAVAILABLE_SECONDS: Final = 60.0
+REFUSED_SECONDS: Final = 600.0
+
+# The repository was deleted, gated or hidden, as opposed to its content having changed.
+_KEEPABLE: Final = frozenset({ResolutionReason.ACCESS_DENIED, ResolutionReason.REVISION_NOT_FOUND})
+_REVOKING: Final = _KEEPABLE | {ResolutionReason.DIGEST_MISMATCH}
+
+
+class ResolutionAction(Enum):
+    """What to do with an artifact next."""
+
+    MARK_RESOLVING = auto()  # set Resolved=Unknown
+    RESOLVE = auto()  # resolve the revision and list its tree
+    PROBE = auto()  # check that the credential still reads the commit
+    RELIST = auto()  # list the commit again and compare its digest
+    FIND_CLAIM = auto()  # check whether the claim exists
+    CONCLUDE = auto()  # conclude with `Step.outcome`, without a request
+    WAIT = auto()  # nothing before `Step.wait_seconds`; None waits for a change
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """When an artifact is due again (None: on a change), and its last step's Secret and time."""
+
+    due: float | None
+    credential_version: str
+    concluded_at: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The next action; CONCLUDE comes with its outcome, WAIT with how long."""
+
+    action: ResolutionAction
+    outcome: Outcome | None = None
+    wait_seconds: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Conclusion:
+    """The status to write and the requeue delay; None waits for a change."""
+
+    status: ArtifactStatus
+    requeue_seconds: float | None
+
+
+def plan(
+    artifact: ModelArtifact,
+    credential: SecretLookup,
+    schedule: Schedule | None,
+    now: float,
+    interval_seconds: float,
+) -> Step:
+    """Return what to do with an artifact now.
+
+    Args:
+        artifact: the artifact as stored.
+        credential: the result of reading its Secret.
+        schedule: the one saved after the last conclusion; None after a restart or a lost write.
+        now: seconds since the epoch.
+        interval_seconds: how often a healthy artifact is revalidated.
+    """
+    if find(artifact.status.conditions, RESOLVED) is None:
+        return Step(ResolutionAction.MARK_RESOLVING)
+    match artifact.spec.source:
+        case None:
+            message = "this version knows no source of this kind; upgrade the worker"
+            return Step(
+                ResolutionAction.CONCLUDE, StepFailure(ResolutionReason.UNSUPPORTED_SOURCE, message)
+            )
+        case ImageSource():
+            return Step(ResolutionAction.CONCLUDE, StepSuccess())
+        case ClaimSource():
+            return Step(ResolutionAction.FIND_CLAIM)
+    return _plan_hub(artifact, credential, schedule, now, interval_seconds)
+
+
+def _plan_hub(
+    artifact: ModelArtifact,
+    credential: SecretLookup,
+    schedule: Schedule | None,
+    now: float,
+    interval_seconds: float,
+) -> Step:
+    if credential.refusal is not None:
+        return Step(ResolutionAction.CONCLUDE, credential.refusal)
+    due = _due(artifact.status, credential, schedule, interval_seconds)
+    # A due time beyond the longest interval means that the clock was set back or the status was
+    # cleared.
+    longest = max(REFUSED_SECONDS, interval_seconds if artifact.status.is_resolved else 0.0)
+    if due is None or 0 < due - now <= longest:
+        return Step(ResolutionAction.WAIT, wait_seconds=None if due is None else due - now)
+    return _hub_step(artifact.spec, artifact.status)
+
+
+def _due(
+    status: ArtifactStatus,
+    credential: SecretLookup,
+    schedule: Schedule | None,
+    interval_seconds: float,
+) -> float | None:
+    """Return when the next request to the source is due; a past time means now."""
+    same_credential = schedule is not None and schedule.credential_version == credential.version
+    if not same_credential and (schedule is not None or credential.version):
+        # The Secret changed, or may have changed while no worker was running.
+        return 0.0
+    if fallback.is_fallback(status) and schedule is not None and schedule.due is not None:
+        return fallback.due(status, schedule.due, schedule.concluded_at)
+    checked = status.resolved.last_validated_time if status.resolved else None
+    if checked is not None and status.is_resolved and not holds(status.conditions, DEGRADED):
+        # Counts from the last check, so a new leader does not revalidate everything at once.
+        return checked + interval_seconds
+    return schedule.due if schedule is not None else 0.0
+
+
+def _hub_step(spec: ArtifactSpec, status: ArtifactStatus) -> Step:
+    if status.resolved is None or fallback.is_fallback(status):
+        return Step(ResolutionAction.RESOLVE)
+    # Becoming resolved again needs a listing, to report the patterns that match nothing.
+    listed = spec.expected_digest or (spec.patterns != Patterns() and not status.is_resolved)
+    listed = listed or _overwritten(spec)
+    return Step(ResolutionAction.RELIST if listed else ResolutionAction.PROBE)
+
+
+def _overwritten(spec: ArtifactSpec) -> str:
+    return spec.source.hub.record.overwritten if isinstance(spec.source, HubSource) else ""
+
+
+def conclude(
+    artifact: ModelArtifact,
+    outcome: Outcome,
+    now: float,
+    interval_seconds: float,
+    *,
+    keeps_refused: bool = False,
+) -> Conclusion:
+    """Turn a step's outcome into the next status and requeue delay.
+
+    Args:
+        artifact: the artifact as stored.
+        outcome: the step's result.
+        now: seconds since the epoch.
+        interval_seconds: how often a healthy artifact is revalidated.
+        keeps_refused: whether a resolved artifact without a Secret survives its hub's refusal.
+    """
+    spec = artifact.spec
+    status = replace(artifact.status, observed_generation=artifact.metadata.generation)
+    outcome = _compare(spec, status, outcome)
+    if isinstance(outcome, StepFailure):
+        if fallback.is_fallback(status) and outcome.reason is not ResolutionReason.SECRET_NOT_FOUND:
+            return _unconfirmed(status, outcome, now, interval_seconds)
+        source = spec.source
+        public = isinstance(source, HubSource) and not source.secret_name
+        if keeps_refused and public and status.resolved and outcome.reason in _KEEPABLE:
+            return _keep(status, outcome, now)
+        return _refused(spec, status, outcome, now, interval_seconds)
+    resolved = status.resolved
+    if resolved is None or (fallback.is_fallback(status) and isinstance(outcome, ResolvedRevision)):
+        resolved = _first_resolution(outcome, now)
+    elif isinstance(outcome, ResolvedRevision):  # another commit only if the old one is gone
+        resolved = replace(resolved, revision=outcome.revision)
+    if resolved.digest_source is DigestSource.HUB:
+        resolved = replace(resolved, last_validated_time=float(int(now)))
+    again = interval_seconds if isinstance(spec.source, HubSource) else None
+    message = (
+        outcome.unused_patterns
+        if isinstance(outcome, ResolvedRevision)
+        else resolved_message(status)
+    )
+    return Conclusion(with_success(status, resolved, now, message), again)
+
+
+def mark_resolving(artifact: ModelArtifact, now: float) -> ArtifactStatus:
+    """Return the initial status, Resolved=Unknown."""
+    status = replace(artifact.status, observed_generation=artifact.metadata.generation)
+    return with_resolved(status, UNKNOWN, "Resolving", "the source has not been asked yet", now)
+
+
+def _first_resolution(outcome: ResolvedRevision | StepSuccess, now: float) -> Resolved:
+    if isinstance(outcome, StepSuccess):
+        return Resolved(resolved_time=float(int(now)))
+    return Resolved(
+        resolved_time=float(int(now)),
+        manifest_digest=outcome.manifest_digest,
+        digest_source=DigestSource.HUB,
+        revision=outcome.revision,
+        file_count=outcome.file_count,
+        size_bytes=outcome.size_bytes,
+    )
+
+
+def _compare(spec: ArtifactSpec, status: ArtifactStatus, outcome: Outcome) -> Outcome:
+    """Compare a listing with the digest resolved before, or else with the expected one."""
+    if not isinstance(outcome, ResolvedRevision):
+        return outcome
+    listed = outcome.manifest_digest
+    known = status.resolved.manifest_digest if status.resolved else spec.expected_digest
+    if known in {"", listed}:
+        return outcome
+    message = f"the hub lists {listed}, but {known} is expected"
+    if status.resolved and (why := _overwritten(spec)):
+        message += f": {why}"
+    return StepFailure(ResolutionReason.DIGEST_MISMATCH, message)
+
+
+def _refused(
+    spec: ArtifactSpec,
+    status: ArtifactStatus,
+    refusal: StepFailure,
+    now: float,
+    interval_seconds: float,
+) -> Conclusion:
+    reason = refusal.reason
+    if reason is ResolutionReason.SECRET_NOT_FOUND or not isinstance(spec.source, HubSource):
+        return _local_failure(spec, status, refusal, now)
+    if status.resolved is not None:
+        return _revalidation_refused(status, refusal, now)
+    if reason is not ResolutionReason.SOURCE_UNAVAILABLE:
+        return Conclusion(with_revocation(status, refusal, now), REFUSED_SECONDS)
+    return _unavailable(spec, status, refusal, now, interval_seconds)
+
+
+def _unavailable(
+    spec: ArtifactSpec,
+    status: ArtifactStatus,
+    refusal: StepFailure,
+    now: float,
+    interval_seconds: float,
+) -> Conclusion:
+    """Conclude that a new artifact waits, or resolves to its expected digest."""
+    if not refusal.from_hub:
+        return Conclusion(with_local_failure(status, refusal, now), UNAVAILABLE_SECONDS)
+    since = held_seconds(status, (DEGRADED, RESOLVED), refusal.reason, now)
+    # A tenant could break a bucket or a registry at will, and then name any digest.
+    of_model_hub = isinstance(spec.source, HubSource) and spec.source.hub.record.is_model_hub
+    may_stand_in = bool(spec.expected_digest) and of_model_hub
+    if refusal.answered and may_stand_in:
+        refusal = replace(refusal, message=refusal.message + HUB_REACHABLE_NOTE)
+    if refusal.answered or not may_stand_in or since is None:
+        return Conclusion(with_revocation(status, refusal, now), _retry_delay(refusal))
+    if since < CONFIRM_SECONDS:
+        return Conclusion(with_revocation(status, refusal, now), CONFIRM_SECONDS - since)
+    expected = Resolved(
+        resolved_time=float(int(now)),
+        manifest_digest=spec.expected_digest,
+        digest_source=DigestSource.EXPECTED,
+    )
+    status = with_success(status, expected, now, fallback.STANDS_IN)
+    return Conclusion(status, fallback.idle_pause(status, now, interval_seconds))
+
+
+def _unconfirmed(
+    status: ArtifactStatus, refusal: StepFailure, now: float, interval_seconds: float
+) -> Conclusion:
+    """Conclude that the hub has not confirmed the expected digest, which goes on standing in."""
+    if not refusal.from_hub:
+        return Conclusion(with_failure(status, refusal, now), UNAVAILABLE_SECONDS)
+    status = with_resolved(status, TRUE, "Resolved", fallback.STANDS_IN, now)
+    if refusal.reason is not ResolutionReason.SOURCE_UNAVAILABLE:
+        refusal = replace(refusal, message=refusal.message + fallback.ONLY_COPIES_NOTE)
+        return Conclusion(with_failure(status, refusal, now), REFUSED_SECONDS)
+    if refusal.answered:
+        return Conclusion(with_failure(status, refusal, now), _retry_delay(refusal))
+    pause = fallback.idle_pause(status, now, interval_seconds)
+    return Conclusion(fallback.with_hub_away(status, now), pause)
+
+
+def _local_failure(
+    spec: ArtifactSpec, status: ArtifactStatus, refusal: StepFailure, now: float
+) -> Conclusion:
+    """Conclude a failure without a hub: a missing Secret or claim, or an unknown source."""
+    if refusal.reason is ResolutionReason.SOURCE_UNAVAILABLE:
+        return Conclusion(with_local_failure(status, refusal, now), UNAVAILABLE_SECONDS)
+    again = REFUSED_SECONDS if isinstance(spec.source, HubSource) else None
+    return Conclusion(with_revocation(status, refusal, now), again)
+
+
+def _revalidation_refused(status: ArtifactStatus, refusal: StepFailure, now: float) -> Conclusion:
+    if refusal.reason not in _REVOKING:
+        return Conclusion(with_failure(status, refusal, now), _retry_delay(refusal))
+    since = held_seconds(status, (DEGRADED,), refusal.reason, now)
+    if since is not None and since >= CONFIRM_SECONDS:
+        return Conclusion(with_revocation(status, refusal, now), REFUSED_SECONDS)
+    wait = CONFIRM_SECONDS if since is None else CONFIRM_SECONDS - since
+    return Conclusion(with_failure(status, refusal, now), wait)
+
+
+def _keep(status: ArtifactStatus, refusal: StepFailure, now: float) -> Conclusion:
+    """Keep the artifact resolved but Degraded, once the refusal is confirmed."""
+    degraded = find(status.conditions, DEGRADED)
+    kept = degraded is not None and degraded.reason == SOURCE_REFUSED
+    since = held_seconds(status, (DEGRADED,), refusal.reason, now)
+    if not kept and (since is None or since < CONFIRM_SECONDS):
+        return Conclusion(with_failure(status, refusal, now), CONFIRM_SECONDS - (since or 0.0))
+    message = f"{refusal.message}; nodes keep and share what they hold, as the Settings say"
+    # Also restores an artifact that was revoked before the Setting became `Keep`.
+    resolved = with_resolved(status, TRUE, "Resolved", resolved_message(status), now)
+    return Conclusion(with_degraded(resolved, TRUE, SOURCE_REFUSED, message, now), REFUSED_SECONDS)
+
+
+def _retry_delay(refusal: StepFailure) -> float:
+    return min(max(UNAVAILABLE_SECONDS, refusal.pause_seconds), REFUSED_SECONDS)

@@ -1,0 +1,1 @@
+"""The volumes and Pods that we write or complete."""

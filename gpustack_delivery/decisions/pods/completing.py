@@ -1,0 +1,137 @@
+"""Fills in the artifact's UID and digest in a Pod's inline volumes.
+
+The values come from the named artifact in the Pod's namespace. Existing values are never changed: a
+wrong one is denied here, because the node would refuse the mount and a Pod's volumes are immutable.
+A volume with both is skipped, so the mutation is idempotent, and so is one with `artifactName`,
+which must outlive the UID. This is not authorization; the node does that at mount time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from gpustack_delivery.decisions.addresses import object_name_fault
+from gpustack_delivery.decisions.admission import Denial
+from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME, read_attributes
+from gpustack_delivery.vocabulary.artifact import (
+    ATTRIBUTE_ARTIFACT,
+    ATTRIBUTE_DIGEST,
+    ATTRIBUTE_UID,
+    RESOLVED,
+    ModelArtifact,
+)
+from gpustack_delivery.vocabulary.conditions import find
+from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
+from gpustack_delivery.vocabulary.sources import HubSource
+
+_SECRET_REF: Final = "nodePublishSecretRef"  # noqa: S105 - a field's name
+
+
+@dataclass(frozen=True, slots=True)
+class IncompleteVolume:
+    """An inline volume of ours that names an artifact and lacks its UID, its digest or both.
+
+    `given` holds whichever of the two is set; `index` is the position in the Pod's volumes.
+    """
+
+    index: int
+    artifact: str
+    given: Mapping[str, str]
+    has_secret: bool
+    fault: str = ""
+
+    @property
+    def path(self) -> str:
+        """Return the JSON pointer of the volume's source."""
+        return f"/spec/volumes/{self.index}/csi"
+
+    @property
+    def field(self) -> str:
+        """Return the field of the volume's attributes, as messages name it."""
+        return f"spec.volumes[{self.index}].csi.volumeAttributes"
+
+
+def incomplete_volumes(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
+    """Return a Pod's incomplete volumes; one without an artifact is left for the node to refuse."""
+    found = []
+    for index, volume in enumerate((pod.get("spec") or {}).get("volumes") or ()):
+        source = volume.get("csi") or {}
+        attributes = source.get("volumeAttributes") or {}
+        given = {
+            key: attributes[key] for key in (ATTRIBUTE_UID, ATTRIBUTE_DIGEST) if key in attributes
+        }
+        ours = source.get("driver") == DRIVER_NAME and ATTRIBUTE_ARTIFACT in attributes
+        if ours and len(given) < 2:
+            has_secret = source.get(_SECRET_REF) is not None
+            name, read = attributes[ATTRIBUTE_ARTIFACT], read_attributes(attributes)
+            fault = read.fault if read.by_name else ""
+            found.append(IncompleteVolume(index, name, given, has_secret, fault))
+    return tuple(found)
+
+
+def name_fault(volume: IncompleteVolume) -> Denial | None:
+    """Return a denial if the volume's artifact name is invalid, or is given in both forms."""
+    if volume.fault:
+        return Denial(volume.field, volume.fault)
+    fault = object_name_fault(volume.artifact)
+    if not fault:
+        return None
+    message = f"{fault}; name a ModelArtifact of the Pod's own namespace, without the namespace"
+    return Denial(f"{volume.field}.{ATTRIBUTE_ARTIFACT}", message)
+
+
+def complete(
+    volume: IncompleteVolume, artifact: ModelArtifact | None, namespace: str
+) -> list[Json] | Denial:
+    """Return the JSON patch that completes a volume, or why there is none.
+
+    Args:
+        volume: the volume; its artifact name is valid.
+        artifact: the artifact of that name in the Pod's namespace, None when there is none.
+        namespace: the Pod's namespace.
+    """
+    name = volume.artifact
+    here = f"{volume.field}.{ATTRIBUTE_ARTIFACT}"
+    if artifact is None:
+        message = (
+            f"there is no ModelArtifact {name} in the Pod's namespace {namespace}: create it "
+            f"there, name an existing one, or let the Pod wait for it with {ATTRIBUTE_NAME}"
+        )
+        return Denial(here, message)
+    source, resolved = artifact.spec.source, artifact.status.resolved
+    if not isinstance(source, HubSource):
+        message = (
+            f"the ModelArtifact {name} is a claim or an image: mount that as a volume of its own; "
+            f"`gpustack-delivery volume {name} -n {namespace}` prints it"
+        )
+        return Denial(here, message)
+    if resolved is None or not artifact.status.is_resolved:
+        message = (
+            f"the ModelArtifact {name} is not resolved yet ({_state(artifact)}): create the Pod "
+            "again once its condition Resolved is True"
+        )
+        return Denial(here, message)
+    wanted = {ATTRIBUTE_UID: artifact.metadata.uid, ATTRIBUTE_DIGEST: resolved.manifest_digest}
+    for key, value in volume.given.items():
+        if value != wanted[key]:
+            message = (
+                f"the ModelArtifact {name} has another {key}: leave it out, and it is filled in"
+            )
+            return Denial(f"{volume.field}.{key}", message)
+    patch: list[Json] = [
+        {"op": "add", "path": f"{volume.path}/volumeAttributes/{key}", "value": value}
+        for key, value in wanted.items()
+        if key not in volume.given
+    ]
+    if source.secret_name and not volume.has_secret:
+        named = {"name": source.secret_name}
+        patch.append({"op": "add", "path": f"{volume.path}/{_SECRET_REF}", "value": named})
+    return patch
+
+
+def _state(artifact: ModelArtifact) -> str:
+    """Return the reason of the Resolved condition; its message may hold untrusted text."""
+    condition = find(artifact.status.conditions, RESOLVED)
+    return condition.reason if condition and condition.reason else "Resolving"

@@ -1,0 +1,1 @@
+"""Prefetches, and the stores and budgets that they count against."""

@@ -1,0 +1,160 @@
+"""Admission rules for ModelStoreBindings and ModelPrefetches.
+
+A binding can only grow: its stores are immutable, its quota cannot shrink, and `allowPinned` cannot
+be revoked. A prefetch is admitted if its references exist, its nodes are in the binding's stores,
+and the namespace stays within the quota. Only the first error is reported. An unchanged spec is not
+validated again, so an old object can always be deleted.
+
+Rules: MP-RES-04..08, MP-PLC-04, MP-PLC-05, MP-BUD-05..10.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
+
+from gpustack_delivery.decisions.admission import Denial
+from gpustack_delivery.decisions.messages import abbreviate
+from gpustack_delivery.decisions.node.reporting import format_size
+from gpustack_delivery.decisions.prefetches.budget import PrefetchDemand, project
+from gpustack_delivery.decisions.prefetches.placement import Nodes, fault_of
+from gpustack_delivery.vocabulary.prefetch import PrefetchSpec
+from gpustack_delivery.vocabulary.quantity import parse
+from gpustack_delivery.vocabulary.resources import Json
+from gpustack_delivery.vocabulary.stores import BindingSpec, StoreSpec
+
+IMMUTABLE: Final = "is immutable"
+SHRINKS: Final = "cannot shrink"
+CANNOT_DISABLE: Final = "cannot go back to false"
+PIN_NOT_ALLOWED: Final = "pinning is an admin-granted capability"
+OUTSIDE: Final = "the target set leaves the grant"
+TOO_MANY: Final = "asks for more ready nodes than"
+OVER_BUDGET: Final = "the namespace's warm footprint would reach"
+_ORDER: Final = "(for manifests from git, docs/gitops.md has the order)"
+
+
+def validate_binding(spec: Json) -> tuple[Denial, ...]:
+    """Validate that a binding names stores and has a positive quota."""
+    denials = [
+        Denial(f"spec.storeRefs[{index}].name", "must name a ModelStore")
+        for index, name in enumerate(_store_names(spec))
+        if not name
+    ]
+    if not _store_names(spec):
+        denials.append(Denial("spec.storeRefs", "must name at least one ModelStore"))
+    try:
+        if parse(_quota(spec)) <= 0:
+            denials.append(Denial("spec.quota.bytes", "must be more than 0"))
+    except ValueError as fault:
+        denials.append(Denial("spec.quota.bytes", str(fault)))
+    return tuple(denials)
+
+
+def validate_stores(names: Sequence[str], existing: Collection[str]) -> tuple[Denial, ...]:
+    """Validate that the stores of a new binding exist."""
+    return tuple(
+        Denial(
+            f"spec.storeRefs[{index}].name",
+            f"no ModelStore named {name} exists; create it first {_ORDER}",
+        )
+        for index, name in enumerate(names)
+        if name not in existing
+    )
+
+
+def validate_binding_update(old: Json, new: Json) -> tuple[Denial, ...]:
+    """Validate an update of a binding, which may only grow."""
+    if denials := validate_binding(new):
+        return denials
+    found = []
+    if _store_names(old) != _store_names(new):
+        message = f"{IMMUTABLE}; create another ModelStoreBinding for other stores"
+        found.append(Denial("spec.storeRefs", message))
+    if parse(_quota(new)) < parse(_quota(old)):
+        message = f"{SHRINKS}: it is {_quota(old)}, and prefetches were admitted under it"
+        found.append(Denial("spec.quota.bytes", message))
+    if old.get("allowPinned") and not new.get("allowPinned"):
+        message = f"{CANNOT_DISABLE}: prefetches may have been admitted under it"
+        found.append(Denial("spec.allowPinned", message))
+    return tuple(found)
+
+
+def read_prefetch(spec: Json) -> PrefetchSpec | tuple[Denial, ...]:
+    """Parse a prefetch's spec, or return why it is invalid."""
+    try:
+        read = PrefetchSpec.from_wire(spec)
+    except ValueError:
+        message = "must be a duration such as 72h or 90m"
+        return (Denial("spec.retention.ttlAfterLastUse", message),)
+    if fault := fault_of(read.placement):
+        return (Denial("spec.placement", fault),)
+    return read
+
+
+def validate_references(
+    spec: PrefetchSpec, *, artifact_exists: bool, binding: BindingSpec | None
+) -> tuple[Denial, ...]:
+    """Validate a prefetch's references, and that its binding allows pinning if it pins."""
+    if not artifact_exists:
+        message = f"no ModelArtifact named {spec.artifact_name} exists in this namespace {_ORDER}"
+        return (Denial("spec.artifactRef.name", message),)
+    if binding is None:
+        message = (
+            f"no ModelStoreBinding named {spec.binding_name} exists in this namespace; an "
+            f"administrator creates one {_ORDER}"
+        )
+        return (Denial("spec.bindingRef.name", message),)
+    if spec.retention.pinned and not binding.allow_pinned:
+        message = f"{PIN_NOT_ALLOWED}: the binding {spec.binding_name} does not set allowPinned"
+        return (Denial("spec.retention.pinned", message),)
+    return ()
+
+
+def validate_targets(
+    spec: PrefetchSpec, targets: Sequence[str], nodes: Nodes, stores: Iterable[StoreSpec]
+) -> tuple[Denial, ...]:
+    """Validate that the targets are in the binding's stores and can satisfy `minReady`.
+
+    Args:
+        spec: the prefetch's spec.
+        targets: its target nodes.
+        nodes: every node with its labels.
+        stores: the binding's ModelStores that exist.
+    """
+    selectors = [store.node_selector for store in stores]
+    outside = [
+        name for name in targets if not any(selector.matches(nodes[name]) for selector in selectors)
+    ]
+    if outside:
+        message = f"{OUTSIDE}: no ModelStore of the binding selects {abbreviate(outside)}"
+        return (Denial("spec.placement", message),)
+    if spec.min_ready > len(targets):
+        message = f"{TOO_MANY} there are targets: {spec.min_ready} of {len(targets)}"
+        if not targets:
+            message += "; check spec.placement, or the instanceType of the artifact's consumers"
+        return (Denial("spec.minReady", message),)
+    return ()
+
+
+def validate_budget(
+    mine: PrefetchDemand, others: Iterable[PrefetchDemand], binding_name: str, binding: BindingSpec
+) -> tuple[Denial, ...]:
+    """Validate that the namespace's projected usage with this prefetch fits the quota."""
+    reached = project((mine, *others))
+    if reached <= binding.quota_bytes:
+        return ()
+    message = (
+        f"{OVER_BUDGET} {format_size(reached)}, more than the "
+        f"{format_size(binding.quota_bytes)} that the binding {binding_name} allows: "
+        "target fewer nodes, or have its quota raised"
+    )
+    return (Denial("spec", message),)
+
+
+def _store_names(spec: Json) -> list[str]:
+    return [(ref or {}).get("name", "") for ref in spec.get("storeRefs") or ()]
+
+
+def _quota(spec: Json) -> str | int:
+    stated: str | int = (spec.get("quota") or {}).get("bytes", 0)
+    return stated

@@ -1,0 +1,135 @@
+"""A namespace's measured and projected usage, and the status of its binding.
+
+Measured: each distinct digest at full size, for every node that lists it in any state. A tree that
+namespaces share counts fully for each. Unknown usage is absent, never zero.
+
+Projected, at admission: each distinct digest at its resolved size, times the largest number of
+nodes that a prefetch of the namespace targets with it. Unresolved artifacts count as zero.
+
+Rules: MP-BUD-01, MP-BUD-02, MP-BUD-03, MP-BUD-04, MP-BUD-09, MP-BUD-10.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from gpustack_delivery.decisions.messages import abbreviate
+from gpustack_delivery.decisions.node.reporting import format_size
+from gpustack_delivery.vocabulary.artifact import DigestSource, ModelArtifact
+from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, UNKNOWN, Condition, assign
+from gpustack_delivery.vocabulary.node_store import ModelEntry
+from gpustack_delivery.vocabulary.stores import (
+    OVER_QUOTA,
+    READY,
+    BindingPhase,
+    BindingStatus,
+    ModelStoreBinding,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Footprint:
+    """A namespace's usage in bytes, or None and the reason why it is unknown."""
+
+    used_bytes: int | None
+    unmeasured: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PrefetchDemand:
+    """A prefetch's input to the projection: digest, size and number of targets.
+
+    The digest is empty, and the size 0, while the artifact is not resolved.
+    """
+
+    digest: str
+    size_bytes: int
+    nodes: int
+
+
+def measure(
+    artifacts: Mapping[str, ModelArtifact | None], held: Callable[[str], Sequence[ModelEntry]]
+) -> Footprint:
+    """Measure the bytes that a namespace's prefetches occupy on nodes.
+
+    Args:
+        artifacts: the artifacts that the namespace's prefetches name; None for one that is missing.
+        held: returns the entries of every node that lists a digest.
+    """
+    sizes: dict[str, int | None] = {}
+    for name, artifact in sorted(artifacts.items()):
+        resolved = artifact.status.resolved if artifact else None
+        if resolved is None:
+            return Footprint(None, f"the ModelArtifact {name} has not resolved")
+        digest = resolved.manifest_digest
+        if resolved.digest_source is DigestSource.HUB:
+            sizes[digest] = resolved.size_bytes
+        elif digest:  # claims and images have none, and are not cached
+            sizes.setdefault(digest, None)
+    used = 0
+    for digest, known in sizes.items():
+        entries = held(digest)
+        # An artifact resolved to its expectedDigest has no size until a node lists its files.
+        size = max((entry.size_bytes for entry in entries), default=0) if known is None else known
+        if known is None and entries and not size:
+            return Footprint(None, "no node has learned yet how large the content is")
+        used += size * len(entries)
+    return Footprint(used)
+
+
+def project(demands: Iterable[PrefetchDemand]) -> int:
+    """Return the bytes that a namespace's prefetches ask for together."""
+    widest: dict[str, int] = {}
+    sizes: dict[str, int] = {}
+    for demand in demands:
+        if demand.digest:
+            widest[demand.digest] = max(widest.get(demand.digest, 0), demand.nodes)
+            sizes[demand.digest] = max(sizes.get(demand.digest, 0), demand.size_bytes)
+    return sum(sizes[digest] * nodes for digest, nodes in widest.items())
+
+
+def account(
+    binding: ModelStoreBinding, missing: Sequence[str], footprint: Footprint, now: float
+) -> BindingStatus:
+    """Return a binding's status.
+
+    Args:
+        binding: the binding with its current status.
+        missing: the ModelStores that it names and that do not exist.
+        footprint: its namespace's usage.
+        now: seconds since the epoch.
+    """
+    ready, over = _ready(missing, footprint), _over_quota(binding, footprint)
+    conditions = binding.status.conditions
+    for condition in (ready, over):
+        conditions = assign(conditions, condition, now=now)
+    if over.status == TRUE:
+        phase = BindingPhase.OVER_QUOTA
+    else:
+        phase = BindingPhase.READY if ready.status == TRUE else BindingPhase.ERROR
+    return BindingStatus(phase, ready.message, footprint.used_bytes, conditions)
+
+
+def _ready(missing: Sequence[str], footprint: Footprint) -> Condition:
+    if missing:
+        named = abbreviate(missing)
+        message = f"no ModelStore named {named} exists; prefetches of its nodes are not admitted"
+        return Condition(READY, FALSE, "StoreMissing", message)
+    if footprint.used_bytes is None:
+        return Condition(READY, FALSE, "Unmeasured", footprint.unmeasured)
+    message = f"the namespace's content takes {format_size(footprint.used_bytes)} on nodes"
+    return Condition(READY, TRUE, "Accounted", message)
+
+
+def _over_quota(binding: ModelStoreBinding, footprint: Footprint) -> Condition:
+    if footprint.used_bytes is None:
+        return Condition(OVER_QUOTA, UNKNOWN, "Unmeasured", footprint.unmeasured)
+    quota = format_size(binding.spec.quota_bytes)
+    if footprint.used_bytes > binding.spec.quota_bytes:
+        message = (
+            f"the content takes more than the quota of {quota}: remove a prefetch, or have "
+            "the quota raised"
+        )
+        return Condition(OVER_QUOTA, TRUE, "PastBudget", message)
+    return Condition(OVER_QUOTA, FALSE, "WithinBudget", f"the quota is {quota}")

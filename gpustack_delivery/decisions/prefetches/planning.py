@@ -1,0 +1,271 @@
+"""Plans a prefetch's reconcile: warm-up Pods to create and delete, pins, and the status.
+
+A target has one live Pod until its node lists the digest Ready. A failed Pod is kept as the record
+of its attempt and replaced after an exponential backoff, but not before the node's own retry time.
+Downloads have no deadline: a Pod is replaced only if neither it nor its node's entry has made
+progress for `STALL_SECONDS`.
+
+A copy that nothing mounted for the retention's time to live lapses: it is unpinned and not warmed
+again, not even after it has been collected, until a consumer brings it back or the prefetch is
+changed. `lastUsedTime` is truncated to the hour, so one hour is added and no copy lapses early.
+
+Rules: MP-RES-09, MP-POD-01, MP-POD-05, MP-PIN-01, MP-PIN-03, MP-STA-04.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias
+
+from gpustack_delivery.decisions.node.backoff import FIRST_SECONDS, LONGEST_SECONDS
+from gpustack_delivery.decisions.pods.rendering import WarmUpPod
+from gpustack_delivery.decisions.prefetches.availability import TargetState, TargetSummary, describe
+from gpustack_delivery.vocabulary.artifact import ModelArtifact
+from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
+from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchStatus
+
+PODS_PER_RECONCILE: Final = 8
+NEXT_BATCH_SECONDS: Final = 5.0
+INITIAL_BACKOFF_SECONDS: Final = 10.0
+MAX_BACKOFF_SECONDS: Final = 1800.0
+STALL_SECONDS: Final = 7200.0
+LAST_USED_RESOLUTION_SECONDS: Final = 3600.0
+
+ProgressSnapshot: TypeAlias = tuple[str, str, int, str]
+
+
+@dataclass(frozen=True, slots=True)
+class PodProgress:
+    """The last observed state of a Pod and its node's entry, and when it last changed."""
+
+    snapshot: ProgressSnapshot
+    since: float
+
+
+@dataclass(frozen=True, slots=True)
+class PrefetchFacts:
+    """The inputs of `plan`.
+
+    Attributes:
+        prefetch: the prefetch with its current status.
+        artifact: its artifact; None if it is missing.
+        targets: the sorted target nodes; empty if the placement is invalid.
+        fault: why the placement is invalid, or "".
+        entries: the digest's status entries, by node.
+        warm_ups: the Pods that it controls.
+        fingerprints: each target's current `WarmUpTemplate.fingerprint`; empty if no Pod can be
+            rendered.
+        may_pin: whether its binding exists and allows pinning.
+        pod_progress: those of the last plan, by the Pods' UIDs.
+    """
+
+    prefetch: ModelPrefetch
+    artifact: ModelArtifact | None
+    targets: Sequence[str]
+    fault: str = ""
+    entries: Mapping[str, ModelEntry] = field(default_factory=dict)
+    warm_ups: Sequence[WarmUpPod] = ()
+    fingerprints: Mapping[str, str] = field(default_factory=dict)
+    may_pin: bool = False
+    pod_progress: Mapping[str, PodProgress] = field(default_factory=dict)
+
+    @property
+    def digest(self) -> str:
+        """Return the artifact's digest, "" until it is resolved."""
+        return self.artifact.status.digest if self.artifact else ""
+
+
+@dataclass(frozen=True, slots=True)
+class WarmUpAttempt:
+    """A Pod to create: its node and its attempt number."""
+
+    node: str
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class PrefetchPlan:
+    """What to do now, and when to plan again at the latest (None: when something changes)."""
+
+    status: PrefetchStatus
+    create: tuple[WarmUpAttempt, ...] = ()
+    delete: tuple[WarmUpPod, ...] = ()
+    pinned: frozenset[str] = frozenset()
+    pod_progress: Mapping[str, PodProgress] = field(default_factory=dict)
+    requeue_seconds: float | None = None
+
+
+def plan(facts: PrefetchFacts, now: float) -> PrefetchPlan:
+    """Plan one reconcile of a prefetch; `now` is seconds since the epoch."""
+    summary = TargetSummary(facts.artifact, _target_states(facts, now), facts.entries, facts.fault)
+    pods = _Pods(facts, summary, now)
+    pods.decide()
+    status = describe(facts.prefetch, summary, now)
+    waits = [*pods.waits, *_lapse_waits(facts, summary, now)]
+    return PrefetchPlan(
+        status,
+        tuple(pods.create),
+        tuple(pods.delete),
+        pinned_nodes(facts, summary.states),
+        pods.pod_progress,
+        min(waits, default=None),
+    )
+
+
+def pins(facts: PrefetchFacts, now: float) -> frozenset[str]:
+    """Return only the pins of `plan`."""
+    return pinned_nodes(facts, _target_states(facts, now))
+
+
+def pinned_nodes(facts: PrefetchFacts, states: Mapping[str, TargetState]) -> frozenset[str]:
+    """Return the targets to pin: all that have not lapsed, whether the copy is there yet or not."""
+    if not (facts.prefetch.spec.retention.pinned and facts.may_pin and facts.digest):
+        return frozenset()
+    return frozenset(name for name, found in states.items() if found is not TargetState.LAPSED)
+
+
+def _target_states(facts: PrefetchFacts, now: float) -> dict[str, TargetState]:
+    remembered = _lapsed_nodes(facts)
+    return {
+        name: _target_state(facts, name, now, gone=name in remembered) for name in facts.targets
+    }
+
+
+def _target_state(facts: PrefetchFacts, name: str, now: float, *, gone: bool) -> TargetState:
+    """Return a target's state; `gone` means that its copy had lapsed when last seen."""
+    entry = facts.entries.get(name) if facts.digest else None
+    if entry is None:
+        return TargetState.LAPSED if gone else TargetState.WAITING
+    if entry.state is ModelState.READY:
+        return TargetState.LAPSED if _lapses_in(facts, entry, now) == 0 else TargetState.READY
+    return TargetState.FAILED if entry.state is ModelState.FAILED else TargetState.WAITING
+
+
+def _lapsed_nodes(facts: PrefetchFacts) -> frozenset[str]:
+    """Return the nodes whose copies lapsed under the prefetch's current generation."""
+    prefetch = facts.prefetch
+    same = prefetch.status.observed_generation == prefetch.metadata.generation
+    if not (same and facts.digest) or prefetch.spec.retention.ttl_seconds is None:
+        return frozenset()
+    return frozenset(prefetch.status.lapsed_nodes)
+
+
+def _lapses_in(facts: PrefetchFacts, entry: ModelEntry, now: float) -> float | None:
+    """Return in how many seconds an unused copy lapses; None if it does not."""
+    ttl = facts.prefetch.spec.retention.ttl_seconds
+    if ttl is None or entry.last_used_time is None or entry.referenced:
+        return None
+    return max(entry.last_used_time + LAST_USED_RESOLUTION_SECONDS + ttl - now, 0.0)
+
+
+def _lapse_waits(facts: PrefetchFacts, summary: TargetSummary, now: float) -> Iterable[float]:
+    for name in summary.named(TargetState.READY):
+        wait = _lapses_in(facts, facts.entries[name], now)
+        if wait is not None:
+            yield wait
+
+
+class _Pods:
+    """Plans the Pods of one reconcile."""
+
+    def __init__(self, facts: PrefetchFacts, summary: TargetSummary, now: float) -> None:
+        self._facts = facts
+        self._summary = summary
+        self._now = now
+        self.create: list[WarmUpAttempt] = []
+        self.delete: list[WarmUpPod] = []
+        self.pod_progress: dict[str, PodProgress] = {}
+        self.waits: list[float] = []
+        self._wanted: list[WarmUpAttempt] = []
+
+    def decide(self) -> None:
+        """Plan the creations and deletions for all targets."""
+        by_node: dict[str, list[WarmUpPod]] = {}
+        for pod in sorted(self._facts.warm_ups, key=lambda pod: (pod.attempt, pod.metadata.name)):
+            if pod.node in self._summary.states and pod.digest == self._facts.digest:
+                by_node.setdefault(pod.node, []).append(pod)
+            elif not pod.metadata.terminating:
+                self.delete.append(pod)
+        for node, state in self._summary.states.items():
+            pods = by_node.get(node, [])
+            if state in {TargetState.READY, TargetState.LAPSED}:
+                self._settled(state, pods)
+            else:
+                self._waiting(node, pods)
+        self.create = self._wanted[:PODS_PER_RECONCILE]
+        if len(self._wanted) > len(self.create):
+            self.waits.append(NEXT_BATCH_SECONDS)
+
+    def _settled(self, state: TargetState, pods: Sequence[WarmUpPod]) -> None:
+        """Delete the Pods of a ready or lapsed target; on a ready one a live Pod may finish."""
+        for pod in pods:
+            if pod.metadata.terminating:
+                continue
+            if not pod.is_live or state is TargetState.LAPSED or self._stalled(pod):
+                self.delete.append(pod)
+
+    def _waiting(self, node: str, pods: Sequence[WarmUpPod]) -> None:
+        """Ensure that a waiting target has one live Pod, now or after its backoff."""
+        live = [pod for pod in pods if pod.is_live]
+        self.delete += live[1:]
+        number = max((pod.attempt for pod in pods), default=0) + 1
+        fingerprint = self._facts.fingerprints.get(node, "")
+        if live:
+            outdated = live[0].phase == "Pending" and live[0].fingerprint != fingerprint
+            if fingerprint and (self._stalled(live[0]) or outdated):
+                self._replace(live[:1], WarmUpAttempt(node, number))
+            return
+        ended = [pod for pod in pods if not pod.metadata.terminating]
+        wait = max(self._backoff_left(ended), self._retry_left(node))
+        if not fingerprint:
+            return
+        if wait > 0:
+            self.waits.append(wait)
+        else:
+            self._replace(ended, WarmUpAttempt(node, number))
+
+    def _replace(self, old: Sequence[WarmUpPod], attempt: WarmUpAttempt) -> None:
+        """Plan a new Pod; delete the old ones only if the new one is in this batch."""
+        if len(self._wanted) < PODS_PER_RECONCILE:
+            self.delete += old
+        self._wanted.append(attempt)
+
+    def _backoff_left(self, ended: Sequence[WarmUpPod]) -> float:
+        if not ended:
+            return 0.0
+        last = ended[-1]
+        ended_at = self._now if last.finished_at is None else last.finished_at
+        return ended_at + backoff_seconds(last.attempt) - self._now
+
+    def _retry_left(self, node: str) -> float:
+        """Return how long a failed node itself waits before it would try again."""
+        entry = self._facts.entries.get(node)
+        if entry is None or entry.retry_time is None:
+            return 0.0
+        left = entry.retry_time - self._now
+        return left if left <= LONGEST_SECONDS + FIRST_SECONDS else 0.0  # its clock was ahead
+
+    def _stalled(self, pod: WarmUpPod) -> bool:
+        """Record a Pod's progress and return whether it has stalled."""
+        entry = self._facts.entries.get(pod.node)
+        snapshot: ProgressSnapshot = (
+            pod.phase,
+            entry.state if entry else "",
+            entry.downloaded_bytes if entry else 0,
+            entry.reason if entry else "",
+        )
+        uid = pod.metadata.uid
+        mark = self._facts.pod_progress.get(uid)
+        if mark is None or mark.snapshot != snapshot:
+            mark = PodProgress(snapshot, self._now)
+        self.pod_progress[uid] = mark
+        left = mark.since + STALL_SECONDS - self._now
+        if left > 0:
+            self.waits.append(left)
+        return left <= 0
+
+
+def backoff_seconds(attempt: int) -> float:
+    """Return the backoff after an attempt, in seconds."""
+    return min(INITIAL_BACKOFF_SECONDS * 2.0 ** min(attempt - 1, 16), MAX_BACKOFF_SECONDS)

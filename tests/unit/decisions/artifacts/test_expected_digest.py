@@ -1,0 +1,174 @@
+"""Resolution of expected digests, claims, images and unknown sources."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from gpustack_delivery.decisions.artifacts.outcomes import SecretLookup, StepFailure, StepSuccess
+from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Step
+from gpustack_delivery.errors import ResolutionReason
+from gpustack_delivery.vocabulary.artifact import RESOLVED, DigestSource, Resolved
+from gpustack_delivery.vocabulary.conditions import find
+from tests.unit.decisions.lifecycle import (
+    CLAIM,
+    DAY,
+    DENIED,
+    DIGEST,
+    DOWN,
+    HEALTHY,
+    IMAGE,
+    LISTING,
+    NO_SECRET,
+    OTHER,
+    UNREADABLE,
+    ArtifactLifecycle,
+    settled,
+)
+
+
+def test_expected_digest_mismatch() -> None:
+    """A listing that differs from the expected digest names both, and is retried later."""
+    lifecycle = ArtifactLifecycle(expected=OTHER).mark_resolving()
+    assert lifecycle.conclude(LISTING).requeue_seconds == 600
+    assert lifecycle.condition_summary == "False/DigestMismatch True/DigestMismatch"
+    condition = find(lifecycle.artifact.status.conditions, RESOLVED)
+    assert condition is not None
+    assert DIGEST in condition.message
+    assert OTHER in condition.message
+
+
+def test_the_expected_digest_is_used_if_the_hub_is_unreachable() -> None:
+    """Two outages a minute apart make the expected digest the resolution, with nothing else."""
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
+    assert lifecycle.conclude(DOWN).requeue_seconds == 60
+    lifecycle.now += 20
+    assert lifecycle.conclude(DOWN).requeue_seconds == 40
+    lifecycle.now += 40
+    lifecycle.conclude(DOWN)
+    assert lifecycle.condition_summary == HEALTHY
+    assert lifecycle.resolved == Resolved(1060, DIGEST, DigestSource.EXPECTED)
+
+
+def test_an_expected_digest_still_needs_its_secret() -> None:
+    """A missing Secret revokes the artifact, and its return restores it."""
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
+    lifecycle.conclude(DOWN)
+    lifecycle.now += 60
+    lifecycle.conclude(DOWN)
+    before = lifecycle.artifact.status
+    lifecycle.conclude(NO_SECRET)
+    assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
+    lifecycle.credential = SecretLookup("1")
+    assert lifecycle.plan() == Step(ResolutionAction.RESOLVE)
+    lifecycle.conclude(DOWN)
+    assert lifecycle.condition_summary == HEALTHY
+    assert lifecycle.resolved == before.resolved
+
+
+def test_a_rate_limit_is_not_an_outage() -> None:
+    """A 429 is waited out and restarts the minute of unreachability."""
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
+    limited = StepFailure(
+        ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=301
+    )
+    for _ in range(3):
+        assert lifecycle.conclude(limited).requeue_seconds == 301
+        lifecycle.now += 301
+    assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
+    condition = find(lifecycle.artifact.status.conditions, RESOLVED)
+    assert condition is not None
+    assert condition.message.startswith("HTTP 429; the hub answers")
+    assert lifecycle.conclude(DOWN).requeue_seconds == 60
+    lifecycle.now += 59
+    assert lifecycle.conclude(DOWN).requeue_seconds == 1
+    lifecycle.conclude(limited)
+    lifecycle.now += 60
+    lifecycle.conclude(DOWN)
+    lifecycle.now += 60
+    lifecycle.conclude(DOWN)
+    assert lifecycle.condition_summary == HEALTHY
+
+
+def test_an_excessive_retry_after_is_capped() -> None:
+    """Uncapped, it would look like a clock that was set back and cause an immediate retry."""
+    limited = StepFailure(
+        ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 429", answered=True, pause_seconds=1e9
+    )
+    for lifecycle in (ArtifactLifecycle().mark_resolving(), settled()):
+        assert lifecycle.conclude(limited).requeue_seconds == 600
+        assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=600)
+
+
+def test_a_denial_restarts_the_outage_timer() -> None:
+    """The hub must be unreachable for an uninterrupted minute."""
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
+    lifecycle.conclude(DOWN)
+    lifecycle.now += 60
+    lifecycle.conclude(DENIED)
+    assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
+    lifecycle.now += 600
+    lifecycle.conclude(DOWN)
+    assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
+    lifecycle.now += 60
+    lifecycle.conclude(DOWN)
+    assert lifecycle.condition_summary == HEALTHY
+
+
+def test_an_unreadable_secret_is_no_outage_of_the_hub() -> None:
+    """A failure before any request does not count as the hub being unreachable."""
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
+    lifecycle.conclude(UNREADABLE)
+    lifecycle.now += 3600
+    lifecycle.conclude(DOWN)
+    lifecycle.now += 59
+    assert lifecycle.conclude(DOWN).requeue_seconds == 1
+    assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
+
+
+def test_an_expected_digest_is_revalidated_by_listing() -> None:
+    """With an expected digest the check is a full listing, whose digest must be the same."""
+    lifecycle = settled(expected=DIGEST)
+    lifecycle.now += DAY
+    assert lifecycle.plan().action is ResolutionAction.RELIST
+    lifecycle.conclude(LISTING)
+    assert lifecycle.resolved.last_validated_time == lifecycle.now
+    changed = replace(LISTING, manifest_digest=OTHER)
+    lifecycle.conclude(changed)
+    assert lifecycle.condition_summary == "True/Resolved True/DigestMismatch"
+    lifecycle.now += 60
+    lifecycle.conclude(changed)
+    assert lifecycle.condition_summary == "False/DigestMismatch True/DigestMismatch"
+    assert lifecycle.resolved.manifest_digest == DIGEST
+
+
+def test_claim() -> None:
+    """A claim resolves by existing, is revoked by not existing, and has no digest."""
+    lifecycle = ArtifactLifecycle(CLAIM).mark_resolving()
+    assert lifecycle.plan() == Step(ResolutionAction.FIND_CLAIM)
+    missing = StepFailure(
+        ResolutionReason.CLAIM_NOT_FOUND, "the claim w does not exist", from_hub=False
+    )
+    assert lifecycle.conclude(missing).requeue_seconds is None
+    assert lifecycle.condition_summary == "False/ClaimNotFound True/ClaimNotFound"
+    assert lifecycle.conclude(StepSuccess()).requeue_seconds is None
+    assert lifecycle.condition_summary == HEALTHY
+    assert lifecycle.resolved == Resolved(1000)
+    assert lifecycle.conclude(UNREADABLE).requeue_seconds == 60
+    assert lifecycle.condition_summary == "True/Resolved True/SourceUnavailable"
+
+
+def test_image() -> None:
+    """A pinned image resolves without a request."""
+    lifecycle = ArtifactLifecycle(IMAGE).mark_resolving()
+    assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, StepSuccess())
+    assert lifecycle.conclude(StepSuccess()).requeue_seconds is None
+    assert lifecycle.resolved == Resolved(1000)
+
+
+def test_unknown_source() -> None:
+    """A source of a newer version is reported, not guessed at."""
+    lifecycle = ArtifactLifecycle({"ftp": {}}).mark_resolving()
+    step = lifecycle.plan()
+    assert isinstance(step.outcome, StepFailure)
+    assert lifecycle.conclude(step.outcome).requeue_seconds is None
+    assert lifecycle.condition_summary == "False/UnsupportedSource True/UnsupportedSource"

@@ -1,0 +1,120 @@
+"""An artifact that took its expected digest: the way back, the pace and its health."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from gpustack_delivery.decisions.artifacts.fallback import with_availability
+from gpustack_delivery.decisions.artifacts.outcomes import Outcome, StepFailure
+from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Step
+from gpustack_delivery.errors import ResolutionReason
+from gpustack_delivery.vocabulary.artifact import DigestSource, NodeCounts
+from tests.unit.decisions.lifecycle import (
+    COMMIT,
+    DAY,
+    DENIED,
+    DIGEST,
+    DOWN,
+    HEALTHY,
+    LISTING,
+    OTHER,
+    ArtifactLifecycle,
+)
+
+NO_COPY = "True/Resolved True/SourceUnavailable"
+
+
+def fallen_back(**counts: int) -> ArtifactLifecycle:
+    """Return an artifact that has just taken its expected digest."""
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
+    lifecycle.conclude(DOWN)
+    lifecycle.now += 60
+    lifecycle.conclude(DOWN)
+    count(lifecycle, **counts)
+    return lifecycle
+
+
+def count(lifecycle: ArtifactLifecycle, **counts: int) -> None:
+    """Store node counts as the controller does."""
+    status = replace(lifecycle.artifact.status, nodes=NodeCounts(**counts))
+    status = with_availability(status, lifecycle.now)
+    lifecycle.artifact = replace(lifecycle.artifact, status=status)
+
+
+def ask(lifecycle: ArtifactLifecycle, outcome: Outcome) -> float:
+    """Wait until the hub is asked, and conclude; return the wait."""
+    wait = lifecycle.plan().wait_seconds or 0.0
+    lifecycle.now += wait
+    assert lifecycle.plan() == Step(ResolutionAction.RESOLVE)
+    lifecycle.conclude(outcome)
+    return wait
+
+
+def test_the_same_digest_makes_an_ordinary_artifact() -> None:
+    """While a Pod waits, the hub is asked every minute."""
+    lifecycle = fallen_back(failed=1)
+    assert lifecycle.condition_summary == NO_COPY
+    assert [ask(lifecycle, outcome) for outcome in (DOWN, DOWN, LISTING)] == [60, 60, 60]
+    assert lifecycle.condition_summary == HEALTHY
+    resolved = lifecycle.resolved
+    assert (resolved.digest_source, resolved.revision) == (DigestSource.HUB, COMMIT)
+    assert (resolved.file_count, resolved.size_bytes) == (10, 999)
+    assert lifecycle.plan().wait_seconds == DAY
+
+
+def test_an_air_gapped_artifact_stays_healthy_and_asks_rarely() -> None:
+    """Its status is never written again, and the pause grows to the revalidation interval."""
+    lifecycle = fallen_back(ready=1)
+    before = lifecycle.artifact.status
+    waits = [ask(lifecycle, DOWN) for _ in range(40)]
+    assert (waits[0], waits[-1]) == (120, DAY)
+    assert lifecycle.artifact.status == before
+    assert lifecycle.condition_summary == HEALTHY
+
+
+def test_health_follows_the_copies_without_a_request() -> None:
+    """An import heals it, and the loss of the last copy degrades it again."""
+    lifecycle = fallen_back()
+    assert lifecycle.condition_summary == HEALTHY
+    ask(lifecycle, DOWN)
+    assert lifecycle.condition_summary == NO_COPY
+    count(lifecycle, ready=1)
+    assert lifecycle.condition_summary == HEALTHY
+    count(lifecycle)
+    assert lifecycle.condition_summary == NO_COPY
+
+
+@pytest.mark.parametrize("keeps", [False, True])
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [(DENIED, "AccessDenied"), (replace(LISTING, manifest_digest=OTHER), "DigestMismatch")],
+)
+def test_no_answer_of_the_hub_revokes(answer: Outcome, reason: str, *, keeps: bool) -> None:
+    """An air-gapped cluster that gets a mirror keeps running."""
+    lifecycle = fallen_back(ready=1)
+    lifecycle.keeps_refused = keeps
+    before = lifecycle.resolved
+    assert [ask(lifecycle, answer) for _ in range(3)] == [120, 600, 600]
+    count(lifecycle, ready=2)
+    assert lifecycle.condition_summary == f"True/Resolved True/{reason}"
+    assert lifecycle.resolved == before
+    ask(lifecycle, LISTING)
+    assert lifecycle.condition_summary == HEALTHY
+
+
+def test_a_waiting_pod_does_not_undercut_a_rate_limit() -> None:
+    """The hub's pause holds."""
+    lifecycle = fallen_back(failed=1)
+    reason = ResolutionReason.SOURCE_UNAVAILABLE
+    ask(lifecycle, StepFailure(reason, "HTTP 429", answered=True, pause_seconds=300))
+    assert ask(lifecycle, LISTING) == 300
+
+
+def test_a_new_worker_asks_at_once() -> None:
+    """So an upgrade heals what an earlier release left with its expected digest."""
+    lifecycle = fallen_back()
+    lifecycle.now, lifecycle.schedule = lifecycle.now + 30 * DAY, None
+    assert ask(lifecycle, LISTING) == 0
+    assert lifecycle.resolved.digest_source is DigestSource.HUB

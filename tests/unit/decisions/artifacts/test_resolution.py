@@ -1,0 +1,306 @@
+"""The resolution state machine: resolving, revalidating, revoking and restoring."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from gpustack_delivery.decisions.artifacts.outcomes import (
+    Outcome,
+    SecretLookup,
+    StepFailure,
+    StepSuccess,
+)
+from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Schedule, Step
+from gpustack_delivery.errors import ResolutionReason
+from gpustack_delivery.vocabulary.artifact import ArtifactStatus, DigestSource, Resolved
+from tests.unit.decisions.lifecycle import (
+    COMMIT,
+    DAY,
+    DENIED,
+    DIGEST,
+    DOWN,
+    HEALTHY,
+    HUB,
+    LISTING,
+    NO_SECRET,
+    UNREADABLE,
+    ArtifactLifecycle,
+    settled,
+)
+
+
+def test_announcement_comes_first() -> None:
+    """Before any contact the artifact says that it is being resolved, and nothing else."""
+    lifecycle = ArtifactLifecycle()
+    assert lifecycle.plan().action is ResolutionAction.MARK_RESOLVING
+    lifecycle.mark_resolving()
+    assert lifecycle.condition_summary == "Unknown/Resolving"
+    assert lifecycle.artifact.status.observed_generation == 1
+    assert lifecycle.plan() == Step(ResolutionAction.RESOLVE)
+
+
+def test_first_resolution() -> None:
+    """A listing becomes the resolution, healthy, to be checked again after the interval."""
+    lifecycle = settled()
+    assert lifecycle.condition_summary == HEALTHY
+    assert lifecycle.resolved == Resolved(1000, DIGEST, DigestSource.HUB, COMMIT, 10, 999, 1000)
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=DAY)
+
+
+@pytest.mark.parametrize(
+    "verdict",
+    [
+        ResolutionReason.REVISION_NOT_FOUND,
+        ResolutionReason.ACCESS_DENIED,
+        ResolutionReason.INVALID_MANIFEST,
+        ResolutionReason.EMPTY_MANIFEST,
+        ResolutionReason.MANIFEST_TOO_LARGE,
+    ],
+)
+def test_first_refusal(verdict: ResolutionReason) -> None:
+    """An initial denial leaves it unresolved, and is retried in ten minutes."""
+    lifecycle = ArtifactLifecycle().mark_resolving()
+    conclusion = lifecycle.conclude(StepFailure(verdict, "why"))
+    assert lifecycle.condition_summary == f"False/{verdict} True/{verdict}"
+    assert conclusion.requeue_seconds == 600
+    assert lifecycle.artifact.status.resolved is None
+    lifecycle.now += 600
+    assert lifecycle.plan().action is ResolutionAction.RESOLVE
+
+
+def test_first_outage_is_retried_every_minute() -> None:
+    """Without an expected digest there is no fallback."""
+    lifecycle = ArtifactLifecycle().mark_resolving()
+    for _ in range(3):
+        assert lifecycle.conclude(DOWN).requeue_seconds == 60
+        assert lifecycle.condition_summary == "False/SourceUnavailable True/SourceUnavailable"
+        lifecycle.now += 60
+    lifecycle.conclude(LISTING)
+    assert lifecycle.condition_summary == HEALTHY
+
+
+def test_probe_after_the_interval() -> None:
+    """A healthy artifact is probed, and success updates only the validation time."""
+    lifecycle = settled()
+    before = lifecycle.artifact.status
+    lifecycle.now += DAY
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.resolved == replace(
+        before.resolved or lifecycle.resolved, last_validated_time=87400
+    )
+    assert lifecycle.artifact.status.conditions == before.conditions
+
+
+def test_a_shorter_interval_holds_at_once() -> None:
+    """A changed interval counts from the last check on, whatever was noted before."""
+    lifecycle = settled()
+    lifecycle.interval = 60
+    lifecycle.now += 60
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+
+
+def test_refusal_revokes_only_when_confirmed() -> None:
+    """The first refusal degrades; the same a minute later revokes; success restores everything."""
+    lifecycle = settled()
+    before = lifecycle.resolved
+    lifecycle.now += DAY
+    assert lifecycle.conclude(DENIED).requeue_seconds == 60
+    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
+    lifecycle.now += 30
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=30)
+    assert lifecycle.conclude(DENIED).requeue_seconds == 30
+    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
+    lifecycle.now += 30
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+    assert lifecycle.conclude(DENIED).requeue_seconds == 600
+    assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=600)
+    lifecycle.now += 600
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.condition_summary == HEALTHY
+    assert replace(lifecycle.resolved, last_validated_time=before.last_validated_time) == before
+
+
+def test_a_refused_source_is_kept_if_the_setting_is_keep() -> None:
+    """It stays mountable and says why, until the hub has it again or the Setting is reverted."""
+    lifecycle = settled()
+    lifecycle.keeps_refused = True
+    assert lifecycle.conclude(DENIED).requeue_seconds == 60
+    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
+    for _ in range(2):
+        lifecycle.now += 600
+        assert lifecycle.conclude(DENIED).requeue_seconds == 600
+        assert lifecycle.condition_summary == "True/Resolved True/SourceRefused"
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.condition_summary == HEALTHY
+    lifecycle.conclude(DENIED)
+    lifecycle.now += 60
+    lifecycle.conclude(DENIED)
+    lifecycle.keeps_refused = False
+    assert lifecycle.conclude(DENIED).requeue_seconds == 60
+    lifecycle.now += 60
+    lifecycle.conclude(DENIED)
+    assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
+    lifecycle.keeps_refused = True
+    lifecycle.now += 600
+    lifecycle.conclude(DENIED)
+    assert lifecycle.condition_summary == "True/Resolved True/SourceRefused"
+
+
+def test_a_refused_source_with_a_secret_is_revoked_all_the_same() -> None:
+    """Keep applies neither to artifacts with a Secret nor to a digest mismatch."""
+    private = {"huggingFace": HUB["huggingFace"] | {"secretRef": {"name": "hf"}}}
+    mismatch = StepFailure(ResolutionReason.DIGEST_MISMATCH, "other files")
+    for source, refusal in ((private, DENIED), (HUB, mismatch)):
+        lifecycle = ArtifactLifecycle(source, keeps_refused=True).mark_resolving()
+        lifecycle.conclude(LISTING)
+        lifecycle.conclude(refusal)
+        lifecycle.now += 60
+        lifecycle.conclude(refusal)
+        assert lifecycle.condition_summary.startswith("False/"), refusal
+
+
+def test_another_reason_starts_its_own_minute() -> None:
+    """A refusal of another kind must be confirmed by itself."""
+    lifecycle = settled()
+    lifecycle.conclude(DENIED)
+    lifecycle.now += 61
+    lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
+    assert lifecycle.condition_summary == "True/Resolved True/RevisionNotFound"
+    lifecycle.now += 10
+    assert (
+        lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone")).requeue_seconds
+        == 50
+    )
+    assert lifecycle.condition_summary == "True/Resolved True/RevisionNotFound"
+    lifecycle.now += 50
+    lifecycle.conclude(StepFailure(ResolutionReason.REVISION_NOT_FOUND, "gone"))
+    assert lifecycle.condition_summary == "False/RevisionNotFound True/RevisionNotFound"
+
+
+@pytest.mark.parametrize(
+    "refusal", [DOWN, UNREADABLE, StepFailure(ResolutionReason.INVALID_MANIFEST, "odd tree")]
+)
+def test_outages_never_revoke(refusal: StepFailure) -> None:
+    """However long the hub or the API fails, the artifact stays mountable."""
+    lifecycle = settled()
+    for _ in range(5):
+        assert lifecycle.conclude(refusal).requeue_seconds == 60
+        assert lifecycle.condition_summary == f"True/Resolved True/{refusal.reason}"
+        lifecycle.now += 3600
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.condition_summary == HEALTHY
+
+
+def test_missing_secret_revokes_at_once() -> None:
+    """A Secret that is gone needs no confirmation; its return is noticed at once."""
+    lifecycle = settled(credential=SecretLookup("7"))
+    lifecycle.credential = SecretLookup(refusal=NO_SECRET)
+    assert lifecycle.plan() == Step(ResolutionAction.CONCLUDE, NO_SECRET)
+    assert lifecycle.conclude(NO_SECRET).requeue_seconds == 600
+    assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
+    lifecycle.credential = SecretLookup("9")
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.condition_summary == HEALTHY
+
+
+def test_missing_secret_before_the_first_resolution() -> None:
+    """A Secret may come later than its artifact."""
+    lifecycle = ArtifactLifecycle(credential=SecretLookup(refusal=NO_SECRET)).mark_resolving()
+    lifecycle.conclude(NO_SECRET)
+    assert lifecycle.condition_summary == "False/SecretNotFound True/SecretNotFound"
+    lifecycle.credential = SecretLookup("1")
+    assert lifecycle.plan().action is ResolutionAction.RESOLVE
+
+
+def test_unreadable_secret_before_the_first_resolution() -> None:
+    """A Kubernetes API failure leaves the artifact in Resolving."""
+    lifecycle = ArtifactLifecycle().mark_resolving()
+    assert lifecycle.conclude(UNREADABLE).requeue_seconds == 60
+    assert lifecycle.condition_summary == "Unknown/Resolving True/SourceUnavailable"
+
+
+def test_a_changed_secret_is_used_at_once() -> None:
+    """A new Secret version does not wait for the interval, nor for a pause after a refusal."""
+    lifecycle = settled(credential=SecretLookup("7"))
+    assert lifecycle.plan().action is ResolutionAction.WAIT
+    lifecycle.credential = SecretLookup("8")
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+
+
+def test_after_a_restart() -> None:
+    """Healthy public sources keep their schedule; private and unhealthy ones are checked now."""
+    lifecycle = settled()
+    lifecycle.schedule = None
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT, wait_seconds=DAY)
+    lifecycle.conclude(DENIED)
+    lifecycle.schedule = None
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+    private = settled(credential=SecretLookup("7"))
+    private.schedule = None
+    assert private.plan().action is ResolutionAction.PROBE
+
+
+def test_a_rested_artifact_without_due_time_waits_for_a_change() -> None:
+    """A schedule without a due time causes no request."""
+    lifecycle = ArtifactLifecycle().mark_resolving()
+    lifecycle.schedule = Schedule(None, "")
+    assert lifecycle.plan() == Step(ResolutionAction.WAIT)
+
+
+def test_a_refusal_slightly_in_the_future_counts_as_new() -> None:
+    """After the clock is set back, confirmation still takes one minute."""
+    lifecycle = settled()
+    lifecycle.conclude(DENIED)
+    lifecycle.now -= 500
+    assert lifecycle.conclude(DENIED).requeue_seconds == 60
+
+
+@pytest.mark.parametrize("last", [LISTING, DENIED, DOWN])
+def test_a_clock_that_was_set_back_postpones_nothing(last: Outcome) -> None:
+    """A check that is due years ahead is made now."""
+    lifecycle = ArtifactLifecycle(now=400 * DAY).mark_resolving()
+    lifecycle.conclude(LISTING)
+    lifecycle.conclude(last)
+    lifecycle.now = DAY
+    assert lifecycle.plan().action is ResolutionAction.PROBE
+    lifecycle.conclude(StepSuccess())
+    assert lifecycle.plan().wait_seconds == lifecycle.interval
+
+
+@pytest.mark.parametrize(
+    ("left", "action"),
+    [(True, ResolutionAction.PROBE), (False, ResolutionAction.RESOLVE)],
+    ids=["facts", "nothing"],
+)
+def test_a_cleared_status_is_rebuilt_at_once(action: ResolutionAction, *, left: bool) -> None:
+    """The old schedule does not apply to it."""
+    lifecycle = settled()
+    resolved = lifecycle.resolved if left else None
+    lifecycle.artifact = replace(lifecycle.artifact, status=ArtifactStatus(resolved=resolved))
+    assert lifecycle.plan().action is ResolutionAction.MARK_RESOLVING
+    lifecycle.mark_resolving()
+    assert lifecycle.plan().action is action
+
+
+def test_a_refusal_noted_ahead_of_the_clock_is_confirmed() -> None:
+    """A transition time far in the future counts as past; a small skew is waited out."""
+    lifecycle = ArtifactLifecycle(now=400 * DAY).mark_resolving()
+    lifecycle.conclude(LISTING)
+    lifecycle.conclude(DENIED)
+    lifecycle.now -= 30
+    lifecycle.conclude(DENIED)
+    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
+    lifecycle.now = DAY
+    lifecycle.conclude(DENIED)
+    assert lifecycle.condition_summary == "False/AccessDenied True/AccessDenied"
+
+
+def test_conditions_carry_the_generation() -> None:
+    """Every condition has observedGeneration."""
+    status = settled().artifact.status
+    assert {condition.observed_generation for condition in status.conditions} == {1}

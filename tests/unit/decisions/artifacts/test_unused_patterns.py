@@ -1,0 +1,83 @@
+"""Warnings and suggestions for patterns that match no file."""
+
+from __future__ import annotations
+
+import pytest
+
+from gpustack_delivery.decisions.artifacts.unused_patterns import describe_unused
+from gpustack_delivery.vocabulary.patterns import Patterns
+
+FILES = (
+    "1_Pooling/config.json",
+    "1_Pooling/notes.json",
+    "LICENSE",
+    "README.md",
+    "config.json",
+    "model.safetensors",
+    "tokenizer.json",
+    "vocab.txt",
+)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "cure"),
+    [
+        ("./config.json", 'write "config.json"'),
+        ("/config.json", 'write "config.json"'),
+        ("config.json/", 'write "config.json"'),
+        ("*.json ", 'write "*.json"'),
+        ("*.json\r", 'write "*.json"'),
+        ('"*.json"', 'write "*.json"'),
+        ("\N{FULLWIDTH ASTERISK}.json", 'write "*.json"'),
+        ("*.JSON", 'write "*.json"'),
+        ("*.json,*.txt", 'write "*.json" and "*.txt"'),
+        ("*.json\N{FULLWIDTH COMMA}*.txt", 'write "*.json" and "*.txt"'),
+        ("{config,tokenizer}.json", 'write "config.json" and "tokenizer.json"'),
+        ("{a,b}" * 40, ""),
+        ("1_Pooling", 'write "1_Pooling/"'),
+        ("1_Pooling\\*", 'write "1_Pooling/*"'),
+        ("notes.json", 'write "*/notes.json"'),
+        ("safetensors", 'write "*.safetensors"'),
+        (r".*\.json$", 'write "*.json"'),
+        ("readme.md", 'case counts, as in "README.md"'),
+        ("!*.md", "a ! in front makes no exception"),
+        ("*.gguf", ""),
+        (",", ""),
+    ],
+)
+def test_pattern_without_a_file(pattern: str, cure: str) -> None:
+    """It is reported in either list, with a suggestion if there is one."""
+    for listed, patterns in (
+        ("allowPatterns", Patterns(allow=("*.safetensors", pattern))),
+        ("ignorePatterns", Patterns(ignore=("*.safetensors", pattern))),
+    ):
+        expected = describe_unused(patterns, FILES)
+        assert f" in {listed} matches no file" in expected
+        assert expected.endswith(f": {cure}" if cure else "matches no file")
+
+
+def test_double_star_misses_files_at_the_root() -> None:
+    """This is reported unless another pattern matches them."""
+    expected = describe_unused(Patterns(allow=("**/*.json",)), FILES)
+    assert expected.endswith('misses "config.json", which is in no folder: write "*.json"')
+    assert describe_unused(Patterns(allow=("**/*.json", "*.json")), FILES) == ""
+
+
+def test_matching_patterns_are_not_reported() -> None:
+    """An ignore pattern may match only files that are not allowed anyway."""
+    patterns = Patterns(("*.json", "1_Pooling/", "vocab.txt"), ("*.md", "tokenizer*"))
+    assert describe_unused(patterns, FILES) == ""
+    assert describe_unused(Patterns(), FILES) == ""
+
+
+def test_ignored_altogether() -> None:
+    """An allow pattern whose every file is ignored keeps nothing."""
+    expected = describe_unused(Patterns(("*.md", "*.txt"), ("README*",)), FILES)
+    assert expected == '"*.md" in allowPatterns matches only files that ignorePatterns leave out'
+
+
+def test_at_most_eight_patterns_are_reported() -> None:
+    """The rest is summarized."""
+    expected = describe_unused(Patterns(ignore=tuple(f"no{i}" for i in range(32))), FILES)
+    assert expected.count("matches no file") == 8
+    assert expected.endswith("; and more")

@@ -1,0 +1,94 @@
+"""Who may have a tree, and for whom a new one is recorded."""
+
+from __future__ import annotations
+
+import pytest
+
+from gpustack_delivery.decisions.authorization import MountGrant
+from gpustack_delivery.decisions.node.access import audience_of, may_have
+from gpustack_delivery.vocabulary.artifact import ModelArtifact, Resolved
+from gpustack_delivery.vocabulary.audience import EVERYONE, NOBODY, UNRECORDED, Audience, Scope
+from gpustack_delivery.vocabulary.patterns import Patterns
+from gpustack_delivery.vocabulary.sources import HubKind, HubSource
+
+DIGEST = "sha256:" + "ab" * 32
+COMMIT = "c" * 40
+
+
+def only(*namespaces: str) -> Audience:
+    """Return the audience of some namespaces."""
+    return Audience(Scope.NAMESPACES, frozenset(namespaces))
+
+
+def grant(namespace: str, commit: str = "", secret: str = "") -> MountGrant:
+    """Return a grant; without a commit its digest is only expected."""
+    source = HubSource(HubKind.HUGGING_FACE, "org/name", "main", secret)
+    return MountGrant("uid", source, Patterns(), Resolved(0, DIGEST, revision=commit), namespace)
+
+
+def artifact(
+    namespace: str, secret: str, commit: str = COMMIT, resolved: str = "True", digest: str = DIGEST
+) -> ModelArtifact:
+    """Return another artifact of the cluster."""
+    source = {"huggingFace": {"repository": "org/name", "secretRef": {"name": secret}}}
+    status = {
+        "resolved": {"manifestDigest": digest, "revision": commit},
+        "conditions": [{"type": "Resolved", "status": resolved}],
+    }
+    metadata = {"name": "other", "namespace": namespace}
+    return ModelArtifact.from_wire(
+        {"metadata": metadata, "spec": {"source": source}, "status": status}
+    )
+
+
+@pytest.mark.parametrize(
+    ("audience", "others", "allowed"),
+    [
+        (EVERYONE, [artifact("a", "hub")], True),
+        (only("a", "b"), [], True),
+        (only("a"), [], False),
+        (only("a"), [artifact("b", "hub")], True),
+        (only("a"), [artifact("c", "")], True),
+        (only("a"), [artifact("c", "", resolved="False")], False),
+        (only("a"), [artifact("c", "", digest="sha256:" + "cd" * 32)], False),
+        (only("a"), [artifact("b", "", commit=""), artifact("b", "hub", commit="")], False),
+        (UNRECORDED, [artifact("a", "hub", commit="")], True),
+        (UNRECORDED, [artifact("a", "hub")], False),
+        (UNRECORDED, [artifact("a", "hub", resolved="False")], False),
+        (UNRECORDED, [artifact("a", "hub"), artifact("c", "")], True),
+    ],
+)
+def test_an_expected_digest_needs_more_than_itself(
+    audience: Audience, others: list[ModelArtifact], *, allowed: bool
+) -> None:
+    """The audience or a proved artifact must speak for namespace b; a proved digest needs none."""
+    assert may_have(grant("b"), audience, others, trusts_digests=False) is allowed
+    assert may_have(grant("b"), audience, others, trusts_digests=True)
+    assert may_have(grant("b", COMMIT, "hub"), audience, others, trusts_digests=False)
+
+
+@pytest.mark.parametrize(
+    ("grants", "of_peers", "expected"),
+    [
+        ([grant("a", COMMIT, "hub"), grant("b")], [], only("a")),
+        ([grant("a", COMMIT, "hub"), grant("b", COMMIT, "hub")], [UNRECORDED], only("a", "b")),
+        ([grant("a", COMMIT, "hub"), grant("b", COMMIT)], [], EVERYONE),
+        ([grant("a", COMMIT, "hub")], [EVERYONE], EVERYONE),
+        ([grant("b")], [UNRECORDED, only("a")], only("a")),
+        ([grant("b")], [UNRECORDED], UNRECORDED),
+    ],
+)
+def test_only_proof_widens_an_audience(
+    grants: list[MountGrant], of_peers: list[Audience], expected: Audience
+) -> None:
+    """A tree is for the proved artifacts that asked, and for whom its peers had it."""
+    assert audience_of(grants, of_peers) == expected
+    assert Audience.from_wire(expected.to_wire()) == expected
+
+
+@pytest.mark.parametrize(
+    "wire", [{}, "Everyone", {"scope": "Later"}, {"scope": "Namespaces", "namespaces": [["a"]]}]
+)
+def test_an_unreadable_audience_admits_nobody(wire: object) -> None:
+    """Damage never opens a tree."""
+    assert Audience.from_wire(wire) == NOBODY

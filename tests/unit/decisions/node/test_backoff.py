@@ -1,0 +1,63 @@
+"""Backoff: one minute, doubling to one hour; two reasons are exempt."""
+
+from __future__ import annotations
+
+import pytest
+
+from gpustack_delivery.decisions.node.backoff import (
+    Backoff,
+    backoff_after,
+    delay_seconds,
+    is_backing_off,
+)
+from gpustack_delivery.errors import FailureReason
+
+
+def test_the_delay_doubles_from_a_minute_to_an_hour() -> None:
+    """The sequence of the documentation, to its end and beyond."""
+    minutes = [delay_seconds(n) / 60 for n in range(1, 10)]
+    assert minutes == [1, 2, 4, 8, 16, 32, 60, 60, 60]
+
+
+def test_a_record_with_an_absurd_count_still_means_an_hour() -> None:
+    """A damaged record may hold any count; the wait stays bounded."""
+    assert delay_seconds(10**9) == 3600
+
+
+@pytest.mark.parametrize(
+    "reason",
+    [
+        FailureReason.ACCESS_DENIED,
+        FailureReason.SOURCE_UNAVAILABLE,
+        FailureReason.INTEGRITY_MISMATCH,
+        FailureReason.INSUFFICIENT_CAPACITY,
+    ],
+)
+def test_a_failure_increases_the_backoff(reason: FailureReason) -> None:
+    """The second failure in a row waits two minutes, and holds until exactly then."""
+    decided = backoff_after(reason, 1, now=1000.0)
+    assert (decided.failures, decided.retry_at) == (2, 1120.0)
+    assert is_backing_off(reason, decided, 1119.9)
+    assert not is_backing_off(reason, decided, 1120.0)
+
+
+@pytest.mark.parametrize("reason", [FailureReason.INVALID_REQUEST, FailureReason.CANCELED])
+def test_invalid_configuration_and_cancellation_cause_no_backoff(reason: FailureReason) -> None:
+    """A configuration error and a cancellation count nothing and start again at once."""
+    decided = backoff_after(reason, 3, now=1000.0)
+    assert (decided.failures, decided.retry_at) == (3, 1000.0)
+    assert not is_backing_off(reason, Backoff(4, 2000.0), 1000.0)
+
+
+@pytest.mark.parametrize("earlier", range(10))
+@pytest.mark.parametrize("back", [61.0, 1800.0, 86400.0, 1e9])
+def test_a_clock_that_was_set_back_makes_no_backoff_longer(earlier: int, back: float) -> None:
+    """Neither a year nor half an hour where a minute was due; a correction changes nothing."""
+    last = backoff_after(FailureReason.SOURCE_UNAVAILABLE, earlier, now=2e9)
+    assert is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - 59)
+    assert not is_backing_off(FailureReason.SOURCE_UNAVAILABLE, last, 2e9 - back)
+
+
+def test_no_backoff_without_a_failure() -> None:
+    """Without a recorded failure there is no backoff."""
+    assert not is_backing_off(None, Backoff(9, 5000.0), 4990.0)

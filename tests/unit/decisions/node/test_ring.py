@@ -1,0 +1,188 @@
+"""The ring's rules: a fleet of 100 in a seeded simulation, and the cases that it cannot show.
+
+Times are compared with 100 equal nodes that all start together, where a hop takes one tick.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from gpustack_delivery.decisions.node.ring import (
+    STALL_SECONDS,
+    Course,
+    Neighbour,
+    Sources,
+    View,
+    backwards,
+    choose,
+    spread,
+)
+from tests.unit.decisions.node.fleet_simulation import LINK, TICK, Fleet, Node
+
+COUNT = 100
+SECONDS = 90
+LINE = SECONDS + COUNT * TICK
+
+
+def slowed(fleet: Fleet, places: list[int], links: str = "up down") -> list[Node]:
+    """Give some nodes a tenth of the others' links; return the others."""
+    for place in places:
+        for link in links.split():
+            setattr(fleet.nodes[place], link, LINK / 10)
+    return [node for node in fleet.nodes if node.place not in places]
+
+
+@pytest.mark.parametrize("hub_rate", [LINK, LINK / 3])
+def test_the_hub_sends_one_copy_and_each_node_asks_a_few(hub_rate: float) -> None:
+    """Whether the links or the hub set the pace."""
+    fleet = Fleet(1, COUNT, SECONDS * hub_rate / LINK, hub_rate)
+    assert fleet.run(fleet.nodes) <= 1.1 * LINE
+    assert fleet.copies <= 1.03
+    assert sum(len(node.asked) for node in fleet.nodes) <= 5 * COUNT
+
+
+@pytest.mark.parametrize(
+    ("places", "links"),
+    [
+        ([0], "up down"),
+        ([1], "up down"),
+        ([50], "up down"),
+        ([0, 1], "up down"),
+        ([5, 6], "up down"),
+        ([50], "up"),
+        ([0], "from_hub"),
+    ],
+    ids=str,
+)
+def test_slow_nodes_hold_nobody_back(places: list[int], links: str) -> None:
+    """Wherever they stand, and whichever of their links is slow."""
+    fleet = Fleet(2, COUNT, SECONDS, hub_rate=10 * LINK)
+    assert fleet.run(slowed(fleet, places, links)) <= 1.2 * LINE
+    assert fleet.copies <= 1.05
+
+
+@pytest.mark.parametrize("place", range(8))
+def test_a_slow_node_is_passed_in_a_short_download_too(place: int) -> None:
+    """Eight nodes, and a tree that takes one of them 24 seconds."""
+    fleet = Fleet(3, 8, 22)
+    assert fleet.run(slowed(fleet, [place])) <= 1.6 * 24
+    assert fleet.copies <= 1.05
+
+
+@pytest.mark.parametrize(
+    ("ready", "rate", "copies"),
+    [(1, LINK, 0.03), (50, LINK, 0), (1, LINK / 20, 1.03), (3, LINK / 20, 1.03)],
+)
+def test_ready_nodes_replace_the_hub_unless_they_are_far_slower(
+    ready: int, rate: float, copies: float
+) -> None:
+    """One of them is enough for all."""
+    fleet = Fleet(4, COUNT, SECONDS)
+    for node in fleet.random.sample(fleet.nodes, ready):
+        fleet.make_ready(node)
+        node.up = rate
+    assert fleet.run(fleet.nodes) <= 1.3 * LINE
+    assert fleet.copies <= copies
+
+
+def with_deaths(fleet: Fleet) -> None:
+    """Have the first two nodes die, and ten others."""
+    for node in fleet.nodes[:2] + fleet.random.sample(fleet.nodes, 10):
+        node.dies_at = fleet.random.uniform(5, SECONDS)
+
+
+def with_late_joins(fleet: Fleet, count: int) -> None:
+    """Have some nodes start within half a minute."""
+    for node in fleet.random.sample(fleet.nodes, count):
+        node.starts_at = fleet.random.uniform(0, 30)
+
+
+def test_deaths_cost_seconds() -> None:
+    """The statuses of the dead go on saying Downloading."""
+    fleet = Fleet(5, COUNT, SECONDS)
+    with_deaths(fleet)
+    assert fleet.run(fleet.nodes) <= 1.2 * LINE
+    assert fleet.copies <= 1.05
+
+
+def test_nodes_that_trickle_in_form_one_line() -> None:
+    """A node with two followers would halve the speed of all below it."""
+    fleet = Fleet(6, COUNT, SECONDS)
+    with_late_joins(fleet, COUNT)
+    assert fleet.run(fleet.nodes) <= 30 + 1.1 * LINE
+    assert fleet.copies <= 1.05
+
+
+@pytest.mark.parametrize("seed", [5, 7, 9])
+def test_everything_at_once(seed: int) -> None:
+    """Twelve deaths, twenty late nodes and five slow ones."""
+    fleet = Fleet(seed, COUNT, SECONDS)
+    with_deaths(fleet)
+    with_late_joins(fleet, 20)
+    assert fleet.run(slowed(fleet, fleet.random.sample(range(COUNT), 5))) <= 1.75 * LINE
+    assert fleet.copies <= 1.1
+
+
+@pytest.mark.parametrize("down", [(0, 60), (10, 60)])
+def test_an_outage_of_the_api_server_costs_no_copy(down: tuple[float, float]) -> None:
+    """Also if the head dies meanwhile."""
+    fleet = Fleet(10, COUNT, 30)
+    fleet.api_down, fleet.nodes[0].dies_at = down, 20
+    fleet.run(fleet.nodes)
+    assert fleet.copies <= 1.05
+
+
+def view(*others: Neighbour, **changed: Any) -> View:
+    """Return the view of a node that has a tenth of the tree, with others that download it."""
+    known = {other.node: other for other in others}
+    made = View("own", 0, 1000, 100, True, [*known], [], known.get, 1, lambda: True)  # noqa: FBT003
+    return replace(made, **changed)
+
+
+def test_the_ring_is_the_same_for_all_and_ready_nodes_are_shared_evenly() -> None:
+    """Each node is the nearest of one other, and no ready node is the first choice of most."""
+    nodes = [f"node-{number}" for number in range(40)]
+    assert len({backwards("sha256:1", node, nodes)[0] for node in nodes}) == len(nodes)
+    assert max(Counter(spread(node, "abcd")[0] for node in nodes).values()) < len(nodes) / 2
+
+
+@pytest.mark.parametrize(
+    ("other", "sources"),
+    [
+        (Neighbour("a", earlier=True, held_bytes=100), Sources("a")),
+        (Neighbour("a", earlier=False, held_bytes=100), Sources(hub=True)),
+        (Neighbour("a", earlier=False, held_bytes=100, head=True), Sources("a")),
+        (Neighbour("a", earlier=True, head=True), Sources(hub=True)),
+        (Neighbour("a", earlier=True, preparing=True), Sources("a")),
+        (Neighbour("a", earlier=True, held_bytes=100, has_hub=False), Sources(hub=True)),
+        (Neighbour("a", earlier=False, held_bytes=200, offers=True), Sources("a")),
+        (Neighbour("a", earlier=False, held_bytes=200, opaque=True), Sources()),
+    ],
+    ids=["earlier", "later", "head", "behind", "preparing", "no hub", "ahead", "opaque"],
+)
+def test_who_leads(other: Neighbour, sources: Sources) -> None:
+    """Of two nodes, one goes to the hub."""
+    assert choose(Course(0), view(other)).sources == sources
+
+
+@pytest.mark.parametrize("turn", [0, 1, 3])
+@pytest.mark.parametrize("why", ["a stuck head", "no API server"])
+def test_nodes_open_the_hub_in_turn_when_nothing_comes(turn: int, why: str) -> None:
+    """The stuck head, which comes earlier, does not make the new one step down."""
+    stuck = Neighbour("a", earlier=True, held_bytes=100, head=True)
+    seen = view(stuck, turn=turn) if "head" in why else view(turn=turn, informed=lambda: False)
+    course, due = choose(Course(0), seen), STALL_SECONDS * max(turn, 1)
+    assert not choose(course, replace(seen, now=due - 1)).sources.hub
+    course = choose(course, replace(seen, now=due))
+    assert choose(course, replace(seen, now=due + 1, held_bytes=101)).sources.hub
+
+
+def test_a_slow_ready_node_is_better_than_none() -> None:
+    """For an artifact without a hub, after the faster node has gone."""
+    course = Course(0, passed={"a": STALL_SECONDS})
+    assert choose(course, view(ready=["a"], has_hub=False)).sources == Sources(ready=("a",))
+    assert choose(course, view(has_hub=False)).stranded

@@ -1,0 +1,82 @@
+"""How long mount calls wait, simulated with kubelet's backoff."""
+
+from __future__ import annotations
+
+from math import inf
+
+import pytest
+
+from gpustack_delivery.decisions.node.waiting import CALL_SECONDS, WaitingCall
+
+FIRST_PAUSE, LONGEST_PAUSE = 0.5, 122.0
+DURATIONS = [*range(1, 1800, 7), *range(1800, 10_800, 101)]
+
+
+def calls(download_seconds: float, *, known: bool = True) -> tuple[float, list[float]]:
+    """Simulate kubelet's calls during a download of constant speed.
+
+    Returns:
+        The delay from the download's end to the mount, and the duration of each call.
+    """
+    now, pause = 0.0, FIRST_PAUSE
+    lengths: list[float] = []
+    while True:
+        now += pause
+        if now >= download_seconds:
+            return now - download_seconds, lengths
+        began, call = now, WaitingCall(CALL_SECONDS, pause if known or lengths else inf)
+        while (left := call.seconds_left(now - began, download_seconds - now)) > 1e-6:
+            now += min(left, 5)
+            if now >= download_seconds:
+                return 0.0, [*lengths, download_seconds - began]
+        lengths.append(now - began)
+        pause = min(2 * pause, LONGEST_PAUSE)
+
+
+@pytest.mark.parametrize("known", [True, False])
+def test_a_download_ends_during_a_call(*, known: bool) -> None:
+    """This holds from one second to three hours, even if the first backoff is unknown."""
+    late = {seconds: calls(seconds, known=known)[0] for seconds in DURATIONS}
+    assert {seconds: by for seconds, by in late.items() if by > 1} == {}
+
+
+def test_a_call_takes_half_a_minute_as_a_rule() -> None:
+    """A call delays its Pod's deletion, so even the last one is rarely longer, and not by much."""
+    longest = sorted(max(calls(seconds)[1], default=0) for seconds in DURATIONS)
+    assert longest[len(longest) * 9 // 10] <= 30.01
+    assert longest[-1] <= 45
+
+
+def test_a_call_goes_on_if_the_end_would_fall_into_the_backoff() -> None:
+    """A download that has slowed down still starts its Pod with the last byte."""
+    assert WaitingCall(CALL_SECONDS, 122).seconds_left(30, 40) == 85
+    assert WaitingCall(CALL_SECONDS, 1).seconds_left(30, 40) == 0
+
+
+def test_without_a_known_speed_a_call_takes_half_a_minute() -> None:
+    """A call that has already waited longer returns at once."""
+    call = WaitingCall(CALL_SECONDS, 1)
+    assert (call.seconds_left(0, None), call.seconds_left(31, None)) == (30, -1)
+
+
+def test_a_call_ends_before_its_deadline() -> None:
+    """The estimated download time cannot extend it."""
+    assert WaitingCall(CALL_SECONDS, 1).seconds_left(115, 0.1) <= 0
+    assert WaitingCall(CALL_SECONDS, 122).seconds_left(115, 1000) <= 0
+
+
+def test_a_caller_with_a_short_timeout_does_not_wait() -> None:
+    """Only timeouts like kubelet's are long enough."""
+    assert [WaitingCall(seconds, 1).waits for seconds in (0, 30, 120, inf)] == [
+        False,
+        False,
+        True,
+        True,
+    ]
+
+
+@pytest.mark.parametrize("pause", [0.5, 1, 2, 4])
+def test_no_call_is_shortened_while_the_backoff_is_short(pause: float) -> None:
+    """Early estimates are poor where downloads share a link, and each answer doubles it."""
+    call = WaitingCall(CALL_SECONDS, pause)
+    assert min(call.seconds_left(0, needed) for needed in DURATIONS) == 30

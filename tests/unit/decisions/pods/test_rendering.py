@@ -1,0 +1,226 @@
+"""Pods: the volume of an artifact, the Pod that warms a node, and how such a Pod is read back."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from gpustack_delivery.decisions.pods.rendering import (
+    ATTEMPT,
+    PodAdditions,
+    Taint,
+    WarmUpPod,
+    WarmUpTemplate,
+    volume,
+    warm_up,
+)
+from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH, ModelPrefetch
+from tests.unit.decisions.builders import DIGEST, OTHER, artifact, claimed, prefetch, rendering
+
+DEDICATED = Taint("dedicated", "gpu", "NoSchedule")
+
+
+def rendered(name: str = "warm", node: str = "node-a", attempt: int = 1, **how: Any) -> Any:
+    """Return a rendered Pod."""
+    return warm_up(prefetch(name), node, attempt, rendering(**how))
+
+
+def read(body: Any, **status: Any) -> WarmUpPod:
+    """Return how a Pod reads back, with a status."""
+    return WarmUpPod.from_wire({**body, "status": status})
+
+
+def test_the_volume_is_read_only_and_names_the_artifact() -> None:
+    """Three attributes, and the Secret only when there is one."""
+    plain, secret = volume(artifact()), volume(artifact(secret="hub-token"), "weights")
+    assert plain == {
+        "name": "model",
+        "csi": {
+            "driver": "model.csi.gpustack.ai",
+            "readOnly": True,
+            "volumeAttributes": {
+                "artifact": "model",
+                "artifactUID": "uid-model",
+                "manifestDigest": DIGEST,
+            },
+        },
+    }
+    assert secret["name"] == "weights"
+    assert secret["csi"]["nodePublishSecretRef"] == {"name": "hub-token"}
+    unresolved = volume(artifact(digest=""))["csi"]["volumeAttributes"]
+    assert unresolved["manifestDigest"] == ""
+    assert "nodePublishSecretRef" not in volume(claimed())["csi"]
+
+
+def test_the_pod_has_two_labels_and_an_owner() -> None:
+    """The prefetch's own labels are not copied."""
+    metadata = rendered()["metadata"]
+    assert metadata["labels"] == {
+        "worker.gpustack.ai/model-prefetch": "warm",
+        "worker.gpustack.ai/model-prefetch-digest": DIGEST.removeprefix("sha256:")[:32],
+    }
+    (owner,) = metadata["ownerReferences"]
+    assert (owner["kind"], owner["uid"], owner["controller"]) == ("ModelPrefetch", "uid-warm", True)
+    assert metadata["namespace"] == "team-a"
+
+
+def test_names_are_bounded_and_tell_attempts_apart() -> None:
+    """Long names differ still, and labels stay within their length."""
+    long = "p" * 250
+    pods = [rendered(long, node, attempt) for node in ("a" * 240, "a" * 241) for attempt in (1, 2)]
+    names = [pod["metadata"]["name"] for pod in pods]
+    assert len(set(names)) == 4
+    assert all(len(name) <= 253 for name in names)
+    labels = pods[0]["metadata"]["labels"]
+    assert len(labels["worker.gpustack.ai/model-prefetch"]) <= 63
+    assert rendered()["metadata"]["name"] == rendered()["metadata"]["name"]
+    assert rendered()["metadata"]["name"].startswith("warm-warmup-node-a-")
+
+
+def test_only_permanent_taints_are_tolerated() -> None:
+    """Taints of unhealthy, starting or terminating nodes are not."""
+    keys = (
+        "node.kubernetes.io/unschedulable",
+        "node.cloudprovider.kubernetes.io/shutdown",
+        "karpenter.sh/disrupted",
+        "karpenter.sh/unregistered",
+        "ToBeDeletedByClusterAutoscaler",
+        "DeletionCandidateOfClusterAutoscaler",
+        "aws-node-termination-handler/spot-itn",
+        "cloud.google.com/impending-node-termination",
+        "startup-taint.cluster-autoscaler.kubernetes.io/agent",
+        "status-taint.cluster-autoscaler.kubernetes.io/repair",
+        "readiness.k8s.io/NetworkReady",
+        "node.cluster.x-k8s.io/uninitialized",
+        "cni.istio.io/not-ready",
+        "node.gardener.cloud/critical-components-not-ready",
+        "ebs.csi.aws.com/agent-not-ready",
+        "model.csi.gpustack.ai/agent-not-ready",
+    )
+    transient = [Taint(key, effect="NoSchedule") for key in keys]
+    keyed = Taint("spot", effect="NoExecute")
+    body = warm_up(prefetch(), "node-a", 1, rendering("image", DEDICATED, keyed, *transient))
+    assert body["spec"]["tolerations"] == [
+        {"key": "dedicated", "operator": "Equal", "value": "gpu", "effect": "NoSchedule"},
+        {"key": "spot", "operator": "Equal", "effect": "NoExecute"},
+    ]
+    assert Taint.from_wire({"key": "spot", "effect": "NoExecute"}) == keyed
+
+
+def test_configured_additions_are_applied() -> None:
+    """Labels, annotations and pull Secrets, which replace nothing that the worker needs."""
+    asked = PodAdditions(
+        {"team": "ml", LABEL_PREFETCH: "x"}, {"owner": "me", ATTEMPT: "9"}, ("registry",)
+    )
+    body = warm_up(prefetch(), "node-a", 1, WarmUpTemplate(artifact(), "image", (), asked))
+    metadata, usual = body["metadata"], rendered()["metadata"]
+    assert metadata["labels"] == usual["labels"] | {"team": "ml"}
+    assert metadata["annotations"].keys() == usual["annotations"].keys() | {"owner"}
+    assert metadata["annotations"][ATTEMPT] == "1"
+    assert body["spec"]["imagePullSecrets"] == [{"name": "registry"}]
+
+
+def test_the_fingerprint_changes_with_the_template() -> None:
+    """Image, artifact and tolerated taints; a cordon changes nothing."""
+    base = rendering()
+    others = {
+        rendering("other").fingerprint,
+        WarmUpTemplate(artifact("other"), "image").fingerprint,
+        rendering("image", DEDICATED).fingerprint,
+    }
+    assert len(others | {base.fingerprint}) == 4
+    cordon = Taint("node.kubernetes.io/unschedulable", effect="NoSchedule")
+    assert rendering("image", cordon).fingerprint == base.fingerprint
+    assert base.digest == DIGEST
+    assert WarmUpTemplate(artifact(digest=""), "image").digest == ""
+
+
+def test_a_rendered_pod_reads_back() -> None:
+    """Node, digest, attempt and fingerprint, before and after it is bound."""
+    body = rendered(attempt=3)
+    pod = read(body)
+    assert (pod.node, pod.digest, pod.attempt) == ("node-a", DIGEST, 3)
+    assert (pod.phase, pod.finished_at) == ("Pending", None)
+    assert pod.fingerprint == rendering().fingerprint
+    assert pod.is_live
+    body["spec"]["nodeName"] = "node-b"
+    assert read(body).node == "node-b"
+
+
+def test_an_injected_volume_hides_no_digest() -> None:
+    """Policies add volumes of other drivers to every Pod, some before ours."""
+    body = rendered()
+    secrets = {"driver": "secrets-store.csi.k8s.io", "volumeAttributes": {"class": "vault"}}
+    body["spec"]["volumes"].insert(0, {"name": "secrets", "csi": secrets})
+    assert read(body).digest == DIGEST
+
+
+def test_a_foreign_pod_with_our_label_has_no_target() -> None:
+    """A Pod that names no node, no digest and no attempt is none of ours."""
+    body: Any = {
+        "metadata": {"name": "x", "namespace": "team-a"},
+        "spec": {"volumes": [{"name": "tmp", "emptyDir": {}}]},
+    }
+    pod = read(body)
+    assert (pod.node, pod.digest, pod.attempt) == ("", "", 1)
+    assert not pod.belongs_to(prefetch())
+    terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a", "b"]}]}]
+    required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}
+    body["spec"]["affinity"] = {"nodeAffinity": required}
+    assert read(body).node == ""
+
+
+def test_only_its_controller_owns_it() -> None:
+    """Ownership is by UID, so a recreated prefetch does not own it."""
+    pod = read(rendered())
+    assert pod.belongs_to(prefetch())
+    assert not pod.belongs_to(prefetch("other"))
+    again = ModelPrefetch.from_wire({"metadata": {"name": "warm", "uid": "another"}, "spec": {}})
+    assert not pod.belongs_to(again)
+
+
+@pytest.mark.parametrize(("code", "phase"), [(0, "Succeeded"), (1, "Failed")])
+def test_an_injected_sidecar_does_not_keep_a_pod_live(code: int, phase: str) -> None:
+    """Injection is disabled by annotation, and only our container decides the phase."""
+    body = rendered()
+    assert body["metadata"]["annotations"]["sidecar.istio.io/inject"] == "false"
+    assert body["metadata"]["annotations"]["linkerd.io/inject"] == "disabled"
+    proxy = {"name": "proxy", "state": {"running": {}}}
+    ended = {"exitCode": code, "finishedAt": "1970-01-01T00:01:00Z"}
+    containers = [proxy, {"name": "warmup", "state": {"terminated": ended}}]
+    pod = read(body, phase="Running", containerStatuses=containers)
+    assert (pod.phase, pod.finished_at, pod.is_live) == (phase, 60.0, False)
+    started = [proxy, {"name": "warmup", "state": {"running": {}}}]
+    assert read(body, phase="Running", containerStatuses=started).is_live
+
+
+@pytest.mark.parametrize(
+    ("status", "finished"),
+    [
+        (
+            {
+                "containerStatuses": [
+                    {"state": {"terminated": {"finishedAt": "1970-01-01T00:01:00Z"}}}
+                ]
+            },
+            60.0,
+        ),
+        ({"conditions": [{"lastTransitionTime": "1970-01-01T00:02:00Z"}]}, 120.0),
+        ({"containerStatuses": [{}], "conditions": [{"lastTransitionTime": None}]}, 30.0),
+    ],
+)
+def test_finish_time(status: dict[str, Any], finished: float) -> None:
+    """It comes from the container, a condition or, failing both, the creation time."""
+    body = rendered()
+    body["metadata"]["creationTimestamp"] = "1970-01-01T00:00:30Z"
+    pod = read(body, phase="Failed", **status)
+    assert pod.finished_at == finished
+    assert not pod.is_live
+
+
+def test_the_digest_label_follows_the_digest() -> None:
+    """Another digest makes another name and another label."""
+    other = warm_up(prefetch(), "node-a", 1, WarmUpTemplate(artifact(digest=OTHER), "image"))
+    assert other["metadata"]["name"] != rendered()["metadata"]["name"]
+    assert other["metadata"]["labels"] != rendered()["metadata"]["labels"]

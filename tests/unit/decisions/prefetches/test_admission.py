@@ -1,0 +1,129 @@
+"""Admission rules for bindings and prefetches."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from gpustack_delivery.decisions.admission import Denial
+from gpustack_delivery.decisions.prefetches.admission import (
+    read_prefetch,
+    validate_binding,
+    validate_binding_update,
+    validate_budget,
+    validate_references,
+    validate_stores,
+    validate_targets,
+)
+from gpustack_delivery.decisions.prefetches.budget import PrefetchDemand
+from gpustack_delivery.vocabulary.prefetch import PrefetchSpec, Retention
+from gpustack_delivery.vocabulary.selector import Selector
+from gpustack_delivery.vocabulary.stores import BindingSpec, StoreSpec
+from tests.unit.decisions.builders import DIGEST, OTHER
+
+BINDING: dict[str, Any] = {"storeRefs": [{"name": "a"}, {"name": "b"}], "quota": {"bytes": "1Gi"}}
+SPEC = PrefetchSpec("model", "grant")
+ALLOWED = BindingSpec(("a",), 100, allow_pinned=True)
+NODES = {f"n{number}": {"pool": "gpu"} for number in range(5)} | {"cpu": {}}
+GPU = StoreSpec(Selector.from_wire({"matchLabels": {"pool": "gpu"}}))
+
+
+def fields(denials: tuple[Denial, ...]) -> list[str]:
+    """Return the fields that verdicts name."""
+    return [denial.field for denial in denials]
+
+
+@pytest.mark.parametrize(
+    ("change", "wrong"),
+    [
+        ({}, []),
+        ({"storeRefs": []}, ["spec.storeRefs"]),
+        ({"storeRefs": [{"name": "a"}, {}]}, ["spec.storeRefs[1].name"]),
+        ({"quota": {"bytes": 0}}, ["spec.quota.bytes"]),
+        ({"quota": {"bytes": "-1"}}, ["spec.quota.bytes"]),
+        ({"quota": {"bytes": "much"}}, ["spec.quota.bytes"]),
+        ({"quota": {}}, ["spec.quota.bytes"]),
+    ],
+)
+def test_a_binding_needs_stores_and_a_quota(change: dict[str, Any], wrong: list[str]) -> None:
+    """It names at least one store, and its quota is positive."""
+    assert fields(validate_binding({**BINDING, **change})) == wrong
+
+
+def test_stores_must_exist() -> None:
+    """Each one that does not is named."""
+    (denial,) = validate_stores(["a", "b"], {"a"})
+    assert denial.field == "spec.storeRefs[1].name"
+    assert "b" in denial.message
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "beginning"),
+    [
+        ({}, {"storeRefs": [{"name": "b"}, {"name": "a"}]}, "is immutable"),
+        ({}, {"quota": {"bytes": "1G"}}, "cannot shrink"),
+        ({"allowPinned": True}, {}, "cannot go back to false"),
+        ({"allowPinned": True}, {"allowPinned": False}, "cannot go back to false"),
+        ({}, {"quota": {"bytes": 0}}, "must be more than 0"),
+    ],
+)
+def test_a_binding_never_shrinks(old: dict[str, Any], new: dict[str, Any], beginning: str) -> None:
+    """Stores stay in their order, the budget does not fall, pinning is not taken back."""
+    (denial,) = validate_binding_update({**BINDING, **old}, {**BINDING, **new})
+    assert denial.message.startswith(beginning)
+
+
+def test_an_invalid_prefetch_spec() -> None:
+    """Both kinds of placement, and a time to live that is too long to count."""
+    wire: dict[str, Any] = {"artifactRef": {"name": "model"}, "bindingRef": {"name": "grant"}}
+    assert read_prefetch(wire) == SPEC
+    both = wire | {"placement": {"instanceTypes": ["a"], "nodeSelector": {}}}
+    (denial,) = read_prefetch(both)  # type: ignore[misc]  # a denial here
+    assert denial.field == "spec.placement"
+    endless = wire | {"retention": {"ttlAfterLastUse": "9" * 40 + "h"}}
+    (denial,) = read_prefetch(endless)  # type: ignore[misc]  # a denial here
+    assert denial.field == "spec.retention.ttlAfterLastUse"
+
+
+def test_references_in_order() -> None:
+    """The artifact is checked first, then the binding, then the permission to pin."""
+    pinned = PrefetchSpec("model", "grant", retention=Retention(pinned=True))
+    refusing = BindingSpec(("a",), 100)
+    nothing = validate_references(pinned, artifact_exists=False, binding=None)
+    assert fields(nothing) == ["spec.artifactRef.name"]
+    no_binding = validate_references(pinned, artifact_exists=True, binding=None)
+    assert fields(no_binding) == ["spec.bindingRef.name"]
+    (denial,) = validate_references(pinned, artifact_exists=True, binding=refusing)
+    assert denial.message.startswith("pinning is an admin-granted capability")
+    assert validate_references(pinned, artifact_exists=True, binding=ALLOWED) == ()
+    assert validate_references(SPEC, artifact_exists=True, binding=refusing) == ()
+
+
+def test_targets_must_be_in_the_bindings_stores() -> None:
+    """One node outside is enough; of many, a few are named."""
+    assert validate_targets(SPEC, ["n0", "n1"], NODES, [GPU]) == ()
+    (denial,) = validate_targets(SPEC, ["n0", "cpu"], NODES, [GPU])
+    assert denial.message.startswith("the target set leaves the grant")
+    assert denial.message.endswith("selects cpu")
+    (denial,) = validate_targets(SPEC, sorted(NODES), NODES, [])
+    assert denial.message.endswith("cpu, n0, n1 and 3 more")
+
+
+def test_min_ready_is_at_most_the_target_count() -> None:
+    """Zero of zero targets is valid too."""
+    assert validate_targets(PrefetchSpec("m", "g", min_ready=2), ["n0", "n1"], NODES, [GPU]) == ()
+    (denial,) = validate_targets(PrefetchSpec("m", "g", min_ready=3), ["n0", "n1"], NODES, [GPU])
+    assert denial.message.startswith("asks for more ready nodes than")
+    assert validate_targets(SPEC, [], NODES, []) == ()
+
+
+def test_the_budget_holds_to_the_byte() -> None:
+    """What the namespace would reach may be the quota and not more."""
+    others = [PrefetchDemand(DIGEST, 10, 3), PrefetchDemand("", 0, 9)]
+    assert validate_budget(PrefetchDemand(OTHER, 35, 2), others, "grant", ALLOWED) == ()
+    (denial,) = validate_budget(PrefetchDemand(OTHER, 36, 2), others, "grant", ALLOWED)
+    assert denial.message.startswith(
+        "the namespace's warm footprint would reach 102 B, more than the 100 B that the binding "
+    )
+    assert denial.field == "spec"

@@ -1,0 +1,172 @@
+"""A prefetch's status: counts, minReady and four conditions."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from gpustack_delivery.decisions.prefetches.availability import TargetState, TargetSummary, describe
+from gpustack_delivery.vocabulary.artifact import ModelArtifact
+from gpustack_delivery.vocabulary.conditions import find
+from gpustack_delivery.vocabulary.node_store import ModelState
+from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchStatus
+from tests.unit.decisions.builders import NOW, artifact, claimed, entry, prefetch
+
+READY, WAITING, FAILED, LAPSED = (
+    TargetState.READY,
+    TargetState.WAITING,
+    TargetState.FAILED,
+    TargetState.LAPSED,
+)
+TTL = {"ttlAfterLastUse": "48h"}
+FAILURE = entry(ModelState.FAILED, reason="DigestMismatch", message="a file differs")
+
+
+def summary(
+    *states: TargetState, fault: str = "", of: ModelArtifact | None = None
+) -> TargetSummary:
+    """Return targets n0, n1, … in these states."""
+    named = {f"n{number}": state for number, state in enumerate(states)}
+    entries = {name: FAILURE for name, found in named.items() if found is FAILED}
+    return TargetSummary(of or artifact(), named, entries, fault)
+
+
+def condition(status: PrefetchStatus, kind: str) -> tuple[str, str, str]:
+    """Return a condition's status, reason and message."""
+    found = find(status.conditions, kind)
+    assert found is not None
+    return found.status, found.reason, found.message
+
+
+@pytest.mark.parametrize(
+    ("found", "progressing"),
+    [
+        (summary(READY, READY), ("False", "Delivered", "2 of 2 nodes are ready")),
+        (summary(READY, LAPSED), ("False", "Delivered", "1 of 2 nodes are ready")),
+        (summary(READY, WAITING), ("True", "Delivering", "1 of 2 nodes are ready")),
+        (summary(READY, FAILED), ("True", "Delivering", "1 of 2 nodes are ready")),
+        (summary(fault="both"), ("False", "PlacementInvalid", "both")),
+        (
+            summary(),
+            ("False", "NoTargets", "no node is a target; nothing is delivered until one is"),
+        ),
+        (
+            summary(WAITING, of=artifact(digest="", status="False")),
+            ("True", "Delivering", "waiting for the ModelArtifact to resolve: Why"),
+        ),
+        (
+            summary(
+                WAITING, of=replace(artifact(), status=replace(artifact().status, conditions=()))
+            ),
+            ("True", "Delivering", "waiting for the ModelArtifact to resolve"),
+        ),
+        (
+            summary(WAITING, of=claimed()),
+            (
+                "True",
+                "Delivering",
+                "only artifacts of a hub are delivered to nodes; this one never will be",
+            ),
+        ),
+    ],
+)
+def test_progressing(found: TargetSummary, progressing: tuple[str, str, str]) -> None:
+    """Under way, delivered, or why there is nothing to deliver."""
+    assert condition(describe(prefetch(), found, NOW), "Progressing") == progressing
+
+
+@pytest.mark.parametrize(
+    ("min_ready", "states", "reached"),
+    [
+        (0, (READY, READY), True),
+        (0, (READY, WAITING), False),
+        (1, (READY, WAITING), True),
+        (2, (READY, WAITING), False),
+        (9, (READY, READY), True),
+        (0, (), False),
+    ],
+)
+def test_available(min_ready: int, states: tuple[TargetState, ...], *, reached: bool) -> None:
+    """A minReady of 0 or above the target count means all; without targets it is unavailable."""
+    status, reason, _ = condition(
+        describe(prefetch(minReady=min_ready), summary(*states), NOW), "Available"
+    )
+    assert (status, reason) == (
+        ("True", "MinReadyReached") if reached else ("False", "NotEnoughNodes")
+    )
+
+
+def test_a_missing_artifact_shows_in_three_conditions() -> None:
+    """No node counts as downloading."""
+    missing = TargetSummary(None, {"n0": WAITING}, {})
+    status = describe(prefetch(), missing, NOW)
+    assert (status.desired_nodes, status.downloading_nodes) == (1, 0)
+    assert condition(status, "Progressing")[:2] == ("False", "ArtifactMissing")
+    assert condition(status, "Available")[:2] == ("False", "ArtifactMissing")
+    assert condition(status, "Degraded")[:2] == ("True", "ArtifactMissing")
+
+
+def test_degraded_names_nodes_and_reasons() -> None:
+    """The message lists the first three failures and counts the rest."""
+    status = describe(prefetch(), summary(READY), NOW)
+    assert condition(status, "Degraded")[:2] == ("False", "NoFailures")
+    one = condition(describe(prefetch(), summary(READY, FAILED), NOW), "Degraded")
+    assert one == ("True", "NodeFailed", "n1: DigestMismatch: a file differs")
+    many = condition(describe(prefetch(), summary(*[FAILED] * 5), NOW), "Degraded")[2]
+    assert many.endswith("n2: DigestMismatch: a file differs; and 2 more nodes")
+    silent = TargetSummary(artifact(), {"n0": FAILED}, {"n0": entry(ModelState.FAILED)})
+    assert condition(describe(prefetch(), silent, NOW), "Degraded")[2] == "n0: failed"
+
+
+@pytest.mark.parametrize(
+    ("spec", "states", "status", "reason", "words"),
+    [
+        ({}, (READY, WAITING), "False", "NoLapsedCopies", "no copy lapsed"),
+        ({}, (READY, LAPSED), "True", "RetentionTTLExpired", "1 of 2 target node copies lapsed"),
+        ({"minReady": 1}, (READY, LAPSED), "False", "NoShortfall", "1 of 2 target node copies"),
+        ({}, (READY, LAPSED, WAITING), "False", "ShortfallBeyondLapse", "1 of 3 target node"),
+        ({}, (READY, LAPSED, FAILED), "False", "ShortfallBeyondLapse", "1 of 3 target node"),
+        (
+            {"minReady": 2},
+            (READY, LAPSED, WAITING),
+            "True",
+            "RetentionTTLExpired",
+            "retention.ttlAfterLastUse",
+        ),
+    ],
+)
+def test_lapsed(
+    spec: dict[str, Any], states: tuple[TargetState, ...], status: str, reason: str, words: str
+) -> None:
+    """True only when the lapsed copies alone would close the gap."""
+    found = condition(describe(prefetch(retention=TTL, **spec), summary(*states), NOW), "Lapsed")
+    assert found[:2] == (status, reason)
+    assert words in found[2]
+
+
+def test_a_lapse_mentions_released_pins() -> None:
+    """Only a pinned prefetch has any."""
+
+    def message(*, pinned: bool) -> str:
+        subject = prefetch(retention={**TTL, "pinned": pinned})
+        return condition(describe(subject, summary(LAPSED), NOW), "Lapsed")[2]
+
+    assert message(pinned=True).endswith("; their pins were released")
+    assert "pins" not in message(pinned=False)
+
+
+def test_counts_and_observed_generation() -> None:
+    """Each target state has its own field in the status."""
+    status = describe(prefetch(), summary(READY, WAITING, WAITING, FAILED, LAPSED), NOW)
+    assert (status.desired_nodes, status.ready_nodes, status.downloading_nodes) == (5, 1, 2)
+    assert (status.lapsed_nodes, status.observed_generation) == (("n4",), 1)
+    assert ModelPrefetch.from_wire({"status": status.to_wire()}).status == status
+
+
+def test_the_status_is_stable() -> None:
+    """Transition times are kept, so an unchanged prefetch is not written."""
+    subject = prefetch()
+    status = describe(subject, summary(READY, FAILED), NOW)
+    assert describe(replace(subject, status=status), summary(READY, FAILED), NOW + 60) == status
