@@ -73,7 +73,9 @@ spec:
             - --cache-root={{ .Values.modelManager.rootPath }}
             - --csi-socket={{ .Values.modelManager.kubeletDir }}/plugins/model.csi.gpustack.ai/csi.sock
             - --secure-port={{ .Values.modelManager.securePort }}
+            {{- if hasKey .Values.modelManager "scrubMiBPerSecond" }}
             - --scrub-mib-per-second={{ .Values.modelManager.scrubMiBPerSecond }}
+            {{- end }}
             {{- if .Values.modelManager.directWrites }}
             - --direct-writes
             {{- end }}

@@ -51,7 +51,8 @@ webhooks:
     sideEffects: None
     timeoutSeconds: 10
     namespaceSelector:
-      {{- with .Values.volumeWebhook.namespaceSelector.matchLabels }}
+      {{- $selector := default (dict) .Values.volumeWebhook.namespaceSelector }}
+      {{- with $selector.matchLabels }}
       matchLabels:
         {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -59,7 +60,7 @@ webhooks:
         - key: kubernetes.io/metadata.name
           operator: NotIn
           values: [kube-system, {{ .Release.Namespace | quote }}]
-        {{- with .Values.volumeWebhook.namespaceSelector.matchExpressions }}
+        {{- with $selector.matchExpressions }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     matchConditions:

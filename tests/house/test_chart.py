@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
@@ -244,3 +246,19 @@ def test_conflicting_values_are_refused(release: str, values: Mapping[str, Any],
     """A name that no Service can have, and values that undo one another, are refused by name."""
     with pytest.raises(ChartError, match=word):
         ours(values, release=release)
+
+
+def test_a_missing_value_is_refused_or_leaves_no_hole() -> None:
+    """`helm upgrade --reuse-values` leaves out every value that is newer than the release."""
+    for path, _ in _changes(DEFAULTS):
+        missing: Any = None
+        for key in reversed(path):
+            missing = {key: missing}
+        webhook = {"enabled": True} | missing.get("volumeWebhook", {})
+        try:
+            objects = ours({**missing, "volumeWebhook": webhook})
+        except ChartError as error:
+            refusal = str(error)
+            assert "--reset-then-reuse-values" in refusal, path
+        else:
+            assert not re.findall(r'"--[a-z-]+="', json.dumps(objects)), path

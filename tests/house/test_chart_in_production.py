@@ -84,6 +84,29 @@ def test_notes_are_for_what_was_installed(name: str, tmp_path: Path) -> None:
     assert "else-where" in notes
     assert "this project publishes no image" in notes
     assert NAMESPACE not in notes
+    assert notes.count("has no effect") == 1
+
+
+@pytest.mark.needs("helm-4")
+def test_notes_name_values_without_effect(tmp_path: Path) -> None:
+    """Values under a switch that is off, and the variables of the hubs' clients, are named."""
+    dry = ("install", RELEASE, str(CHART), "--dry-run=client", "--kubeconfig", str(tmp_path / "no"))
+    labels = {"labels": {"release": "stack"}}
+    values: dict[str, Any] = {
+        "monitoring": dict.fromkeys(("podMonitor", "rules", "dashboard"), labels),
+        "volumeWebhook": {"namespaceSelector": {"matchLabels": {"a": "b"}}},
+        "publicApi": {"enabled": False, "port": 9444},
+        "worker": {"env": [{"name": "HF_ENDPOINT", "value": "https://mirror.example"}]},
+        "modelManager": {
+            "env": [{"name": "HF_TOKEN", "value": "x"}],
+            "networkPolicy": {"enabled": False, "scrapers": [{"podSelector": {}}]},
+        },
+    }
+    _, notes = run_helm("4", *dry, values=values).split("\nNOTES:\n")
+    assert {line.split()[1] for line in notes.splitlines() if "has no effect" in line} == {
+        *(f"monitoring.{part}" for part in values["monitoring"]),
+        *("volumeWebhook", "publicApi", "modelManager.networkPolicy", "HF_ENDPOINT", "HF_TOKEN"),
+    }
 
 
 @pytest.mark.parametrize("release", ODD_NAMES)

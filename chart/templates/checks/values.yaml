@@ -5,13 +5,13 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- $values := index . 1 }}
 {{- range $key := index . 2 }}
 {{- if not (hasKey $values $key) }}
-{{- fail (printf "%s%s must not be null: leave it out to have its default" $place $key) }}
+{{- fail (printf "%s%s must not be null: leave it out to have its default, and upgrade with --reset-then-reuse-values, not --reuse-values" $place $key) }}
 {{- end }}
 {{- end }}
 {{- end }}
 {{- include "gpustack-delivery.needs" (list "" .Values (list "image" "worker" "publicApi" "modelManager" "consumers" "volumeWebhook" "monitoring")) }}
 {{- include "gpustack-delivery.needs" (list "image." .Values.image (list "repository")) }}
-{{- include "gpustack-delivery.needs" (list "worker." .Values.worker (list "enabled")) }}
+{{- include "gpustack-delivery.needs" (list "worker." .Values.worker (list "enabled" "webhookPort")) }}
 {{- include "gpustack-delivery.needs" (list "publicApi." .Values.publicApi (list "enabled" "port")) }}
 {{- include "gpustack-delivery.needs" (list "consumers." .Values.consumers (list "enabled")) }}
 {{- include "gpustack-delivery.needs" (list "volumeWebhook." .Values.volumeWebhook (list "enabled")) }}
