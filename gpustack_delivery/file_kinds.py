@@ -8,6 +8,7 @@ from typing import Final
 
 HEAD_BYTES: Final = 512
 WEB_PAGE: Final = "a web page"
+ARCHIVE_ENDINGS: Final = (".tar", ".tgz", ".gz", ".zip", ".zst", ".xz", ".bz2", ".7z", ".rar")
 _ARCHIVES: Final = {
     rb"\x1f\x8b": "gzip",
     rb"PK\x03\x04": "ZIP",

@@ -26,11 +26,14 @@ from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Source
 from gpustack_delivery.errors import AttemptFault, ConfigurationFault, HostFault
+from gpustack_delivery.file_kinds import ARCHIVE_ENDINGS
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
 from gpustack_delivery.host.memory import memory_limit_bytes
 from gpustack_delivery.node.hub_clients import HubClientFactory
 from gpustack_delivery.ports import Clock
+from gpustack_delivery.sources.folder_checks import check_target
 from gpustack_delivery.store.ingest import Ingest
+from gpustack_delivery.store.layout import LAYOUT
 from gpustack_delivery.store.media.plain_folders import fill_folder, fill_medium
 from gpustack_delivery.store.workers import Workers
 from gpustack_delivery.terminal import add_output_argument, non_empty, whole_number
@@ -75,7 +78,7 @@ def run(args: argparse.Namespace) -> int:
     """Download and verify the files, and print their manifest's digest."""
     # A failure is one line at the end, and a wait shows in the progress.
     logging.getLogger("gpustack_delivery").addHandler(logging.NullHandler())
-    folder = _folder(args.folder)
+    folder = _folder(args.folder, medium=args.medium)
     revision = list_revision(args, folders=False)
     manifest = select(args, revision.entries)
     if args.expected_digest not in {None, manifest.digest}:
@@ -164,12 +167,22 @@ def _display(args: argparse.Namespace, clock: Clock) -> Iterator[Display | None]
         yield display
 
 
-def _folder(text: str) -> Path:
+def _folder(text: str, *, medium: bool) -> Path:
     folder = Path(text)
     try:
+        if "://" in text:
+            raise ConfigurationFault(
+                f"{text!r} is a URL: pull into a local folder, and upload that"
+            )
+        if (layout := folder / "layout").is_file() and layout.read_bytes() == LAYOUT:
+            raise ConfigurationFault(
+                f"{text!r} is a node's cache: pull with --medium elsewhere, and import that"
+            )
         if folder.is_dir():
+            if not medium:
+                check_target(folder)
             return folder
-        if text == "-" or text.endswith(".tar"):
+        if text == "-" or text.lower().endswith(ARCHIVE_ENDINGS):
             raise ConfigurationFault(f"{text!r} names an archive: pull into a folder, and tar that")
         if folder.exists() or folder.is_symlink():
             raise ConfigurationFault(f"{text!r} is not a folder")

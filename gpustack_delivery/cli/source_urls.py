@@ -6,6 +6,7 @@ credential program is run, and no metadata service is asked.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,8 +14,10 @@ from typing import Final
 
 from gpustack_delivery.decisions.endpoints import read_endpoints
 from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.file_kinds import decode_text
 from gpustack_delivery.httpd.pem import read_certificates
 from gpustack_delivery.redaction import Token
+from gpustack_delivery.sources.hub_environment import read_authorities
 from gpustack_delivery.vocabulary.node_store import HubAccess
 from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from gpustack_delivery.vocabulary.sources.registries import DOCKER_CONFIG
@@ -66,13 +69,13 @@ def read_source_url(text: str, endpoint: str, environment: Mapping[str, str]) ->
 
 
 def read_ca_file(file: str) -> str:
-    """Return the certificates of `--ca-file`, "" without one.
+    """Return the certificates of `--ca-file`, or else those that the hubs' clients would trust.
 
     Raises:
         ConfigurationFault: it cannot be read, or holds none.
     """
     if not file:
-        return ""
+        return read_authorities(os.environ)
     try:
         return "".join(read_certificates(Path(file).read_bytes()))
     except OSError as error:
@@ -95,7 +98,7 @@ def _registry_entry(registry: str) -> str:
 def _docker_config(environment: Mapping[str, str]) -> dict[str, str]:
     file = Path(environment.get("DOCKER_CONFIG") or "~/.docker", "config.json")
     try:
-        return {DOCKER_CONFIG: file.expanduser().read_text(encoding="utf-8", errors="replace")}
+        return {DOCKER_CONFIG: decode_text(file.expanduser().read_bytes())}
     except (FileNotFoundError, NotADirectoryError, RuntimeError):  # without a home there is none
         return {}
     except OSError as error:

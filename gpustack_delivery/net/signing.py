@@ -55,7 +55,10 @@ def header_value(token: Token) -> str:
     """
     value = token.reveal()
     if not all("!" <= character <= "~" for character in value):
-        raise CredentialFault("a credential that is not a valid header value")
+        raise CredentialFault(
+            "the credential has spaces, several lines or characters beyond ASCII: its Secret or "
+            "variable must hold the token alone, in UTF-8"
+        )
     return value
 
 

@@ -24,6 +24,21 @@ CURVE_HASHES: Final = {
     "secp521r1": hashes.SHA512(),
 }
 _EVERY: Final = "*"
+# What OpenSSL calls the attributes for which RFC 4514 has no name, or another one.
+_ATTRIBUTES: Final = {
+    "emailAddress": x509.NameOID.EMAIL_ADDRESS,
+    "serialNumber": x509.NameOID.SERIAL_NUMBER,
+    "SN": x509.NameOID.SURNAME,
+    "GN": x509.NameOID.GIVEN_NAME,
+    "title": x509.NameOID.TITLE,
+    "street": x509.NameOID.STREET_ADDRESS,
+    "postalCode": x509.NameOID.POSTAL_CODE,
+    "businessCategory": x509.NameOID.BUSINESS_CATEGORY,
+    "organizationIdentifier": x509.NameOID.ORGANIZATION_IDENTIFIER,
+    "jurisdictionC": x509.NameOID.JURISDICTION_COUNTRY_NAME,
+    "jurisdictionST": x509.NameOID.JURISDICTION_STATE_OR_PROVINCE_NAME,
+    "jurisdictionL": x509.NameOID.JURISDICTION_LOCALITY_NAME,
+}
 _NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 
 
@@ -89,8 +104,12 @@ def parse_policy(text: str) -> SignaturePolicy:
         _check_keys_differ(yaml.compose(text, yaml.BaseLoader))
         # Every scalar stays text: a namespace may be called `no` or `2024`.
         document = yaml.load(text, yaml.BaseLoader)  # noqa: S506 - it constructs no objects
-    except (yaml.YAMLError, RecursionError):
-        raise ValueError('must be one YAML document, with "*" in quotes') from None
+    except (yaml.YAMLError, RecursionError) as error:
+        mark = getattr(error, "problem_mark", None)
+        raise ValueError(
+            'must be one YAML document, with "*" in quotes and PEM indented by spaces'
+            + (f"; see line {mark.line + 1}" if mark else "")
+        ) from None
     if not isinstance(document, dict) or document.keys() != {"namespaces", "signers"}:
         raise ValueError("must have the keys namespaces and signers, and no others")
     if not isinstance(document["signers"], list):
@@ -145,6 +164,13 @@ def _signer(entry: Any) -> TrustedSigner:
 
 
 def _public_key(pem: str) -> EllipticCurvePublicKey:
+    if "PRIVATE KEY-----" in pem:
+        raise ValueError("has a private key as its publicKey: give the public half")
+    if "CERTIFICATE-----" in pem:
+        raise ValueError(
+            "has a certificate as its publicKey: give `openssl x509 -noout -pubkey` of it, or its "
+            "issuer as its authority, with a subject"
+        )
     try:
         key = load_pem_public_key(pem.encode()) if pem.count("-----BEGIN") == 1 else None
     except (ValueError, UnsupportedAlgorithm):
@@ -160,9 +186,12 @@ def _authority(pem: str, subject: str) -> CertifiedSubject:
     except (ValueError, x509.InvalidVersion):
         raise ValueError("must have an authority of certificates in PEM") from None
     try:
-        name = x509.Name.from_rfc4514_string(subject, {"emailAddress": x509.OID_EMAIL_ADDRESS})
+        name = x509.Name.from_rfc4514_string(subject.removeprefix("subject=").strip(), _ATTRIBUTES)
     except ValueError:
         name = None
     if not name:
-        raise ValueError("must have a subject such as CN=models,O=Acme")
+        raise ValueError(
+            "must have a subject such as CN=models,O=Acme, as "
+            "`openssl x509 -noout -subject -nameopt RFC2253` prints it"
+        )
     return CertifiedSubject(issuers, name)

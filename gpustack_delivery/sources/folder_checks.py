@@ -15,6 +15,7 @@ from typing import Final
 
 from gpustack_delivery.errors import ConfigurationFault
 from gpustack_delivery.file_kinds import (
+    ARCHIVE_ENDINGS,
     HEAD_BYTES,
     WEB_PAGE,
     archive_format,
@@ -33,12 +34,12 @@ _STRAYS: Final = {
     "an unfinished download": ("*.incomplete", "*.aria2", "*.part", "*.crdownload"),
 }  # fmt: skip
 _UNFINISHED: Final = (".cache/huggingface/download/**/*.incomplete", "._____temp/**/*.*")
-_ARCHIVES: Final = (".tar", ".tgz", ".gz", ".zip", ".zst", ".xz", ".bz2", ".7z", ".rar")
 _SHOWN: Final = 3
+_HEX: Final = "[0-9a-f]" * 64
 
 
 def check_folder(folder: Path) -> None:
-    """Refuse a file, and any level of a hub client's cache but a snapshot.
+    """Refuse a file, and any level of a cache or a medium but that of a model's files.
 
     Raises:
         ConfigurationFault: the message names the folder to pass instead.
@@ -52,14 +53,48 @@ def check_folder(folder: Path) -> None:
         hint = f"it is packed with {packed}, so unpack it" if packed else "name the model's folder"
         raise ConfigurationFault(f"{name} is a file, not a folder: {hint}")
     if snapshots := _snapshots(folder):
-        listed = ", ".join(repr(str(each)) for each in snapshots[:_SHOWN])
-        more = f" and {len(snapshots) - _SHOWN} more" if len(snapshots) > _SHOWN else ""
         raise ConfigurationFault(
             f"{name} belongs to the cache of Hugging Face's client, and a model's files are in a "
-            f"snapshot: pass {'' if len(snapshots) == 1 else 'one of '}{listed}{more}"
+            f"snapshot: pass {_choice(snapshots)}"
+        )
+    if trees := _trees(folder):
+        raise ConfigurationFault(
+            f"{name} belongs to a medium or a node's cache, and a model's files are in a tree: "
+            f"pass {_choice(trees)}"
         )
     if _is_cached_repository(folder):
         raise ConfigurationFault(f"{name} is a cache without a snapshot: finish the download")
+
+
+def check_target(folder: Path) -> None:
+    """Refuse a folder for plain files whose readers look for another layout.
+
+    Raises:
+        ConfigurationFault: it is a hub client's cache or a medium.
+        OSError: the folder cannot be read.
+    """
+    if _snapshots(folder) or _is_cached_repository(folder):
+        raise ConfigurationFault(
+            f"{str(folder)!r} belongs to the cache of Hugging Face's client, which finds no plain "
+            "files there: name a folder for this model, and load it by that path"
+        )
+    if _trees(folder):
+        raise ConfigurationFault(
+            f"{str(folder)!r} holds models for `import`: add --medium, or name another folder"
+        )
+
+
+def _choice(folders: Sequence[Path]) -> str:
+    listed = ", ".join(repr(str(each)) for each in folders[:_SHOWN])
+    more = f" and {len(folders) - _SHOWN} more" if len(folders) > _SHOWN else ""
+    return f"{'' if len(folders) == 1 else 'one of '}{listed}{more}"
+
+
+def _trees(folder: Path) -> list[Path]:
+    """Return the models that a level of a medium or of a node's cache leads to."""
+    below = (each for pattern in (_HEX, f"published/{_HEX}") for each in folder.glob(pattern))
+    found = [folder] if fnmatchcase(folder.resolve().name, _HEX) else sorted(below)
+    return [each / "tree" for each in found if (each / "tree").is_dir()]
 
 
 def _is_cached_repository(folder: Path) -> bool:
@@ -125,7 +160,7 @@ def _wrong_download(folder: Path, hub: HubKind) -> Iterator[str]:
 
 def _wrong_content(folder: Path, paths: Sequence[str]) -> Iterator[str]:
     own = [path for path in paths if not _stray(path)]
-    if own and all(path.endswith(_ARCHIVES) for path in own):
+    if own and all(path.endswith(ARCHIVE_ENDINGS) for path in own):
         yield f"{own[0]!r} is hashed as it is: if the model is in it, unpack it first"
     documents = (".html", ".htm", ".md", ".jinja", ".txt")
     for path in own:

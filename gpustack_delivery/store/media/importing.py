@@ -83,7 +83,7 @@ class Importer:
             if tree is not None:
                 report(tree.digest, tree.end())
         for digest in filter(None, map(digest_of, sorted(unlisted - listed))):
-            report(digest, "its listing is missing on the medium")
+            report(digest, f"its listing {LISTING} is missing on the medium")
 
     def _begin(self, folder: str, listing: bytes, report: ReportResult) -> _TreeImport | None:
         digest = digest_of(folder)
@@ -94,7 +94,7 @@ class Importer:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             manifest = None
         if manifest is None:
-            report(digest, "its listing is damaged or makes another digest")
+            report(digest, f"its listing {LISTING} is damaged or makes another digest")
             return None
         destinations = (self.root.published / folder, self.root.imported / folder)
         markers = (
@@ -167,7 +167,11 @@ class _TreeImport:
         """Seal the tree if it is complete; return its problem, "" if there is none."""
         with self._locked, self._opened:
             if not self._problem and (missing := self._ingest.missing()):
-                self._problem = f"{len(missing)} of its files are missing on the medium"
+                self._problem = (
+                    f"{len(missing)} of its files are missing on the medium, such as "
+                    f"{min(entry.path for entry in missing)!r}; links do not count, so copy with "
+                    "`cp -rL` or `tar -h --hard-dereference`"
+                )
             if not self._problem:
                 try:
                     self._finish()

@@ -39,7 +39,10 @@ _DECOMPRESSORS: Final[dict[str, Callable[[IO[bytes]], io.BufferedIOBase]]] = {
     "xz": lzma.LZMAFile,
 }
 _HEX: Final = "[0-9a-f]" * 64
-_NOT_A_MEDIUM: Final = "import takes what `export` wrote, not a model's own files"
+_NO_TRASH: Final = "[!.$]*"  # as .Trashes, .Trash-1000 and $RECYCLE.BIN
+_NOT_A_MEDIUM: Final = (
+    "import takes what `export` or `pull --medium` wrote, not a model's own files"
+)
 
 
 @contextmanager
@@ -69,20 +72,26 @@ def read_medium(source: str) -> Iterator[MediumReader]:
 
 
 def _find_trees(folder: Path) -> list[Path]:
-    """Return the trees in a folder, else the one that it is part of, else those further down."""
+    """Return the trees in a folder and up to two folders deeper, or the one that it is part of."""
     real = folder.resolve()
-    if found := sorted(folder.glob(_HEX)):
-        return found
-    if own := [each for each in (real, real.parent) if digest_of(each.name)]:
+    found = {each.name: each for each in sorted(folder.glob(_HEX))}
+    if not found and (own := [each for each in (real, real.parent) if digest_of(each.name)]):
         return own[:1]
-    for depth in ("*", "*/*"):
-        if found := sorted(each.parent for each in folder.glob(f"{depth}/{_HEX}/{LISTING}")):
-            return found
+    for depth in (_NO_TRASH, f"{_NO_TRASH}/*"):
+        for listing in sorted(folder.glob(f"{depth}/{_HEX}/{LISTING}")):
+            if not digest_of(listing.relative_to(folder).parts[0]):  # else it is a model's file
+                found.setdefault(listing.parent.name, listing.parent)
+    if found:
+        return list(found.values())
     archives = sorted(each for each in folder.iterdir() if {".tar", ".tgz"} & {*each.suffixes})
+    listings = (folder / LISTING, *sorted(folder.glob(f"*/{LISTING}")))
+    renamed = [
+        each.parent for each in listings if each.exists() and each.with_name("tree").exists()
+    ]
     if archives:
         hint = f"name the archive in it, {archives[0]}"
-    elif (folder / LISTING).exists() and (folder / "tree").exists():
-        hint = "it is one tree, whose folder must keep its name, the 64 digits of its digest"
+    elif renamed:
+        hint = f"{renamed[0]} is a tree, and must keep its name, the 64 digits of its digest"
     else:
         hint = _NOT_A_MEDIUM
     raise ConfigurationFault(f"there is no exported tree in {folder}: {hint}")
@@ -140,7 +149,7 @@ class _ArchiveReader:
         if not listed | early:
             raise ConfigurationFault(
                 f"there is no exported tree in {self._source}: {_NOT_A_MEDIUM}; pack each tree "
-                "with its folder, which is named after its digest"
+                "with its folder, which is named after its digest, and not within another archive"
             )
 
     def _later_listing(self, folder: str) -> bytes | None:

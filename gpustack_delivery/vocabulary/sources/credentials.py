@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,6 +13,8 @@ from typing import Any, Final
 from gpustack_delivery.redaction import Token
 
 TOKEN_KEY: Final = "token"  # noqa: S105 - the key's name in a Secret, not a secret
+# What stands before a token in an env file or in a header.
+_LABEL: Final = re.compile(r"^(?:(?:export )?[A-Z_]+_TOKEN=|Bearer )")
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +42,8 @@ def secret_data(secret: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _read_token(secret: Mapping[str, str], _repository: str) -> Token | None:
-    return Token.of_text(secret.get(TOKEN_KEY, "")) or None
+    line = Token.of_text(secret.get(TOKEN_KEY, "")).reveal()
+    return Token.of_text(_LABEL.sub("", line)) or None
 
 
 BEARER_TOKEN: Final = SecretFormat(

@@ -11,6 +11,7 @@ import pytest
 from emulator.hubs import Flip, HuggingFaceHub, Status
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.host.linux import KernelDisk
+from gpustack_delivery.store.layout import LAYOUT
 from gpustack_delivery.store.partials import import_lock
 from tests.unit.download.harness import pattern
 
@@ -119,3 +120,30 @@ def test_what_cannot_succeed_downloads_nothing(hub, capsys, monkeypatch):
     assert running.endswith("another pull into out is running")
     assert full.endswith("has room for 9 bytes, and 500,002 are needed")
     assert asked(hub, "") == 0
+
+
+@pytest.mark.parametrize(
+    ("target", "present", "why"),
+    [
+        ("model.tar.gz", "", "names an archive"),
+        ("s3://models/a", "", "pull into a local folder"),
+        ("hub", "models--a--b/snapshots/c/config.json", "cache of Hugging Face's client"),
+        ("node", "layout", "a node's cache"),
+        ("usb", f"{'a' * 64}/tree/config.json", "add --medium"),
+    ],
+)
+def test_a_target_where_nothing_would_find_the_files(hub, capsys, target, present, why):
+    """It is refused before the download."""
+    if present:
+        Path(target, present).parent.mkdir(parents=True)
+        Path(target, present).write_bytes(LAYOUT)
+    assert main(["pull", "acme/model", target]) == 2
+    assert why in capsys.readouterr().err
+    assert not hub.requests.entries()
+
+
+def test_the_authorities_of_the_hubs_client_count(hub, capsys, monkeypatch):
+    """As for `hf` and the demo."""
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", "missing.pem")
+    assert pull() == 2
+    assert "$REQUESTS_CA_BUNDLE cannot be read" in capsys.readouterr().err

@@ -13,7 +13,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from gpustack_delivery.errors import HubFault
 from gpustack_delivery.signatures.bundles import Statement, verify_bundle
-from gpustack_delivery.signatures.policy import parse_policy, requirement_of
+from gpustack_delivery.signatures.policy import CertifiedSubject, parse_policy, requirement_of
 from tests.signing import CODE_SIGNING, Key, policy
 
 FILES = {"config.json": b"{}\n"}
@@ -81,8 +81,11 @@ def test_the_real_signers_certificate_counts(tmp_path: Path) -> None:
         (policy(RELEASE.signer | {"publicKey": RELEASE.signer["publicKey"][:90]}), "one publicKey"),
         (policy(AUTHORITY.authority_for("a") | {"subject": ""}), "a subject such as"),
         (policy(AUTHORITY.authority_for("a") | {"authority": "ca.pem"}), "certificates in PEM"),
+        (policy(RELEASE.signer | {"publicKey": "-----BEGIN EC PRIVATE KEY-----"}), "a private key"),
+        (policy(RELEASE.signer | {"publicKey": "-----BEGIN CERTIFICATE-----"}), "as its authority"),
+        ("namespaces: [a]\nsigners:\n\t- name: a", "line 3"),
     ],
-    ids=range(10),
+    ids=range(13),
 )
 def test_a_wrong_policy_trusts_nobody_anywhere(text: str, why: str) -> None:
     """Nobody knows which namespaces were meant."""
@@ -99,3 +102,11 @@ def test_namespaces_choose_who_is_asked_and_who_may_sign() -> None:
     text = policy(RELEASE.signer | {"namespaces": ["team-a"]}, namespaces=["*"])
     found = [requirement_of(text, namespace) for namespace in ("team-a", "team-b")]
     assert [len(one.signers) for one in found if one] == [1, 0]
+
+
+def test_a_signer_is_named_as_openssl_prints_it() -> None:
+    """With its label, its escapes, and the attributes of a company's code signing certificate."""
+    printed = r"subject=CN=mod\C3\A8ls,O=Acme\, Inc.,serialNumber=5,jurisdictionC=DE"
+    (signer,) = parse_policy(policy(AUTHORITY.authority_for("a") | {"subject": printed})).signers
+    assert isinstance(signer.trust, CertifiedSubject)
+    assert [one.value for one in signer.trust.subject] == ["DE", "5", "Acme, Inc.", "modèls"]

@@ -119,3 +119,13 @@ def test_each_part_of_a_credential_is_redacted() -> None:
     secret = {"AWS_ACCESS_KEY_ID": "canary-id", "AWS_SECRET_ACCESS_KEY": "canary-key"}
     token = HubSource(HubKind.S3, "").credential(secret)
     assert "canary" not in redact(f"{token} canary-key, canary-id, Signature=canary1")
+
+
+@pytest.mark.parametrize(
+    "text", ["HF_TOKEN=hf_a\r\n", '\ufeffexport HF_TOKEN="hf_a"\n', "Bearer hf_a", "hf_a\n"]
+)
+def test_a_token_is_taken_out_of_its_line(text: str) -> None:
+    """People make the Secret from an env file, or from the header that they tried with curl."""
+    token = HubSource(HubKind.HUGGING_FACE, "a/b").credential({"token": text})
+    assert token is not None
+    assert token.reveal() == "hf_a"

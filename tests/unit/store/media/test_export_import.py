@@ -207,10 +207,9 @@ def test_a_truncated_archive_imports_its_complete_trees(
     archive.write_bytes(content[: content.rindex(b"2" * 600)])
     capsys.readouterr()
     assert run("import", offline, archive) != 0
-    assert capsys.readouterr().out.splitlines() == [
-        f"{digests[0]}: imported",
-        f"{digests[1]}: not imported, 1 of its files are missing on the medium",
-    ]
+    first, second = capsys.readouterr().out.splitlines()
+    assert first == f"{digests[0]}: imported"
+    assert second.startswith(f"{digests[1]}: not imported, 1 of its files are missing")
     offline.add_artifact("two", files=OTHER, revision="")
     assert offline.publish(digests[1], name="two")[0] == "ABORTED"
     archive.write_bytes(content)

@@ -81,8 +81,12 @@ def test_what_is_no_medium_is_named(tree: Path, tmp_path: Path, capsys: Capture)
         "pack each tree with its folder": shutil.make_archive(str(tmp_path / "t"), "tar", tree),
         "not a model's own files": str(shutil.copytree(tree / "tree", tmp_path / "model")),
         "must keep its name": str(shutil.copytree(tree, tmp_path / "renamed")),
+        "keep its name": str(shutil.copytree(tree, tmp_path / "up" / f"{tree.name} (1)").parent),
         "name the archive in it": str(tmp_path / "holder"),
     }
+    sources["another archive"] = shutil.make_archive(
+        str(tmp_path / "n"), "tar", tmp_path / "holder"
+    )
     for number, (cause, content) in enumerate(contents.items()):
         (tmp_path / f"{number}.tar").write_bytes(content)
         sources[cause] = str(tmp_path / f"{number}.tar")
@@ -91,3 +95,32 @@ def test_what_is_no_medium_is_named(tree: Path, tmp_path: Path, capsys: Capture)
         message = capsys.readouterr().err
         assert cause in message
         assert source in message
+
+
+def test_trees_at_several_depths_are_all_imported(
+    node: NodeHarness, tree: Path, tmp_path: Path
+) -> None:
+    """But not those in the medium's trash."""
+    usb, names = tree.parents[1], {tree.name}
+    for number, place in enumerate((usb, usb / "a" / "b", usb / ".Trashes" / "501")):
+        name = f"m{number}"
+        digest = node.add_artifact(name, repository=f"org/{name}", files={name: b"1"})
+        node.mount(digest, name, name=name)
+        assert main(["export", "--cache-root", str(node.cache), str(place), digest]) == 0
+        names |= {hex_of(digest)} if number < 2 else set()
+    assert take(usb, tmp_path / "cache") == 0
+    assert {each.name for each in (tmp_path / "cache" / "imported").iterdir()} == names
+
+
+def test_a_link_in_place_of_a_file_is_named(tree: Path, tmp_path: Path, capsys: Capture) -> None:
+    """`tar` stores the second name of a file as a link."""
+    (tree / "0").hardlink_to(tree / "tree" / "weights")
+    assert take(pack(tree, tmp_path / "m.tar"), tmp_path / "cache") == 1
+    assert "such as 'weights'; links do not count" in capsys.readouterr().out
+
+
+def test_a_medium_is_no_model(tree: Path, capsys: Capture) -> None:
+    """Its digest would be that of the listing and the files together."""
+    for level in (tree, tree.parent):
+        assert main(["manifest", str(level)]) == 2
+        assert f"pass {str(tree / 'tree')!r}" in capsys.readouterr().err
